@@ -9,7 +9,6 @@ mod listener;
 mod mailbox;
 mod pool;
 mod sockets;
-mod throttle;
 mod tunnel;
 mod upstream;
 

@@ -24,6 +24,7 @@ mod routes;
 mod runner;
 mod schedule;
 mod sdk;
+mod semaphores;
 mod server;
 mod services;
 mod state;

@@ -35,6 +35,7 @@ use crate::platform::Platform;
 use crate::pods;
 use crate::record::Placement;
 use crate::registry::Deployed;
+use crate::semaphores::Semaphores;
 use crate::services::capacity::{Demand, Reservation, WAITING_FOR_ROOM};
 use crate::workers::Workers;
 
@@ -48,7 +49,8 @@ pub struct Runner {
     runtimes: OnceCell<Runtimes>,
     /// The directory of the code cache.
     cache: PathBuf,
-    bundles: bundles::Locks,
+    /// A lock for each bundle that this process is building. It only saves work.
+    bundles: Semaphores,
 }
 
 impl Runner {

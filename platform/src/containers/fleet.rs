@@ -264,5 +264,5 @@ pub(super) fn is_stateful(revision: &Revision) -> bool {
 }
 
 pub(super) fn ceilings(revision: &Revision) -> Resources {
-    Resources::new(revision.record.memory_bytes, revision.record.cpu)
+    Resources::of(&revision.record)
 }

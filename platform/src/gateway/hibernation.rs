@@ -186,10 +186,15 @@ impl Socket {
         self.payload_of(response).await
     }
 
+    /// Thousands of sockets can send at once. That would exceed a replica's threads or backlog, and a message that fails
+    /// cannot be repeated. Each socket has at most one event here, which bounds the queue.
+    ///
     /// `None` if the container is gone, which [`Self::acquire`] reports.
     async fn await_turn(&self) -> Option<OwnedSemaphorePermit> {
         let revision = self.client.workers.services.revision(&self.target.name)?;
-        Some(self.client.throttle.admit(&revision.name, revision.record.container.as_ref()?).await)
+        let container = revision.record.container.as_ref()?;
+        let limit = container.replicas_max as usize * container.requests_per_replica as usize;
+        Some(self.client.throttle.acquire(&revision.name, limit).await)
     }
 
     /// A client cannot retry a message as it would a request, so a refusal is retried here.

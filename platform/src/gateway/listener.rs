@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::throttle::Throttle;
+use crate::semaphores::Semaphores;
 use crate::services;
 use crate::workers::Workers;
 
@@ -36,8 +36,8 @@ pub(super) struct Client {
     /// The peer's IP address.
     pub address: HeaderValue,
     pub term: CancellationToken,
-    /// All connections share it.
-    pub throttle: Arc<Throttle>,
+    /// Limits the events of hibernating sockets, by container. All connections share it.
+    pub throttle: Arc<Semaphores>,
     _place: OwnedSemaphorePermit,
 }
 

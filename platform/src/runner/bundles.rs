@@ -3,9 +3,7 @@
 //! Each installer runs once, in a Pod of its own that reads one bundle and writes the next. So a run neither waits for
 //! a package index nor needs access to one. A Pod's credentials cover only that folder.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use nilas_config::Mode;
@@ -16,7 +14,6 @@ use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use serde_json::json;
 use sha2::Digest;
-use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::cache::{self, CODE, INSIDE, LAYOUT_VERSION, SDK_DIGEST};
 use super::dependencies::{self, Installer};
@@ -28,21 +25,6 @@ use crate::record::Placement;
 /// How long a Pod has credentials to download its bundle, after the longest start.
 const DOWNLOAD_TIME_MAX: Duration = Duration::from_secs(600);
 
-/// A lock for each entry that this process is building. It only saves work.
-#[derive(Default)]
-pub(super) struct Locks(Mutex<BTreeMap<Path, Weak<Mutex<()>>>>);
-
-impl Locks {
-    async fn lock(&self, folder: &Path) -> OwnedMutexGuard<()> {
-        let mut locks = self.0.lock().await;
-        locks.retain(|_, lock| lock.strong_count() > 0);
-        let lock = locks.get(folder).and_then(Weak::upgrade).unwrap_or_default();
-        locks.insert(folder.clone(), Arc::downgrade(&lock));
-        drop(locks);
-        lock.lock_owned().await
-    }
-}
-
 /// Makes a Pod start with the program's code in [`INSIDE`], and builds the entry if it is missing.
 pub(super) async fn add_to(program: &Program<'_>, spec: &mut Spec) -> Result<(), Failure> {
     let platform = &program.workers.platform;
@@ -52,7 +34,7 @@ pub(super) async fn add_to(program: &Program<'_>, spec: &mut Spec) -> Result<(),
     let name = format!("_nilas/bundles/v{LAYOUT_VERSION}-{}", hex::encode(digest.finalize()));
     let entry = Entry { program, folder: platform.storage.path(&name) };
     if !entry.is_complete().await? {
-        let _lock = program.workers.runner.bundles.lock(&entry.folder).await;
+        let _lock = program.workers.runner.bundles.acquire(&name, 1).await;
         if !entry.is_complete().await? {
             entry.build(&spec.pod).await?;
         }

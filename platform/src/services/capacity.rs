@@ -33,6 +33,11 @@ impl Resources {
         Resources { memory_bytes, millicores: (cpu * 1000.0).round() as u64 }
     }
 
+    /// The record's ceilings.
+    pub fn of(record: &Record) -> Resources {
+        Resources::new(record.memory_bytes, record.cpu)
+    }
+
     pub fn cpu(self) -> f64 {
         self.millicores as f64 / 1000.0
     }
@@ -77,16 +82,15 @@ pub struct Demand {
 impl Demand {
     /// Fails if the record would not fit even alone.
     pub fn of(workers: &Workers, record: &Record) -> Result<Demand, String> {
-        let amount_of = |record: &Record| Resources::new(record.memory_bytes, record.cpu);
         let id_of = |record: &Record| record.database.as_ref().map(|it| it.id.clone());
-        workers.capacity.check(amount_of(record))?;
+        workers.capacity.check(Resources::of(record))?;
         let revisions =
             record.grants.databases.iter().filter_map(|name| workers.services.revision(name));
         let granted = revisions
             .filter(|it| it.record.placement == Placement::Local)
-            .filter_map(|it| Some((id_of(&it.record)?, amount_of(&it.record))))
+            .filter_map(|it| Some((id_of(&it.record)?, Resources::of(&it.record))))
             .collect();
-        Ok(Demand { amount: amount_of(record), database: id_of(record), granted })
+        Ok(Demand { amount: Resources::of(record), database: id_of(record), granted })
     }
 }
 
