@@ -104,10 +104,11 @@ async fn check(
     let slot = SLOTS.try_acquire().map_err(|_| {
         ErrorKind::QueueFull.error(format!("{CHECKS_MAX} checks are running; try again later"))
     })?;
-    let Prepared { mut record, code, .. } = registry::prepare(&workers, archive).await?;
-    require_checkable(&record)?;
-    place_locally(&workers, &mut record).await?;
-    let event = sample::event(&workers, &record, options).await?;
+    let mut upload = registry::Upload::read(&workers, archive).await?;
+    require_checkable(&upload.record)?;
+    place_locally(&workers, &mut upload.record).await?;
+    let event = sample::event(&workers, &upload.record, options).await?;
+    let Prepared { record, code, .. } = upload.store(&workers).await?;
     let scratch = Arc::new(Scratch::new(&workers.tables, &record));
     let deployed = Deployed { record: scratch.redirected(&record), code };
     let stop = workers.shutdown.child_token();

@@ -32,7 +32,7 @@ use serde_json::{Value, json};
 pub use activate::Deployed;
 pub use journal::{Journal, recover, require_restored};
 pub use placement::check_placement;
-pub use prepare::{Prepared, prepare};
+pub use prepare::{Prepared, Upload};
 pub use revision::{Revision, State, is_container};
 
 use crate::error::{ApiError, ErrorKind, Result};
@@ -128,8 +128,9 @@ struct DeployParameters {
 async fn deploy(author: Author, uri: Uri, body: Body) -> Result<Json<Applied>> {
     let archive = read_archive(body).await?;
     let DeployParameters { directory } = request::query(&uri)?;
-    let mut prepared = prepare(&author.workers, archive).await?;
-    images::pin(&author.workers, &mut prepared, directory.as_deref()).await?;
+    let mut upload = Upload::read(&author.workers, archive).await?;
+    images::pin(&author.workers, &mut upload, directory.as_deref()).await?;
+    let prepared = upload.store(&author.workers).await?;
     author.apply(Change::Deploy(Box::new(prepared))).await
 }
 

@@ -120,6 +120,16 @@ def test_records_that_cannot_run_here_are_refused_at_their_line(workers: Workers
             assert message.startswith("deployment.toml:4: ") and advice in message
 
 
+def test_a_refused_image_leaves_no_archive_in_the_bucket(workers: Workers) -> None:
+    def stored() -> set[pathlib.Path]:
+        return set(workers.data.glob("lake/nilas/_nilas/code/*.tar"))
+
+    before = stored()
+    record = archive('name = "image"\nkind = "container"\nimage = "oci:/absent"', {})
+    assert b"deployment.toml:3: " in workers.platform.request("POST", "/v1/deployments", record).body
+    assert stored() == before
+
+
 def test_an_image_needs_a_sandbox(workers: Workers) -> None:
     unconfined = workers.start_platform({"platform.sandbox": "off", "platform.path": str(workers.folder / "unconfined")})
     try:

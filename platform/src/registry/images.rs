@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use nilas_launcher::Images;
 
-use super::prepare::Prepared;
+use super::prepare::Upload;
 use super::revision::Revision;
 use crate::error::{ErrorKind, Result};
 use crate::record::Placement;
@@ -33,10 +33,10 @@ fn cache(workers: &Workers) -> Images {
 /// Looks up what the record's image is now. A relative path starts at `directory`.
 pub(super) async fn pin(
     workers: &Workers,
-    prepared: &mut Prepared,
+    upload: &mut Upload,
     directory: Option<&Path>,
 ) -> Result<()> {
-    let Prepared { record, lines, .. } = prepared;
+    let Upload { record, lines, .. } = upload;
     let Some(image) = record.container.as_mut().and_then(|it| it.image.as_mut()) else {
         return Ok(());
     };

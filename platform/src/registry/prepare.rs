@@ -31,11 +31,25 @@ impl From<RecordError> for ApiError {
     }
 }
 
-/// Checks a tar archive and stores it. It creates no table and no revision.
-pub async fn prepare(workers: &Workers, tar: Bytes) -> Result<Prepared> {
-    let archive = Archive::read(&tar).map_err(|cause| ErrorKind::InvalidInput.error(cause))?;
-    let (record, lines) = check(workers, &archive).await?;
-    Ok(Prepared { record, code: code::store(&workers.platform, archive).await?, lines })
+/// A deployment that has passed the checks. Nothing of it is stored yet.
+pub struct Upload {
+    pub record: Record,
+    pub(super) lines: Lines,
+    archive: Archive,
+}
+
+impl Upload {
+    pub async fn read(workers: &Workers, tar: Bytes) -> Result<Upload> {
+        let archive = Archive::read(&tar).map_err(|cause| ErrorKind::InvalidInput.error(cause))?;
+        let (record, lines) = check(workers, &archive).await?;
+        Ok(Upload { record, lines, archive })
+    }
+
+    /// Stores the archive. It creates no table and no revision.
+    pub async fn store(self, workers: &Workers) -> Result<Prepared> {
+        let Upload { record, lines, archive } = self;
+        Ok(Prepared { record, code: code::store(&workers.platform, archive).await?, lines })
+    }
 }
 
 pub(super) async fn check(workers: &Workers, archive: &Archive) -> Result<(Record, Lines)> {
