@@ -300,6 +300,40 @@ def test_a_killed_session_ends_the_server_and_the_next_client_waits_for_its_reco
     assert database.sql("TABLE outlived") == [(7,)]
 
 
+def signal_and_await_state(pid: int, number: int, state: str) -> None:
+    os.kill(pid, number)
+    stat = pathlib.Path(f"/proc/{pid}/stat")
+    wait_until(lambda: f") {state} " in stat.read_text(), stat.read_text)
+
+
+@pytest.mark.sample("noticed")
+@pytest.mark.parametrize("crash", ["noticed", "unnoticed"])
+def test_a_client_that_arrives_just_after_a_crash_waits_for_the_next_server(
+    workers: Workers, threads: concurrent.futures.Executor, crash: str
+) -> None:
+    database = Database.create(workers.platform, crash)
+    database.sql("CREATE TABLE kept AS SELECT 7")
+    wait_until(lambda: database.status()["connections"] == 0, database.status)
+    parents = {}
+    for pid in database.processes():
+        with contextlib.suppress(OSError):
+            if found := re.search(r"\(postgres\) [RSD] (\d+)", pathlib.Path(f"/proc/{pid}/stat").read_text()):
+                parents[pid] = int(found[1])
+    [(server, supervisor)] = [(pid, parent) for pid, parent in parents.items() if parent and parent not in parents]
+    try:
+        signal_and_await_state(supervisor, signal.SIGSTOP, "T")
+        signal_and_await_state(server, signal.SIGKILL, "Z")
+        result = threads.submit(database.sql, "TABLE kept")
+        wait_until(lambda: result.done() or database.status()["connections"] == 1, database.status)
+        if crash == "unnoticed":
+            assert "cannot be reached" in str(result.exception())
+            result = threads.submit(database.sql, "TABLE kept")
+    finally:
+        os.kill(supervisor, signal.SIGCONT)
+    assert result.result() == [(7,)]
+    database.call("DELETE")
+
+
 def test_bad_options_are_refused(workers: Workers, database: Database) -> None:
     for options, status, expected in [
         ({"name": database.name}, 409, "choose another"),

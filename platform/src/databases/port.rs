@@ -15,8 +15,10 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
 
 use super::server::Server;
+use super::slot::{Awake, Slot};
 use super::startup::{self, Message, Refusal, code};
 use super::{logins, relay};
+use crate::record::Record;
 use crate::services;
 use crate::workers::Workers;
 
@@ -30,6 +32,8 @@ const STARTUP_TIME_MAX: Duration = Duration::from_secs(10);
 const STARTUP_MESSAGES_MAX: usize = 3;
 /// A start continues after its clients have given up.
 const WAKE_TIME_MAX: Duration = Duration::from_secs(60);
+/// How long the end of a server can take to become known. That of a Pod takes seconds.
+const EXIT_WAIT_MAX: Duration = Duration::from_secs(15);
 const CANCEL_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long a refused client has to read the reason.
 const LINGER_MAX: Duration = Duration::from_secs(1);
@@ -110,16 +114,39 @@ async fn cancel(workers: &Workers, request: &[u8]) {
     join_all(deliveries).await;
 }
 
+/// Wakes a database and connects to it. If its server turns out to have just ended, this waits for the next one.
+async fn connect(
+    workers: &Arc<Workers>,
+    slot: &Arc<Slot>,
+    record: &Record,
+    user: &str,
+) -> Result<(Awake, TcpStream), Refusal> {
+    loop {
+        let awake = slot.wake(workers, record, Some(user)).await?;
+        let error = match awake.server().connect().await {
+            Ok(stream) => return Ok((awake, stream)),
+            Err(error) => error,
+        };
+        timeout(EXIT_WAIT_MAX, slot.until_stopping(&awake))
+            .await
+            .map_err(|_| unreachable(error))?;
+    }
+}
+
 /// A new connection to a server, which has been sent its first message.
 async fn forward(server: &Server, message: &[u8]) -> Result<TcpStream, Refusal> {
-    let unreachable = |error: io::Error| {
-        let message = format!("the database's server cannot be reached ({error}); connect again");
-        Refusal::new(code::CANNOT_CONNECT_NOW, message)
-    };
-    let mut stream = server.connect().await.map_err(unreachable)?;
+    begin(server.connect().await.map_err(unreachable)?, message).await
+}
+
+async fn begin(mut stream: TcpStream, message: &[u8]) -> Result<TcpStream, Refusal> {
     services::keep_alive(&stream);
     stream.write_all(message).await.map_err(unreachable)?;
     Ok(stream)
+}
+
+fn unreachable(error: io::Error) -> Refusal {
+    let message = format!("the database's server cannot be reached ({error}); connect again");
+    Refusal::new(code::CANNOT_CONNECT_NOW, message)
 }
 
 struct Client {
@@ -189,17 +216,17 @@ impl Client {
         let _place = slot.admit()?;
         let woken = tokio::select! {
             biased;
-            woken = timeout(WAKE_TIME_MAX, slot.wake(workers, record, Some(user))) => woken,
+            woken = timeout(WAKE_TIME_MAX, connect(workers, &slot, record, user)) => woken,
             () = self.until_closed() => return Ok(()),
         };
-        let mut awake = woken.map_err(|_| {
+        let (mut awake, server) = woken.map_err(|_| {
             let message = format!(
                 "the database {name} was not ready within {WAKE_TIME_MAX:?}; see \
                  `nilas logs {name}`, and connect again"
             );
             Refusal::new(code::CANNOT_CONNECT_NOW, message)
         })??;
-        let server = forward(awake.server(), &self.message).await?;
+        let server = begin(server, &self.message).await?;
         // A revocation ends the sessions that Postgres lists, which a login in progress is not among.
         let is_allowed = || logins::exists(workers, record, user);
         awake.used_at = relay::run(&mut *self.stream, server, is_allowed).await?;

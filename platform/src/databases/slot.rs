@@ -104,6 +104,13 @@ impl Slot {
         let _ = self.state.subscribe().wait_for(condition).await;
     }
 
+    /// Waits until [`Self::wake`] no longer returns that server.
+    pub async fn until_stopping(&self, awake: &Awake) {
+        let is_same = |instance: &Arc<Instance>| Arc::ptr_eq(instance, &awake.instance);
+        self.until(|it| it.phase != Phase::Running || !it.instance.as_ref().is_some_and(is_same))
+            .await;
+    }
+
     /// Starts the server if necessary, and waits until it runs and has the role of `user`.
     pub async fn wake(
         self: &Arc<Self>,
