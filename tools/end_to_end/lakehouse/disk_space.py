@@ -21,7 +21,7 @@ def empty_folders_of_module(request: pytest.FixtureRequest, tmp_path_factory: py
     if request.session.testsfailed > failures:
         return
     for folder in set(base.iterdir()) - earlier:
-        if not folder.is_symlink():
+        if folder.is_dir() and not folder.is_symlink():
             shutil.rmtree(folder, ignore_errors=True)
             # Its name stays taken, so no two fixtures get the same path.
             folder.mkdir(exist_ok=True)
