@@ -20,7 +20,7 @@ from psycopg_pool import ConnectionPool
 
 from lakehouse import cli, pki, postgres, runs
 from lakehouse.cluster import WAIT_SECONDS_MAX, wait_until
-from lakehouse.databases import Database, streaming, wait_for_leader
+from lakehouse.databases import Database, parent_of, streaming, wait_for_leader
 from lakehouse.process import accepts, suspend
 from lakehouse.recorder import BINARIES, REPOSITORY
 from lakehouse.workers import Workers
@@ -314,12 +314,8 @@ def test_a_client_that_arrives_just_after_a_crash_waits_for_the_next_server(
     database = Database.create(workers.platform, crash)
     database.sql("CREATE TABLE kept AS SELECT 7")
     wait_until(lambda: database.status()["connections"] == 0, database.status)
-    parents = {}
-    for pid in database.processes():
-        with contextlib.suppress(OSError):
-            if found := re.search(r"\(postgres\) [RSD] (\d+)", pathlib.Path(f"/proc/{pid}/stat").read_text()):
-                parents[pid] = int(found[1])
-    [(server, supervisor)] = [(pid, parent) for pid, parent in parents.items() if parent and parent not in parents]
+    server = database.postmaster()
+    supervisor = parent_of(server)
     try:
         signal_and_await_state(supervisor, signal.SIGSTOP, "T")
         signal_and_await_state(server, signal.SIGKILL, "Z")

@@ -161,14 +161,6 @@ class Subject(Database):
     def directory(self) -> pathlib.Path:
         return self.volume / str(self.ledger()["generation"])
 
-    def postmaster(self) -> int:
-        for pid in self.processes():
-            with contextlib.suppress(OSError):
-                parent = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1]
-                if _name(pid) == "postgres" and _name(int(parent)) != "postgres":
-                    return pid
-        raise AssertionError(f"{self.name} has no server")
-
     def kill(self) -> None:
         os.kill(self.postmaster(), signal.SIGKILL)
         self.wait_for("failed")
@@ -203,7 +195,3 @@ class Subject(Database):
 
 def new_name() -> str:
     return f"db_{secrets.token_hex(4)}"
-
-
-def _name(pid: int) -> str:
-    return pathlib.Path(f"/proc/{pid}/comm").read_text().strip()

@@ -67,6 +67,21 @@ class Database:
                     found.append(int(process.name))
         return sorted(found)
 
+    def postmaster(self) -> int:
+        for pid in self.processes():
+            with contextlib.suppress(OSError):
+                if _name(pid) == "postgres" and _name(parent_of(pid)) != "postgres":
+                    return pid
+        raise AssertionError(f"{self.name} has no server")
+
+
+def parent_of(pid: int) -> int:
+    return int(pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
+
+
+def _name(pid: int) -> str:
+    return pathlib.Path(f"/proc/{pid}/comm").read_text().strip()
+
 
 def wait_for_leader(platform: Service) -> None:
     """Waits until this process, or another one, serves the databases."""
