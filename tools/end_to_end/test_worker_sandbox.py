@@ -143,7 +143,7 @@ def test_files_and_privileges_are_confined(workers: Workers, user: str) -> None:
     for path in (shared, outside):
         path.write_text("text")
         path.chmod(0o666)
-    private = [outside, workers.folder / "nilas.toml", workers.secrets / "OTHER", next(workers.path.rglob("PG_VERSION"))]
+    private = [outside, workers.folder / "nilas.toml", workers.secrets / "OTHER", workers.path / "postgres/data/PG_VERSION"]
     private.append(workers.data / "lake/nilas/_nilas/catalog.json")
     body = f"""
         import json, multiprocessing
