@@ -286,7 +286,8 @@ def test_a_new_database_takes_no_commit_before_its_deployments_have_returned(lak
     commit(table)
     lake.platform.kill()
     lake.query.kill()
-    lake.postgres("DROP SCHEMA nilas CASCADE")
+    # Unlike DROP, this cannot deadlock with a statement that the killed platform has sent.
+    lake.postgres("ALTER SCHEMA nilas RENAME TO lost")
     lake.platform.start()
     with feed(lake.platform, "table=shop.restored") as take:
         snapshot = commit(lake.pyiceberg().load_table(table.name))

@@ -144,7 +144,8 @@ def test_deployments_return_paused_when_postgres_is_lost_even_if_recovery_is_int
         deploy(workers.platform, name).checked()
         workers.call(method, f"/v1/deployments/{name}{action}")
     with killed(workers):
-        workers.postgres("DROP SCHEMA nilas CASCADE")
+        # Unlike DROP, this cannot deadlock with a statement that the killed platform has sent.
+        workers.postgres("ALTER SCHEMA nilas RENAME TO lost")
         workers.query.kill()
     assert b"nilas-query does not respond" in deploy(workers.platform, "too-soon").body
     event = {"ce-specversion": "1.0", "ce-id": "1", "ce-source": "/test", "ce-type": "ping"}
