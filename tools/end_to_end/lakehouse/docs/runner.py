@@ -18,6 +18,7 @@ from .terminal import Terminal
 
 TUTORIAL = "docs/TUTORIAL.md"
 ADMIN_PORT = 9001
+SQL_PORT = 9003
 SECRET = "0123456789abcdef" * 4
 DIRECTORIES = ["/etc/nilas", "/run/nilas", "/run/secrets", "/var/cache/nilas", "/var/log/nilas"]
 NODE_FLAGS = f"""
@@ -114,8 +115,8 @@ def run_page(folder, text, variables, has_node=True):
                 errors.append(f"line {block.line}: {error}")
     if node:
         node.stop()
-    # A node that the page itself started and signalled may still be draining.
-    while not errors and accepts(ADMIN_PORT):
+    # A server that the page itself started and signalled may still be draining.
+    while not errors and (accepts(ADMIN_PORT) or accepts(SQL_PORT)):
         time.sleep(0.05)
     return {"errors": errors, "requests": requests}
 
