@@ -99,7 +99,7 @@ def test_a_rollback_returns_to_the_digest_even_if_the_record_is_the_same(workers
 
         # Three newer uses push the second image out of the cache, and its source has been overwritten.
         deploy("3")
-        cached = list(workers.path.glob("**/images/*/fetch.lock"))
+        cached = list(workers.path.glob("images/*/fetch.lock"))
         for path in cached:
             os.utime(path.parent, (0, 0))
         deploy("4")
