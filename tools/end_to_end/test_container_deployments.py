@@ -273,8 +273,10 @@ def test_a_log_is_masked_limited_and_exported_to_a_table_of_version_1(workers: W
     workers.sql("DROP TABLE IF EXISTS nilas_sys.logs")
     workers.sql(f"CREATE TABLE IF NOT EXISTS nilas_sys.logs ({columns}) WITH ('nilas.logs-version' = '1')")
     with Probe(workers, "chatty", 'secrets = ["API_KEY"]') as probe:
-        replica = probe.run(f"""
-            print(os.environ["API_KEY"], os.environ["NILAS_TOKEN"], "{Scoped.issue().bearer}", "nilas2.example.com")
+        probe.run(f'print(os.environ["API_KEY"], os.environ["NILAS_TOKEN"], "{Scoped.issue().bearer}", "nilas2.example.com")')
+        # runc copies standard output and standard error independently, so one can overtake the other.
+        probe.await_log("nilas2.example.com")
+        replica = probe.run("""
             os.write(2, b"\\xff\\0 \\\\u0000\\n" + b"x" * 70_000 + b"\\n" + b"line\\n" * 20_000)
             os.environ["NILAS_REPLICA"]""")
         probe.await_log("the rest of this minute is dropped")
