@@ -13,6 +13,7 @@ from lakehouse.workers import Workers, wait_for_postgres
 
 SERVER = """
 import http.server, os, threading, urllib.error, urllib.request
+from socket import SHUT_RDWR
 
 def push(socket, text):
     url = f"{os.environ['NILAS_PLATFORM_ENDPOINT']}/v1/sockets/{socket}"
@@ -30,6 +31,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.path == "/logged":
             os.write(1, f"{socket} {event}:{body.decode()}\\n".encode())
         if body == b"exit":
+            # The port could outlast this connection, and take the `close` event with it.
+            self.server.socket.shutdown(SHUT_RDWR)
             os._exit(1)
         self.send_response_only(403 if self.path == "/refused" or body == b"fail" else 200)
         if event == "open":
