@@ -30,6 +30,7 @@ COMMAND = ["sh", "-c", f"exec {SERVE}"]
 COUNT_STARTS = """#!/bin/sh
 cd "$NILAS_VOLUME"; echo started >> starts
 setsid sleep 600 &
+until grep -qx sleep /proc/$!/comm; do :; done
 busybox httpd -f -p "127.0.0.1:$PORT"; exit"""
 VICTIMS = ["child", "parent", "platform", "platform parent", "platform parent child"]
 
