@@ -9,6 +9,7 @@ import websockets.sync.client
 
 from lakehouse.cluster import WAIT_SECONDS_MAX
 from lakehouse.containers import AUTHORIZATION, Container
+from lakehouse.databases import wait_for_leader
 from lakehouse.workers import Workers, wait_for_postgres
 
 SERVER = """
@@ -59,6 +60,7 @@ READER = {"access_key": "reader", "secret_key": "the secret key of the reader", 
 @pytest.fixture(scope="module")
 def workers(tmp_path_factory):
     with Workers(tmp_path_factory.mktemp("sockets"), clients=[READER]) as started:
+        wait_for_leader(started.platform)
         yield started
 
 
@@ -202,6 +204,7 @@ def test_messages_and_queues_are_bounded(workers, chat):
 
 def test_sockets_close_when_their_access_or_the_platform_ends(tmp_path):
     with Workers(tmp_path) as workers:
+        wait_for_leader(workers.platform)
         site, kept = deploy(workers, "site", "public = true"), deploy(workers, "kept")
         with connect(site, authorization="none") as (anonymous, _), connect(site) as (known, _), connect(kept) as (last, _):
             deploy(workers, "site")
