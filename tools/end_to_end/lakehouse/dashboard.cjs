@@ -89,9 +89,10 @@ const steps = {
   async "shows the query rate, the hit ratios of its caches, and a query process that is gone"() {
     await sees("#query", /last minute[\d.]*[1-9][\d.K]*\/sRunning\d+Since start[1-9]/);
     await sees("#query-caches tr", /^table[1-9][\d.]*%/);
-    await page.route("**/admin/query?*", (route) => route.fulfill({ json: { url: "", error: "connection refused" } }), { times: 1 });
+    await page.route("**/admin/query?*", (route) => route.fulfill({ json: { url: "", error: "connection refused" } }));
     await page.clock.fastForward(5000);
     await sees("#query-caches", "connection refused");
+    await page.unroute("**/admin/query?*");
     await page.clock.fastForward(5000);
     await sees("#query", "Since start");
   },
