@@ -18,9 +18,9 @@ def demo(folder, *flags):
 
 def commands_that_mention(folder):
     found = []
-    for path in pathlib.Path("/proc").glob("[0-9]*/cmdline"):
+    for process in pathlib.Path("/proc").glob("[0-9]*"):
         try:
-            found.append(path.read_bytes())
+            found.append((process / "cmdline").read_bytes())
         except OSError:
             continue
     return [command for command in found if bytes(folder) in command]
