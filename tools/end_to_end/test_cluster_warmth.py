@@ -49,9 +49,7 @@ def assert_moved_warm(cluster, objects, proxy, before):
 @pytest.mark.parametrize("ring", RINGS)
 def test_keys_stay_warm_after_a_join_and_after_a_drain(ring, objects, proxy, tmp_path):
     with Cluster(proxy.endpoint, tmp_path, ring=ring) as cluster:
-        cluster.start("a")
-        drained = cluster.start("b", {"cluster.warm_window": "5s"})
-        cluster.form()
+        _, drained = cluster.form("a", "b")
         first = read_at_owners(cluster, objects)
 
         cluster.form("c")
@@ -64,6 +62,11 @@ def test_keys_stay_warm_after_a_join_and_after_a_drain(ring, objects, proxy, tmp
         _, moved = assert_moved_warm(cluster, objects, proxy, second)
         assert moved == [key for key in objects if second[key] == "b"]
 
+        # Another node shows the end of a drain, since the reads above could outlast a short window.
+        assert cluster.members.pop("b").stop() == 0
+        drained = cluster.start("d", {"cluster.warm_window": "1s"})
+        cluster.form()
+        nilas("cluster", "drain", admin(drained))
         wait_until(lambda: not drained.is_running(), cluster.describe)
         assert drained.stop() == 0
         wait_until(lambda: cluster["a"].states() == {"a": "active", "c": "active"}, cluster.describe)
