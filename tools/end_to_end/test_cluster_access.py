@@ -15,7 +15,7 @@ import requests
 from lakehouse.catalog_proxy import TABLES, CallerCatalog
 from lakehouse.client import put, target
 from lakehouse.cluster import KINDS, WAIT_SECONDS_MAX, Cluster, origin_bytes, under_load, wait_until
-from lakehouse.process import accepts, free_ports
+from lakehouse.process import free_ports
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.wire import Question, Wire
 from test_catalog_sessions import vended
@@ -87,7 +87,8 @@ def test_a_misconfigured_node_is_refused_and_both_sides_name_the_setting(reason,
         with refusing(cluster, reason, setting):
             name = "b" if reason == "duplicate" else "d"
             refused = other.start(name)
-            wait_until(lambda: setting in refused.text() and accepts(refused.admin_port), other.describe)
+            # The admin port has no metrics until the node has printed its addresses.
+            wait_until(lambda: setting in refused.text() and f"  cluster: {name} on " in refused.text(), other.describe)
             wait_until(lambda: refused.metric(REFUSALS, reason) >= 2, other.describe)
         assert refused.text().count(setting) == 1 and list(refused.states()) == [name], refused.text()
         assert [member["incarnation"] for member in cluster["a"].status()["members"]] == incarnations
