@@ -70,6 +70,7 @@ def test_a_stream_follows_the_primary_through_switchovers(origin, tmp_path, site
         node = cluster.start("a", {"wal": [archive.entry(primary, connection=hosts)]})
         for timeline in (2, 3):
             assert archive.wait_for_state(node, "streaming")["server"] == f"127.0.0.1:{primary.port}"
+            primary.wait_for_standby()
             shut_down(primary)
             demote(primary, standby)
             archive.wait_for(node, lambda status: (status["error"] or "").count("is a standby") == 2)

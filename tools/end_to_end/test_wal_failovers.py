@@ -116,6 +116,7 @@ class Run:
 
     def restart_node(self) -> None:
         """The standby turns to the archive meanwhile."""
+        self.primary.wait_for_standby("second")
         self.rng.choice([self.scene.node.kill, self.scene.node.stop])()
         seen = len(self.standby.text())
         self.primary.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_replication")

@@ -59,6 +59,7 @@ def test_a_standby_keeps_its_longer_copy_and_is_promoted_while_the_node_is_down(
     standby = start_standby(scene, primary, primary.base_backup())
     insert(primary, 1)
     scene.catch_up(primary)
+    primary.wait_for_standby()
     assert scene.node.stop() == 0
     primary.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
     wait_until(lambda: "The standby goes on" in standby.text(), standby.text)

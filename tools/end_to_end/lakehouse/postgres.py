@@ -176,6 +176,11 @@ class Postgres:
         # The checkpointer tells the backends that there is a standby. It has reloaded by the end of the second checkpoint.
         self.sql("CHECKPOINT", "CHECKPOINT")
 
+    def wait_for_standby(self, name: str = "walreceiver") -> None:
+        """Waits until a standby streams from this server. It accepts reads before it has connected."""
+        query = f"SELECT 1 FROM pg_stat_replication WHERE application_name = '{name}' AND state = 'streaming'"
+        wait_until(lambda: self.sql(query), self.text)
+
     def base_backup(self) -> pathlib.Path:
         """A backup that is consistent by itself. Servers that start from it have no synchronous standby."""
         backup = self.site.new_path("backup")
