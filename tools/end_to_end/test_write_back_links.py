@@ -89,6 +89,7 @@ def test_a_member_with_the_wrong_secret_is_not_ready(cluster, tmp_path):
 def test_a_silent_origin_delays_neither_written_back_puts_nor_cache_hits(cluster):
     node, cached, seconds = cluster["a"], f"outside-{PREFIX}cached", []
     node.write(cached, b"cached")
+    cluster.settle()
     assert node.read(cached) == b"cached"
     silence = {"fault": "delay", "ms": 30_000, "method": "GET", "prefix": f"/{OBJECT_BUCKET}/"}
     with cluster.faults(silence):
