@@ -126,7 +126,8 @@ class WriteBackCluster(Cluster):
 
     def wait_until_clean(self) -> None:
         """Waits until the background uploads have left nothing dirty or unresolved."""
-        self.wait_for(lambda report: not report["backlog"]["dirty_keys"] and not report["backlog"]["unresolved"])
+        # The backlog leaves out partitions that are moving.
+        self.wait_for(lambda it: not (it["unavailable_partitions"] or it["backlog"]["dirty_keys"] or it["backlog"]["unresolved"]))
 
     def total(self, metric: str, label: str = "") -> float:
         """The metric `nilas_write_back_{metric}`, summed over the running nodes."""
