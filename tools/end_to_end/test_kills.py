@@ -102,10 +102,12 @@ def complete_upload(node, key):
 
 WAYS = [put_object, delete_object, copy_object, complete_upload]
 LATE_MS = 700
+# All writers must start and be killed before the first gets its response.
+HELD_MS = 5000
 # How the answer is kept from a writer that waits for it.
 HELD = {
-    "the answer is held": {"fault": "delay", "ms": LATE_MS, "before": "answer"},
-    "the request is held": {"fault": "delay", "ms": LATE_MS, "before": "request"},
+    "the answer is held": {"fault": "delay", "ms": HELD_MS, "before": "answer"},
+    "the request is held": {"fault": "delay", "ms": HELD_MS, "before": "request"},
     "the answer never comes": {"fault": "stall"},
 }
 # How it is lost, so that nobody knows.
@@ -181,6 +183,7 @@ def test_a_writer_killed_before_its_answer_leaves_the_node_in_agreement_with_the
         proxy.play({"fault": "refuse"})
         until("the node knows", lambda: unknown_writes(node) == unknown + len(WAYS), WAIT_SECONDS_MAX)
     proxy.lift()
+    until("the held responses have arrived", lambda: node.stats()["origin"]["in_flight"] == 0, WAIT_SECONDS_MAX)
     until("the node has heard", lambda: are_done(node.endpoint, writes), WAIT_SECONDS_MAX)
     assert_agreement(node, writes)
 
