@@ -2,6 +2,7 @@
 
 import os
 import pathlib
+import signal
 import subprocess
 
 import pytest
@@ -50,7 +51,7 @@ def test_what_is_read_is_recorded_in_order_and_names_nothing(node, origin, tmp_p
     for number, key in enumerate(keys):
         put(origin, key, content(number, LENGTH))
     file = tmp_path / "trace.csv"
-    process = recording(node, file, "--seconds=4")
+    process = recording(node, file, "--seconds=300")
     client = Client(node.endpoint)
     # What was read before it had begun is not in it.
     until("it has begun", lambda: file.exists() and file.stat().st_size > 0, WAIT_SECONDS_MAX)
@@ -61,6 +62,7 @@ def test_what_is_read_is_recorded_in_order_and_names_nothing(node, origin, tmp_p
     other_file = tmp_path / "other.csv"
     status, told = finished(recording(node, other_file, "--seconds=1"))
     assert status == 1 and "another trace recording is in progress" in told, told
+    process.send_signal(signal.SIGINT)
     status, told = finished(process)
     assert status == 0 and "4 reads of 2 objects" in told, told
     lines = file.read_text().splitlines()
