@@ -288,7 +288,12 @@ def test_another_origins_content_is_not_served_and_one_line_says_so(proxy, origi
 def is_direct(node, path):
     """Whether the node has the file open with O_DIRECT."""
     for number in os.listdir(f"/proc/{node.pid}/fd"):
-        if os.readlink(f"/proc/{node.pid}/fd/{number}") == str(path):
+        try:
+            opened = os.readlink(f"/proc/{node.pid}/fd/{number}")
+        except FileNotFoundError:
+            # A connection that has closed since the listing.
+            continue
+        if opened == str(path):
             with open(f"/proc/{node.pid}/fdinfo/{number}", encoding="ascii") as facts:
                 flags = re.search(r"flags:\s*(\d+)", facts.read())[1]
             return bool(int(flags, 8) & os.O_DIRECT)

@@ -12,6 +12,7 @@ import xml.etree.ElementTree as xml
 import pytest
 
 from conftest import HAS_NODE
+from lakehouse.client import until
 from lakehouse.endpoint import REGION
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.wire import EMPTY_SHA256, sign_text
@@ -338,4 +339,5 @@ def test_connections_that_went_away_leave_nothing_open(node, stored):
         if number % 2:
             wire.sendall(Signature(node.endpoint).request()[: number * 3])
         wire.close()
-    assert settled() <= before + 2
+    # Half of limits.header_timeout, which would close leaked connections too.
+    until("the connections are closed", lambda: settled() <= before + 2, 5)
