@@ -193,6 +193,7 @@ def test_what_cannot_have_changed_is_served_after_a_restart_without_an_origin(de
         put(origin, f"{folder}/{key}", content(number, MIB + 5))
     with device.node() as node:
         before = read_all_ways(node, folder)
+        until("the device is read, so a stop flushes to it", lambda: is_recovered(node), WAIT_SECONDS_MAX)
         if ending == "kill":
             until("it is written", lambda: node.stats()["disk"]["written_bytes"] > len(IMMUTABLE) * MIB, WAIT_SECONDS_MAX)
             until_nothing_is_written(node)

@@ -224,6 +224,7 @@ def test_what_a_catalog_vouched_for_outlives_the_node_as_long_as_nobody_says_oth
         with device.node(catalogs=[settings]) as node:
             wait_until_warm(node, {name: table.metadata_location})
             assert get(node, key) == body
+            until("the device is read, so a stop flushes to it", lambda: is_recovered(node), 30)
         proxy.play({"fault": "refuse"})
         try:
             with device.node(catalogs=[down]) as node:
