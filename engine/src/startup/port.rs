@@ -5,18 +5,12 @@ use std::io::{Error, ErrorKind};
 use std::net::SocketAddr;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{self, UnixDatagram};
-use std::sync::mpsc;
-use std::time::Duration;
 
+use nilas_base::ReleaseWait;
 use nilas_shards::Finding;
 use tokio::net::TcpSocket;
 
 use super::fatal;
-
-/// A node that was killed keeps its addresses until the kernel has taken its rings apart, some milliseconds after it
-/// has gone: so often is an address tried that is in use, and so long apart.
-const TRIES_MAX: u32 = 40;
-const TRY_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Tries to bind `address`, which `key` sets, and `flag` changes.
 pub(super) fn probe(key: &str, flag: &str, address: SocketAddr) -> Result<(), Finding> {
@@ -53,16 +47,7 @@ fn lock(address: SocketAddr) -> Result<Option<UnixDatagram>, Error> {
 }
 
 fn retry<T>(attempt: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
-    let mut tries = 1;
-    loop {
-        match attempt() {
-            Err(error) if error.kind() == ErrorKind::AddrInUse && tries < TRIES_MAX => {
-                tries += 1;
-                pause(TRY_INTERVAL);
-            }
-            ended => return ended,
-        }
-    }
+    ReleaseWait::SOCKET.retry(attempt, |error| error.kind() == ErrorKind::AddrInUse)
 }
 
 /// Binds without listening: a client that waits for the node would be accepted, and then reset.
@@ -71,12 +56,6 @@ fn bind(address: SocketAddr) -> Result<TcpSocket, Error> {
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     Ok(socket)
-}
-
-fn pause(time: Duration) {
-    let (_sender, receiver) = mpsc::channel::<()>();
-    // Nobody sends: it is the time that is waited for.
-    let _ = receiver.recv_timeout(time);
 }
 
 fn finding(key: &str, flag: &str, address: SocketAddr, error: &Error) -> Finding {
@@ -108,6 +87,7 @@ fn finding(key: &str, flag: &str, address: SocketAddr, error: &Error) -> Finding
 #[cfg(test)]
 mod tests {
     use std::net::{TcpListener, TcpStream};
+    use std::time::Duration;
 
     use super::*;
 
@@ -129,7 +109,7 @@ mod tests {
         let holder = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
         let address = holder.local_addr().expect("it is bound");
         let holding = std::thread::spawn(move || {
-            pause(3 * TRY_INTERVAL);
+            std::thread::park_timeout(Duration::from_millis(75));
             drop(holder);
         });
         probe("server.listen", "--listen", address).expect("it is free by then");

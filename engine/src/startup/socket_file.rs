@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use nilas_base::ReleaseWait;
 use nilas_config::UnixSocketConfig;
 use nilas_shards::{bind_unix, unix_path_is_served};
 
@@ -73,12 +74,20 @@ impl SocketFileError {
 
 /// Looks whether `path` could be listened on; changes nothing.
 pub fn look(path: &Path) -> Result<(), SocketFileError> {
-    open_folder(path).and_then(|_| is_left_behind(path)).map(drop)
+    open_folder(path).and_then(|_| retry(|| is_left_behind(path))).map(drop)
+}
+
+fn retry<T>(attempt: impl Fn() -> Result<T, SocketFileError>) -> Result<T, SocketFileError> {
+    ReleaseWait::SOCKET.retry(attempt, |error| matches!(error, SocketFileError::InUse))
 }
 
 impl SocketFile {
     /// Listens on a path, replacing what a dead node left there.
     pub fn claim(config: &UnixSocketConfig) -> Result<SocketFile, SocketFileError> {
+        retry(|| SocketFile::try_claim(config))
+    }
+
+    fn try_claim(config: &UnixSocketConfig) -> Result<SocketFile, SocketFileError> {
         let path = config.path.clone();
         let folder = open_folder(&path)?;
         // Held until the socket listens: of two starts at once the second finds the first one serving.
@@ -223,7 +232,8 @@ mod tests {
             let (_folder, path) = place();
             drop(UnixListener::bind(&path).expect("nothing is there"));
             let claims = std::thread::scope(|scope| {
-                let starts = [(); 2].map(|()| scope.spawn(|| SocketFile::claim(&config(&path))));
+                let starts =
+                    [(); 2].map(|()| scope.spawn(|| SocketFile::try_claim(&config(&path))));
                 starts.map(|start| start.join().expect("it does not panic"))
             });
             assert_eq!(claims.iter().filter(|claim| claim.is_ok()).count(), 1, "{claims:?}");

@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use nilas_base::ReleaseWait;
 use nilas_shards::device::FILE_NAME;
 use nilas_shards::disk::{
     AREAS_MAX, Area, AreaPlace, PAGE_BYTES, ScanFault, Superblock, Unreadable,
@@ -61,17 +62,14 @@ impl CacheDevice {
     pub(super) fn open(path: &Path, sharing: Sharing) -> Result<CacheDevice, String> {
         let (path, is_block_device) = find(path)?;
         let failed = |error: io::Error| failure(&path, &error);
-        let exclusive = match (sharing, is_block_device) {
-            (Sharing::Alone, true) => libc::O_EXCL,
-            _ => 0,
+        let opened = match sharing {
+            Sharing::Shared => open_direct(&path, 0),
+            Sharing::Alone => ReleaseWait::FILE.retry(
+                || open_locked(&path, is_block_device),
+                |error| error.kind() == ErrorKind::ResourceBusy,
+            ),
         };
-        let file = open_direct(&path, exclusive).map_err(failed)?;
-        if sharing == Sharing::Alone {
-            file.try_lock().map_err(|error| match error {
-                TryLockError::WouldBlock => failure(&path, &ErrorKind::ResourceBusy.into()),
-                TryLockError::Error(error) => failed(error),
-            })?;
-        }
+        let file = opened.map_err(failed)?;
         let bytes = (&file).seek(SeekFrom::End(0)).map_err(failed)?;
         let (superblock, copies) = read_superblock(&file)
             .map_err(|why| format!("{} has no valid superblock: {why}", path.display()))?;
@@ -130,6 +128,15 @@ fn failure(path: &Path, error: &io::Error) -> String {
              use `nilas inspect`, which works while it runs"
         ),
         _ => format!("{path} cannot be read: {error}"),
+    }
+}
+
+fn open_locked(path: &Path, is_block_device: bool) -> io::Result<File> {
+    let file = open_direct(path, if is_block_device { libc::O_EXCL } else { 0 })?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(ErrorKind::ResourceBusy.into()),
+        Err(TryLockError::Error(error)) => Err(error),
     }
 }
 

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 
+use nilas_base::ReleaseWait;
 use nilas_engine::catalog::{CatalogSettings, ProofSource};
 use nilas_engine::config::{Config, SettingId, Source};
 use tokio::net::TcpSocket;
@@ -49,7 +50,8 @@ impl Ports {
                 Some(first) => address.set_port(first + offset),
                 None => {}
             }
-            Port::reserve(setting, address).map_err(|error| {
+            let is_in_use = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
+            ReleaseWait::SOCKET.retry(|| Port::reserve(setting, address), is_in_use).map_err(|error| {
                 format!(
                     "cannot listen on {address} ({setting}): {error}; choose other ports with --port N, or free ones with --port 0"
                 )

@@ -5,8 +5,8 @@ use std::fs::{File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
+use nilas_base::ReleaseWait;
 use rustix::fs::{Access, OFlags};
 
 use super::problem::{Problem, failed};
@@ -15,9 +15,6 @@ use super::problem::{Problem, failed};
 pub const STORE_FILE_NAME: &str = "nilas.store";
 /// The store holds objects, so only this user may read it.
 const FILE_MODE: u32 = 0o600;
-/// The kernel closes the files of a killed process's ring some time after its exit, so a lock is retried for 5 s.
-const LOCK_RETRIES_MAX: u32 = 100;
-const LOCK_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Where the store is.
 pub(super) struct Target {
@@ -93,13 +90,7 @@ impl Target {
         if self.is_device {
             options.custom_flags(OFlags::EXCL.bits().cast_signed());
         }
-        for _ in 0..LOCK_RETRIES_MAX {
-            match self.try_open(options) {
-                Err(Problem::InUse) => std::thread::park_timeout(LOCK_RETRY_PAUSE),
-                result => return result,
-            }
-        }
-        Err(Problem::InUse)
+        ReleaseWait::FILE.retry(|| self.try_open(options), |it| matches!(it, Problem::InUse))
     }
 
     fn try_open(&self, options: &OpenOptions) -> Result<File, Problem> {

@@ -5,15 +5,12 @@ use std::fs::{File, FileType, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+
+use nilas_base::ReleaseWait;
 
 use super::error::failed;
 use super::{DeviceError, DeviceProblem};
 use crate::sys;
-
-/// How often a device in use is looked at again, and how long between: two seconds in all.
-const IN_USE_LOOKS_MAX: u32 = 40;
-const IN_USE_PAUSE: Duration = Duration::from_millis(50);
 
 /// The cache's file in its directory.
 pub const FILE_NAME: &str = "nilas.cache";
@@ -91,21 +88,12 @@ impl Target {
         File::open(&self.path).map_err(problem_of_opening)
     }
 
-    /// Waits for a moment while it is in use: the kernel lets go of what a ring of a killed process had open some time
-    /// after that process has gone, and whoever starts it anew at once would be refused.
     fn open_with(&self, options: &mut OpenOptions) -> Result<File, DeviceProblem> {
         options.read(true).write(true).truncate(false).mode(FILE_MODE);
         if self.kind == Kind::BlockDevice {
             options.custom_flags(libc::O_EXCL);
         }
-        let mut looks = 0;
-        loop {
-            match self.open_once(options) {
-                Err(DeviceProblem::InUse) if looks < IN_USE_LOOKS_MAX => looks += 1,
-                opened => return opened,
-            }
-            std::thread::park_timeout(IN_USE_PAUSE);
-        }
+        ReleaseWait::FILE.retry(|| self.open_once(options), |it| matches!(it, DeviceProblem::InUse))
     }
 
     fn open_once(&self, options: &OpenOptions) -> Result<File, DeviceProblem> {
