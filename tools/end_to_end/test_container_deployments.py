@@ -286,6 +286,18 @@ def test_a_log_is_masked_limited_and_exported_to_a_table_of_version_1(workers: W
     assert printed == ["*** *** *** nilas2.example.com", "\ufffd\ufffd \\u0000", "x" * 65536 + " [truncated]"] + ["line"] * 4997
 
 
+def test_standard_error_does_not_split_a_secret_on_standard_output(workers: Workers) -> None:
+    workers.secret("API_KEY", "sword fish")
+    with Probe(workers, "interleaved", 'secrets = ["API_KEY"]') as probe:
+        probe.run('os.write(1, b"started\\nthe key is sword")')
+        probe.await_log("started")
+        probe.run('os.write(2, b"a warning\\n")')
+        probe.await_log("a warning")
+        probe.run('os.write(1, b" fish, and no other\\n")')
+        probe.await_log("and no other")
+        assert "the key is ***, and no other" in probe.log()
+
+
 def test_a_replica_starts_renews_and_logs_while_postgres_is_down(workers: Workers) -> None:
     assert workers.server
     with Probe(workers, "patient", 'grants.read = ["shop.granted"]') as probe:
@@ -302,7 +314,7 @@ def test_a_replica_starts_renews_and_logs_while_postgres_is_down(workers: Worker
 def test_a_container_is_not_paused_when_postgres_is_lost(workers: Workers) -> None:
     with Probe(workers, "survivor", 'grants.queues = ["kept"]') as probe:
         workers.platform.kill()
-        workers.postgres("DROP SCHEMA nilas CASCADE")
+        workers.postgres("ALTER SCHEMA nilas RENAME TO lost")
         workers.restart()
         probe.wait_until(lambda: accepts(workers.platform.gateway_port))
         assert probe.run("client.queue('kept').send([1])\nTrue") is True

@@ -17,6 +17,7 @@ mod directory;
 mod handle;
 mod home;
 mod network;
+mod output;
 mod parent;
 mod plan;
 mod ports;

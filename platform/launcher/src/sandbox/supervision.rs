@@ -12,8 +12,8 @@ use rustix::io::retry_on_intr;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, set_child_subreaper, wait};
 use tokio::time::Instant;
 
-use super::Plan;
 use super::processes::{self, Process};
+use super::{Plan, output};
 
 /// `runc kill` fails while the container is being created, so it is repeated.
 const KILL_INTERVAL: Duration = Duration::from_millis(200);
@@ -59,7 +59,12 @@ impl<'a> Supervision<'a> {
 
     pub(super) fn run(&mut self, mut command: Command, input: &str) -> io::Result<ExitStatus> {
         let directory = &self.plan.directory;
-        let mut child = directory.spawn(command.stdin(Stdio::piped()).stderr(io::stdout()))?;
+        match self.plan.isolation {
+            Some(_) => command.stdout(Stdio::piped()).stderr(Stdio::piped()),
+            None => command.stderr(io::stdout()),
+        };
+        let mut child = directory.spawn(command.stdin(Stdio::piped()))?;
+        let copiers = output::merge(&mut child);
         self.has_children = true;
         let (mut stdin, input) = (child.stdin.take().expect("it is piped"), input.to_owned());
         // The handle holds the thread's result, and so keeps the pipe open.
@@ -80,6 +85,10 @@ impl<'a> Supervision<'a> {
                 kill_descendants(std::process::id());
                 self.receive(KILL_INTERVAL);
             }
+        }
+        for copier in copiers {
+            // It fails if the launcher has gone.
+            let _ = copier.join();
         }
         self.status.take().ok_or_else(|| io::Error::other("its exit status was lost"))
     }
