@@ -124,9 +124,6 @@ def test_a_copy_has_all_tables_and_runs_beside_its_original(tmp_path):
         up.catalog().create_namespace(("shop", "a.b"))
         odd = up.catalog().create_table(("shop", "a.b", "c/d é"), up.catalog().load_table("shop.t").schema())
         up.nilas("deployments")
-        started = descendants(up.child.pid)
-    # If its last checkpoint is slow, Postgres ends after the platform, and removes files as it does.
-    wait("no process is left", lambda: not started.keys() & processes().keys())
     configuration = (up.directory / "nilas.toml").read_bytes()
     moved = tmp_path / "it's a copy"
     subprocess.run(["cp", "-r", up.directory, moved], check=True)

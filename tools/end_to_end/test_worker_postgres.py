@@ -9,7 +9,7 @@ import time
 import pytest
 
 from lakehouse import pki
-from lakehouse.cluster import wait_until
+from lakehouse.cluster import WAIT_SECONDS_MAX, wait_until
 from lakehouse.postgres import Site
 from lakehouse.workers import Gate, Workers, wait_for_postgres
 
@@ -39,6 +39,16 @@ def unavailable(platform):
     response = platform.request("POST", "/v1/events", EVENT)
     assert response.status == 503
     return response.json()["message"]
+
+
+def test_a_managed_server_with_a_slow_checkpoint_ends_before_the_platform(tmp_path):
+    with Workers(tmp_path, KEYS) as workers:
+        workers.deploy_script("empty")
+        os.kill(int(workers.postgres("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")), signal.SIGSTOP)
+        assert workers.platform.child.stop(WAIT_SECONDS_MAX) == 0
+        assert not (workers.path / "postgres/data/postmaster.pid").exists()
+        workers.restart()
+        assert_a_job_runs(workers)
 
 
 def test_a_managed_server_is_restarted_dies_with_the_platform_and_can_be_copied(tmp_path):

@@ -170,9 +170,18 @@ impl Server {
     }
 
     /// Shuts it down cleanly, closing its connections.
-    pub async fn stop(mut self) -> io::Result<()> {
+    pub async fn stop(&mut self) -> io::Result<()> {
+        self.end_with(Signal::INT).await
+    }
+
+    /// Shuts it down without a checkpoint. It recovers from its log at the next start.
+    pub async fn abort(&mut self) -> io::Result<()> {
+        self.end_with(Signal::QUIT).await
+    }
+
+    async fn end_with(&mut self, signal: Signal) -> io::Result<()> {
         if let Some(pid) = self.child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-            kill_process(pid, Signal::INT)?;
+            kill_process(pid, signal)?;
         }
         self.wait().await
     }

@@ -9,8 +9,10 @@ use super::{Database, Status};
 
 const RESTART_MIN: Duration = Duration::from_millis(100);
 const RESTART_MAX: Duration = Duration::from_secs(10);
-/// After this the server is left to end with the process, and recovers from its log at the next start.
+/// After this the server is aborted, and recovers from its log at the next start.
 const STOP_MAX: Duration = Duration::from_secs(3);
+/// Postgres itself kills those of its processes that ignore an abort for 5 seconds.
+const ABORT_MAX: Duration = Duration::from_secs(15);
 
 /// Starts the server whenever it is not running, also if it is installed only later. The caller owns `server`, so that
 /// it can cancel this function and then stop the server cleanly.
@@ -45,9 +47,11 @@ pub(super) fn cannot_start(error: &std::io::Error) -> String {
     format!("the managed Postgres cannot start: {error}")
 }
 
+/// Waits for the server to end, so that the directory of a stopped platform can be copied.
 pub(super) async fn stop(server: Option<Server>) {
-    let Some(server) = server else { return };
+    let Some(mut server) = server else { return };
     if !matches!(tokio::time::timeout(STOP_MAX, server.stop()).await, Ok(Ok(()))) {
         tracing::warn!("the managed Postgres did not stop cleanly, and recovers at the next start");
+        let _ = tokio::time::timeout(ABORT_MAX, server.abort()).await;
     }
 }
