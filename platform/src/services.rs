@@ -26,6 +26,8 @@ use crate::workers::Workers;
 pub const TOPIC: &str = "revisions";
 /// With Linux's nine probes, a client that has vanished is noticed after 150 seconds.
 const KEEPALIVE: Duration = Duration::from_secs(15);
+/// How long a request waits for a process that has just started to be elected.
+const ELECTION_WAIT_MAX: Duration = Duration::from_secs(10);
 /// No term begins while the previous one is ending, or at shutdown.
 const TERM_WAIT_MAX: Duration = Duration::from_secs(2);
 const BIND_RETRY: Duration = Duration::from_millis(200);
@@ -39,6 +41,8 @@ pub type Revisions = Arc<BTreeMap<String, Arc<Revision>>>;
 pub struct Services {
     revisions: watch::Sender<Revisions>,
     is_loaded: watch::Sender<bool>,
+    /// Whether the first round of the election is over, whatever its outcome.
+    has_campaigned: watch::Sender<bool>,
     is_elected: watch::Sender<bool>,
     is_leading: watch::Sender<bool>,
     stopping: CancellationToken,
@@ -61,6 +65,7 @@ impl Services {
 
     /// Waits until an elected process has opened its ports, which it does only after its first [`Self::refresh`].
     pub async fn await_term(&self) {
+        let _ = tokio::time::timeout(ELECTION_WAIT_MAX, until(&self.has_campaigned, true)).await;
         if *self.is_elected.borrow() {
             let _ = tokio::time::timeout(TERM_WAIT_MAX, until(&self.is_leading, true)).await;
         }

@@ -9,7 +9,6 @@ import pytest
 
 from lakehouse import postgres
 from lakehouse.containers import Container, response_of
-from lakehouse.databases import wait_for_leader
 from lakehouse.workers import Workers, wait_for_postgres
 
 ALLOCATION = "4GiB"
@@ -196,7 +195,6 @@ http.server.HTTPServer((os.environ["HOST"], int(os.environ["PORT"])), http.serve
 
 def test_a_stopping_platform_serves_its_api_until_the_replicas_have_ended(tmp_path: pathlib.Path) -> None:
     with Workers(tmp_path) as workers:
-        wait_for_leader(workers.platform)
         workers.deploy('name = "saver"\nkind = "container"\nmain = "server.py"', {"server.py": SAVES_AT_SIGTERM})
         assert Container(workers.platform, "saver").request().status == 200
         assert workers.platform.stop() == 0

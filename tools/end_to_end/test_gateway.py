@@ -16,7 +16,6 @@ import websockets.sync.server
 from lakehouse import pki
 from lakehouse.cluster import WAIT_SECONDS_MAX, wait_until
 from lakehouse.containers import AUTHORIZATION, Container, response_of
-from lakehouse.databases import wait_for_leader
 from lakehouse.process import accepts
 from lakehouse.workers import Workers
 
@@ -94,7 +93,6 @@ class Relayed(Container):
 @pytest.fixture(scope="module")
 def workers(tmp_path_factory):
     with Workers(tmp_path_factory.mktemp("gateway"), {"limits.keep_alive_idle": "5s"}) as started:
-        wait_for_leader(started.platform)
         yield started
 
 

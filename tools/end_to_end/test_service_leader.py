@@ -49,6 +49,17 @@ def test_the_leader_outlasts_postgres_and_resigns_only_when_it_is_replaced(tmp_p
         assert api.get()["instance"] != instance
 
 
+def test_the_gateway_listens_when_a_deploy_returns_even_if_the_election_is_slow(tmp_path, server):
+    with Workers(tmp_path, server=server) as workers:
+        workers.platform.stop()
+        wait_until(lambda: not workers.postgres(f"SELECT 1 {HOLDER}"), server.text)
+        workers.postgres("CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(3); RETURN NULL; END'")
+        workers.postgres("CREATE TRIGGER slow AFTER UPDATE ON leader EXECUTE FUNCTION slow()")
+        workers.restart()
+        workers.deploy('name = "api"\nkind = "container"\nmain = "server.py"', {"server.py": "pass"})
+        assert accepts(workers.platform.gateway_port)
+
+
 @pytest.mark.parametrize("limit", [{"platform.memory_max": "300MiB"}, {"platform.cpu_max": 1.5}], ids=str)
 def test_runs_and_containers_wait_for_each_other(tmp_path, limit):
     with Workers(tmp_path, limit) as workers, Gate(workers) as gate:

@@ -36,8 +36,14 @@ pub(super) async fn campaign(workers: &Workers) -> Infallible {
         if let Err(error) = hold_lock(workers, &id).await {
             tracing::debug!("the election of a leader starts again: {error}");
         }
-        sleep(POLL_INTERVAL).await;
+        pause(workers).await;
     }
+}
+
+/// Ends a round that was lost or failed.
+async fn pause(workers: &Workers) {
+    workers.services.has_campaigned.send_replace(true);
+    sleep(POLL_INTERVAL).await;
 }
 
 /// The URL of the process that was last elected. In a managed Postgres it must still be connected, since the row may
@@ -54,6 +60,7 @@ async fn hold_lock(workers: &Workers, id: &str) -> Result<()> {
     let hold = async {
         take_lock(workers, &client, id).await?;
         workers.services.is_elected.send_replace(true);
+        workers.services.has_campaigned.send_replace(true);
         std::future::pending().await
     };
     tokio::select! {
@@ -90,7 +97,7 @@ async fn take_lock(workers: &Workers, client: &Client, id: &str) -> Result<()> {
         } else {
             free_since = None;
         }
-        sleep(POLL_INTERVAL).await;
+        pause(workers).await;
     }
 }
 

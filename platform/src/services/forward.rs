@@ -10,14 +10,12 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 
-use super::{election, until};
+use super::{ELECTION_WAIT_MAX, election, until};
 use crate::error::{ErrorKind, Result};
 use crate::workers::{Workers, request};
 
 /// Marks a forwarded request, so that it cannot circle.
 const FORWARDED: &str = "x-nilas-forwarded";
-/// How long a request waits for a process that has just started to be elected.
-const ELECTION_WAIT_MAX: Duration = Duration::from_secs(10);
 /// A restore can take hours, so a request has no time limit while the leader passes health checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const FAILED_CHECKS_MAX: usize = 3;
