@@ -9,12 +9,10 @@ import websockets.sync.client
 
 from lakehouse.cluster import WAIT_SECONDS_MAX
 from lakehouse.containers import AUTHORIZATION, Container
-from lakehouse.databases import wait_for_leader
 from lakehouse.workers import Workers, wait_for_postgres
 
 SERVER = """
 import http.server, os, threading, urllib.error, urllib.request
-from socket import SHUT_RDWR
 
 def push(socket, text):
     url = f"{os.environ['NILAS_PLATFORM_ENDPOINT']}/v1/sockets/{socket}"
@@ -23,7 +21,7 @@ def push(socket, text):
     except urllib.error.HTTPError as error:
         return error.code
 
-active, pair = set(), threading.Barrier(2)
+active, unanswered, pair = set(), set(), threading.Barrier(2)
 
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
@@ -31,9 +29,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers["Content-Length"]))
         if self.path == "/logged":
             os.write(1, f"{socket} {event}:{body.decode()}\\n".encode())
+        if (self.path, event) == ("/drops-close", "close"):
+            if socket not in unanswered:
+                return unanswered.add(socket)
+            os.write(1, f"{socket} close was repeated\\n".encode())
         if body == b"exit":
-            # The port could outlast this connection, and take the `close` event with it.
-            self.server.socket.shutdown(SHUT_RDWR)
             os._exit(1)
         self.send_response_only(403 if self.path == "/refused" or body == b"fail" else 200)
         if event == "open":
@@ -60,7 +60,6 @@ READER = {"access_key": "reader", "secret_key": "the secret key of the reader", 
 @pytest.fixture(scope="module")
 def workers(tmp_path_factory):
     with Workers(tmp_path_factory.mktemp("sockets"), clients=[READER]) as started:
-        wait_for_leader(started.platform)
         yield started
 
 
@@ -144,6 +143,12 @@ def test_a_message_that_fails_closes_the_socket_and_none_is_skipped_or_repeated(
     assert events_of(chat, identity) == ["open:", "message:before", f"message:{message}", "close:"]
 
 
+def test_a_close_without_a_response_is_repeated(chat):
+    with connect(chat, "/drops-close") as (_, identity):
+        pass
+    chat.await_log(f"{identity} close was repeated")
+
+
 def test_a_message_waits_while_the_container_is_paused(workers):
     paused = deploy(workers, "paused")
     with connect(paused) as (client, _):
@@ -204,7 +209,6 @@ def test_messages_and_queues_are_bounded(workers, chat):
 
 def test_sockets_close_when_their_access_or_the_platform_ends(tmp_path):
     with Workers(tmp_path) as workers:
-        wait_for_leader(workers.platform)
         site, kept = deploy(workers, "site", "public = true"), deploy(workers, "kept")
         with connect(site, authorization="none") as (anonymous, _), connect(site) as (known, _), connect(kept) as (last, _):
             deploy(workers, "site")

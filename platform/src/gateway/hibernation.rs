@@ -40,6 +40,7 @@ const READ_BUFFER_BYTES: usize = 4 << 10;
 /// How long an event waits for a replica, a replica may take for an event, and a client for a message.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const CLOSE_POSTS_MAX: usize = 3;
 /// How long a client has to confirm that the socket closes.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(2);
 /// RFC 6455, section 5.5.
@@ -166,20 +167,34 @@ impl Socket {
                 registration.outbox.send(reply).await;
             }
             let Some(message) = inbox.next().await else { return Ok(()) };
-            reply = Box::pin(self.exchange("message", message)).await?;
+            reply = Box::pin(self.exchange(message)).await?;
         }
     }
 
     async fn report_close(&self) {
-        if let Err(error) = Box::pin(self.exchange("close", EMPTY)).await {
+        if let Err(error) = Box::pin(self.post_close()).await {
             tracing::debug!("a container was not told that a socket has closed: {error}");
         }
     }
 
-    async fn exchange(&self, event: &'static str, payload: Payload) -> Result<Payload> {
+    /// Repeats the event if it gets no response. A replica whose crash has closed the socket may still accept connections.
+    async fn post_close(&self) -> Result<Payload> {
         let deadline = Instant::now() + WAIT_MAX;
         let _permit = self.await_turn().await;
-        let response = self.post(self.acquire(deadline).await?, event, payload).await?;
+        let mut posts = 1;
+        loop {
+            match self.post(self.acquire(deadline).await?, "close", EMPTY).await {
+                Err(_) if posts < CLOSE_POSTS_MAX && Instant::now() < deadline => posts += 1,
+                response => return self.payload_of(response?).await,
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn exchange(&self, message: Payload) -> Result<Payload> {
+        let deadline = Instant::now() + WAIT_MAX;
+        let _permit = self.await_turn().await;
+        let response = self.post(self.acquire(deadline).await?, "message", message).await?;
         if !response.status().is_success() {
             return Err(self.target.failed(&format!("responded with {}", response.status())));
         }
