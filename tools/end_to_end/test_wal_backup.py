@@ -11,6 +11,7 @@ import zstandard
 from lakehouse.cli import environment
 from lakehouse.cluster import wait_until
 from lakehouse.postgres import COMMITS_TABLE, Postgres
+from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.selection import sizes
 from lakehouse.wal import STREAM, flipped
 from test_wal import ABORTED, KEEP_WAL, OUTAGE, VERSIONS, scene, version, write_wal  # noqa: F401
@@ -129,6 +130,18 @@ def test_any_damage_fails_verify_and_the_recovery_that_needs_the_file(scene, sam
                     refusal(scene, "--archive-only", **direct)
     server, _ = archive.build(scene.site, scene.node, "--archive-only", **direct)
     assert set(server.start(environment=direct["env"]).commits()) == {1, 2, 3}
+
+
+@VERSIONS
+def test_verify_waits_for_a_checksum_that_the_origin_is_slow_to_store(scene):
+    primary, archive = scene.stream(), scene.archive
+    commit(primary, 1)
+    name = primary.sql("SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
+    slow = {"fault": "delay", "ms": 2000, "method": "PUT", "prefix": f"/{OBJECT_BUCKET}/{archive.prefix}/{name}.checksum"}
+    with scene.cluster.faults(slow):
+        scene.complete_segments(primary)
+        archive.command(scene.node, "verify")
+    assert f"{name}.checksum" in archive.objects()
 
 
 @VERSIONS

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use nilas_base::counted;
-use nilas_engine::wal::archive::{Location, MARKER_NAME, Marker, checked_file};
+use nilas_engine::wal::archive::{Location, MARKER_NAME, Marker, checked_file, checksum_name};
 use nilas_engine::wal::name::{FileName, Lsn, Segment};
 use serde_json::json;
 
@@ -15,6 +15,7 @@ use super::backup::{Catalog, Manifest, check_part};
 use super::bucket::{Archive, Source};
 use super::file::{File, Stored};
 use super::index::Index;
+use super::now;
 use crate::exit::{Exit, Failure, Report};
 use crate::object::EndpointArguments;
 use crate::output::{Style, escape, json_text};
@@ -22,6 +23,8 @@ use crate::output::{Style, escape, json_text};
 const READS_IN_FLIGHT_MAX: usize = 4;
 /// The pause before the second look. A checksum follows its file by one request.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
+/// That request can be slow or repeated, so the pause lasts until a file without a checksum is this old.
+const CHECKSUM_DELAY_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Args)]
 pub(crate) struct VerifyArguments {
@@ -49,6 +52,8 @@ struct Results {
     sound: BTreeSet<String>,
     suspect: BTreeSet<String>,
     backups: usize,
+    /// How much longer a stream may need for the checksums of its newest files.
+    checksum_wait: Duration,
 }
 
 impl VerifyArguments {
@@ -59,7 +64,7 @@ impl VerifyArguments {
         let mut results = Results::default();
         let mut problems = self.look(&archive, &marker, &mut results, true).await?;
         if !problems.is_empty() {
-            tokio::time::sleep(SETTLE_TIME).await;
+            tokio::time::sleep(SETTLE_TIME.max(results.checksum_wait)).await;
             problems = self.look(&archive, &marker, &mut results, false).await?;
         }
         if marker.encode() != object {
@@ -122,6 +127,8 @@ impl VerifyArguments {
             set.insert(name);
             problems.extend(problem);
         }
+        let waits = results.suspect.iter().filter_map(|name| pass.checksum_wait(name));
+        results.checksum_wait = waits.max().unwrap_or_default();
         results.backups = catalog.backups.len();
         problems.extend(pass.gaps(&catalog));
         problems.extend(catalog.defects);
@@ -165,6 +172,15 @@ impl Pass<'_> {
                 )
             }),
         })
+    }
+
+    /// How much longer the checksum of this file may take, if it is new and has none.
+    fn checksum_wait(&self, name: &str) -> Option<Duration> {
+        let listing = &self.index.listing;
+        let age = now().duration_since(listing.get(name)?.modified?).unsigned_abs();
+        let is_awaited = self.first_checked.is_some() || self.marker.has_checksums();
+        let is_missing = !listing.contains_key(&checksum_name(name.parse().ok()?));
+        CHECKSUM_DELAY_MAX.checked_sub(age).filter(|_| is_awaited && is_missing)
     }
 
     /// Also checks the file against the rest of the archive.
