@@ -68,6 +68,14 @@ def deploy(workers: Workers, image: str, **keys: object) -> Container:
     return Container(workers.platform, f"c{secrets.token_hex(4)}", image=image, **keys).deploy()
 
 
+def files_under(root: pathlib.Path) -> Iterator[tuple[pathlib.Path, bytes]]:
+    """Regular files and their contents. An earlier test's sandbox may be removed meanwhile."""
+    for path in (pathlib.Path(folder, name) for folder, _, names in os.walk(root) for name in names):
+        with contextlib.suppress(FileNotFoundError):
+            if not path.is_symlink() and path.is_file():
+                yield path, path.read_bytes()
+
+
 def shell(container: Container, script: str) -> str:
     response = container.request("/cgi-bin/sh", method="POST", body=script.encode())
     assert response.status == 200, container.describe()
@@ -98,8 +106,8 @@ def test_it_runs_as_its_configuration_says(workers: Workers, folder: pathlib.Pat
         assert shell(container, "cat /usr/local/etc/app.conf") == "settings"
         assert "Read-only file system" in shell(container, "touch /www/new")
         container.await_log("to the log")
-        stored = [path for path in (workers.path / "sandboxes").rglob("*") if not path.is_symlink() and path.is_file()]
-        assert stored and not [path for path in stored if secret.encode() in path.read_bytes()]
+        stored = dict(files_under(workers.path / "sandboxes"))
+        assert stored and not [path for path, content in stored.items() if secret.encode() in content]
 
 
 @pytest.mark.sample("root")
