@@ -163,7 +163,7 @@ def test_a_server_that_returns_after_a_recovery_elsewhere_ends(installation: Ins
 def test_credentials_are_renewed_and_cover_only_the_current_archive(installation: Installation) -> None:
     database = installation.create()
     database.recover()
-    [file] = installation.path.glob("sandboxes/*/**/private/credentials")
+    [file] = installation.path.glob("sandboxes/*/scratch/private/credentials")
     variables = {"AWS_ENDPOINT_URL": installation.endpoint.url, "AWS_SHARED_CREDENTIALS_FILE": str(file), "AWS_PROFILE": "default"}
 
     def is_readable(name: str) -> bool:

@@ -36,11 +36,11 @@ def test_a_claim_through_another_node_ends_the_server(archiving: Installation) -
 
 @pytest.mark.long
 def test_a_stop_is_clean_although_credentials_cannot_be_written(archiving: Installation) -> None:
-    others = set(archiving.path.glob("sandboxes/**/private"))
+    others = set(archiving.path.glob("sandboxes/*/scratch/private"))
     database = archiving.create(idle="1s")
     with database.connect() as session:
         session.execute("CREATE UNLOGGED TABLE scratch AS SELECT 1")
-        for private in set(archiving.path.glob("sandboxes/**/private")) - others:
+        for private in set(archiving.path.glob("sandboxes/*/scratch/private")) - others:
             (private / "credentials.new").symlink_to("/dev/full")
         assert "No space left" in str(archiving.platform.request("POST", f"/v1/databases/{database.name}/backup").json())
     database.wait_for("asleep")
