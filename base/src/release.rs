@@ -11,7 +11,7 @@ pub struct ReleaseWait(Duration);
 
 impl ReleaseWait {
     /// For a TCP address or a Unix socket.
-    pub const SOCKET: ReleaseWait = ReleaseWait(Duration::from_secs(2));
+    pub const SOCKET: ReleaseWait = ReleaseWait(Duration::from_secs(1));
     /// For a locked file or device, which may still have writes in flight.
     pub const FILE: ReleaseWait = ReleaseWait(Duration::from_secs(5));
 
