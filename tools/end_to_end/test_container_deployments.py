@@ -298,6 +298,14 @@ def test_standard_error_does_not_split_a_secret_on_standard_output(workers: Work
         assert "the key is ***, and no other" in probe.log()
 
 
+def test_the_end_of_a_huge_line_is_dropped_with_its_part_of_a_secret(workers: Workers) -> None:
+    workers.secret("API_KEY", "sword fish")
+    with Probe(workers, "endless", 'secrets = ["API_KEY"]') as probe:
+        probe.run('print("x" * ((1 << 20) - 3) + "sword fish", "y" * (3 << 20), "the next line", sep="\\n")')
+        probe.await_log("log: the next line")
+        assert ("fish" in probe.log(), probe.log().count("[truncated]")) == (False, 2)
+
+
 def test_a_replica_starts_renews_and_logs_while_postgres_is_down(workers: Workers) -> None:
     assert workers.server
     with Probe(workers, "patient", 'grants.read = ["shop.granted"]') as probe:

@@ -105,6 +105,16 @@ def test_a_program_that_exits_gives_502_and_is_retried_with_backoff(workers: Wor
         assert container.deploy("2", health="/status/302").get()["version"] == "2"
 
 
+def test_the_cause_of_a_crash_is_quoted_after_an_unfinished_line(workers: Workers) -> None:
+    program = "print('loading...', end='', flush=True)\nraise ValueError('no model')"
+    workers.deploy('name = "loader"\nkind = "container"\nmain = "server.py"', {"server.py": program})
+    with Container(workers.platform, "loader") as container:
+        assert container.request().status == 502
+        container.await_log("its last output was")
+        assert "ValueError: no model" in container.log().split("its last output was")[1].splitlines()[0]
+        assert "log: loading..." in container.log()
+
+
 def test_requests_go_to_the_least_busy_replica_that_listens(workers: Workers) -> None:
     with Container(workers.platform, "deaf", requests_per_replica=1, replicas_max=2).deploy() as container:
         finish = container.hold()

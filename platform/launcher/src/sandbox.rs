@@ -59,7 +59,7 @@ pub const PARENT_COMMAND: &str = "sandbox-parent";
 const PROGRAM_INSIDE: &str = "/nilas/program";
 /// Where a sandbox has its directory on disk.
 const SCRATCH_INSIDE: &str = "/nilas/run";
-/// Longer lines of output are split.
+/// The rest of a longer line of output is dropped. As a line of its own, it could begin inside a secret.
 const LINE_BYTES_MAX: u64 = 1 << 20;
 /// Starts the name of each sandbox.
 const ID_PREFIX: &str = "nilas-";
@@ -206,11 +206,10 @@ pub struct Sandbox {
 impl Sandbox {
     /// The next line of standard output or error, or `None` once it is time for [`Self::stop`]. It is cancel safe.
     pub async fn next_line(&mut self) -> Option<String> {
-        let mut output = (&mut self.output).take(LINE_BYTES_MAX - self.line.len() as u64);
         let is_parent_killed =
             async { self.parent.wait().await.is_ok() && self.shared.directory.path.exists() };
         tokio::select! {
-            read = output.read_until(b'\n', &mut self.line) => read.ok()?,
+            read = read_line(&mut self.output, &mut self.line) => read.ok()?,
             // The command may still run, and keep the pipe open.
             true = is_parent_killed => return None,
         };
@@ -246,6 +245,19 @@ impl Sandbox {
 impl Drop for Sandbox {
     fn drop(&mut self) {
         self.close_control();
+    }
+}
+
+/// Reads to the end of the line or of the output. If this is cancelled, `line` keeps what was read.
+async fn read_line(output: &mut BufReader<ChildStdout>, line: &mut Vec<u8>) -> io::Result<()> {
+    let mut is_complete = false;
+    loop {
+        line.truncate(LINE_BYTES_MAX as usize);
+        if is_complete {
+            return Ok(());
+        }
+        let length = output.take(LINE_BYTES_MAX).read_until(b'\n', line).await?;
+        is_complete = length == 0 || line.ends_with(b"\n");
     }
 }
 

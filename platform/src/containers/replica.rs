@@ -182,7 +182,9 @@ impl Task {
             End::Checkpointed => {
                 self.log.write(Kind::End, "suspended; its memory is in a snapshot")
             }
-            End::Exited => return Err(self.log_failure(describe_exit(status, output.last_line()))),
+            End::Exited => {
+                return Err(self.log_failure(describe_exit(status, &output.last_lines())));
+            }
             End::Failed(cause) => return Err(self.log_failure(cause)),
         }
         Ok(())
@@ -273,18 +275,15 @@ impl Task {
     }
 }
 
-fn describe_exit(
-    status: io::Result<std::process::ExitStatus>,
-    last_line: Option<String>,
-) -> String {
+fn describe_exit(status: io::Result<std::process::ExitStatus>, last_lines: &[String]) -> String {
     let exit = match status.map(|it| it.code()) {
         Ok(Some(KILLED)) => "it was killed, perhaps for exceeding `memory`".to_owned(),
         Ok(Some(code)) => format!("it exited with code {code}"),
         Ok(None) => "it was killed".to_owned(),
         Err(error) => format!("it was lost ({error})"),
     };
-    match last_line {
-        Some(line) => format!("{exit}; its last output was: {line}"),
-        None => exit,
+    match last_lines {
+        [] => exit,
+        lines => format!("{exit}; its last output was: {}", lines.join(" / ")),
     }
 }

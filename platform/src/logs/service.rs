@@ -16,6 +16,8 @@ use crate::workers::Workers;
 
 /// What one instance may print in a minute. Entries of the platform itself do not count.
 const MINUTE_LINES_MAX: usize = 5000;
+/// The cause of a crash is not always last: an unfinished line of the other stream can follow it.
+const QUOTED_LINES_MAX: usize = 3;
 const MINUTE_BYTES_MAX: usize = 2 << 20;
 const MINUTE_MS: u64 = 60_000;
 const BACKLOG_BYTES_MAX: usize = 8 << 20;
@@ -59,8 +61,8 @@ struct Printed {
     since_ms: u64,
     lines: usize,
     bytes: usize,
-    /// Not masked. It may be from an earlier minute.
-    last_line: String,
+    /// Not masked. They may be from an earlier minute.
+    last_lines: [String; QUOTED_LINES_MAX],
 }
 
 impl Printed {
@@ -89,7 +91,8 @@ impl ServiceLog {
     pub fn line(&self, line: &str) {
         let mut printed = lock(&self.0.printed);
         if !line.trim().is_empty() {
-            line.trim().clone_into(&mut printed.last_line);
+            printed.last_lines.rotate_left(1);
+            line.trim().clone_into(&mut printed.last_lines[QUOTED_LINES_MAX - 1]);
         }
         let now_ms = self.0.workers.platform.clock.wall().0;
         if now_ms.abs_diff(printed.since_ms) >= MINUTE_MS {
@@ -133,10 +136,11 @@ impl ServiceLog {
         move |message| log.write(Kind::Warning, message)
     }
 
-    /// The program's last line with text, even if the log had no room for it.
-    pub fn last_line(&self) -> Option<String> {
-        let line = &lock(&self.0.printed).last_line;
-        (!line.is_empty()).then(|| self.0.mask.apply(line, QUOTED_BYTES_MAX))
+    /// The program's last lines with text, oldest first, even if the log had no room for them.
+    pub fn last_lines(&self) -> Vec<String> {
+        let printed = lock(&self.0.printed);
+        let lines = printed.last_lines.iter().filter(|it| !it.is_empty());
+        lines.map(|line| self.0.mask.apply(line, QUOTED_BYTES_MAX)).collect()
     }
 }
 

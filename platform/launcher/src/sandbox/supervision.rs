@@ -64,7 +64,9 @@ impl<'a> Supervision<'a> {
             None => command.stderr(io::stdout()),
         };
         let mut child = directory.spawn(command.stdin(Stdio::piped()))?;
-        let copiers = output::merge(&mut child);
+        let streams = child.stdout.take().zip(child.stderr.take());
+        let copier =
+            streams.map(|(stdout, stderr)| thread::spawn(|| output::merge(stdout, stderr)));
         self.has_children = true;
         let (mut stdin, input) = (child.stdin.take().expect("it is piped"), input.to_owned());
         // The handle holds the thread's result, and so keeps the pipe open.
@@ -86,7 +88,7 @@ impl<'a> Supervision<'a> {
                 self.receive(KILL_INTERVAL);
             }
         }
-        for copier in copiers {
+        if let Some(copier) = copier {
             // It fails if the launcher has gone.
             let _ = copier.join();
         }

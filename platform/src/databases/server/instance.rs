@@ -192,7 +192,7 @@ async fn follow(
         () = copying => None,
         reason = kills.recv() => Some(reason.unwrap_or_else(|| "its start was interrupted".into())),
     };
-    let last_line = log.last_line().unwrap_or_default();
+    let last_line = log.last_lines().pop().unwrap_or_default();
     let (kind, cause) = match (instance.stop().await, reason) {
         (Ok(status), _) if status.success() => (Kind::End, "the server was shut down".to_owned()),
         (_, Some(reason)) => (Kind::Error, reason),
