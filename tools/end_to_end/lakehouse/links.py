@@ -7,6 +7,7 @@ import contextlib
 import os
 import pathlib
 import socket
+import struct
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -17,6 +18,23 @@ from .process import free_ports
 from .write_back import WriteBackCluster
 
 ORIGIN = "origin"
+# From sock_diag(7).
+NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST = 4, 20, 1
+NETLINK_HEADER = struct.Struct("=IHH8x")
+INODE_OFFSET = NETLINK_HEADER.size + 68
+
+
+def socket_inode(own_port: int, peer_port: int) -> int | None:
+    """Asks the kernel for one end of a loopback connection. Searching /proc/net/tcp instead takes so long on a busy
+    machine that links which are not cut time out too."""
+    loopback, all_states, no_cookie = socket.inet_aton("127.0.0.1"), -1, -1
+    request = struct.pack("=BB2xi", socket.AF_INET, socket.IPPROTO_TCP, all_states)
+    request += struct.pack("!HH16s16s4xq", own_port, peer_port, loopback, loopback, no_cookie)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, NETLINK_SOCK_DIAG) as kernel:
+        kernel.send(NETLINK_HEADER.pack(NETLINK_HEADER.size + len(request), SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST) + request)
+        response = kernel.recv(4096)
+    _, kind, _ = NETLINK_HEADER.unpack_from(response)
+    return int(struct.unpack_from("=I", response, INODE_OFFSET)[0]) if kind == SOCK_DIAG_BY_FAMILY else None
 
 
 class Proxy:
@@ -98,9 +116,7 @@ class LinkedCluster(WriteBackCluster):
             if not any(target == name for _, target in self._cut):
                 return False
             if not hasattr(self._connection, "dialer"):
-                # A read of /proc/net/tcp can skip rows while other sockets close.
-                found = (self._dialer(client_port, proxy.port) for _ in range(3))
-                self._connection.dialer = next(filter(None, found), None)
+                self._connection.dialer = self._dialer(client_port, proxy.port)
             return (self._connection.dialer, name) in self._cut
 
         proxy = Proxy(port, is_cut)
@@ -108,13 +124,12 @@ class LinkedCluster(WriteBackCluster):
         return int(proxy.port)
 
     def _dialer(self, client_port: int, proxy_port: int) -> str | None:
-        ends = [f"0100007F:{port:04X}" for port in (client_port, proxy_port)]
-        rows = map(str.split, pathlib.Path("/proc/net/tcp").read_text().splitlines())
-        sockets = {f"socket:[{row[9]}]" for row in rows if row[1:3] == ends}
+        if not (inode := socket_inode(client_port, proxy_port)):
+            return None
         for name, node in list(self.members.items()):
             for descriptor in pathlib.Path(f"/proc/{node.pid}/fd").glob("*"):
                 with contextlib.suppress(OSError):
-                    if os.readlink(descriptor) in sockets:
+                    if os.readlink(descriptor) == f"socket:[{inode}]":
                         return name
         return None
 
