@@ -16,10 +16,12 @@ use crate::workers::Workers;
 
 /// What one instance may print in a minute. Entries of the platform itself do not count.
 const MINUTE_LINES_MAX: usize = 5000;
-/// The cause of a crash is not always last: an unfinished line of the other stream can follow it.
-const QUOTED_LINES_MAX: usize = 3;
 const MINUTE_BYTES_MAX: usize = 2 << 20;
 const MINUTE_MS: u64 = 60_000;
+
+/// The cause of a crash is not always last: an unfinished line of the other stream can follow it.
+const QUOTED_LINES_MAX: usize = 3;
+
 const BACKLOG_BYTES_MAX: usize = 8 << 20;
 const BATCH_ENTRIES_MAX: usize = 1000;
 /// Makes batches of a busy service's lines, and keeps the insert out of the way of a start.
