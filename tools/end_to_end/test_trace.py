@@ -4,6 +4,7 @@ import os
 import pathlib
 import signal
 import subprocess
+import time
 
 import pytest
 
@@ -69,6 +70,13 @@ def test_what_is_read_is_recorded_in_order_and_names_nothing(node, origin, tmp_p
     numbers = {1: 0, 0: 1}
     expected = [f"{numbers[number]},{LENGTH},{start},{end}" for number, _, (start, end) in READS]
     assert lines == [COLUMNS, *expected]
+
+
+def test_a_recording_ends_by_itself_after_its_time(node, tmp_path):
+    began = time.monotonic()
+    status, output = finished(recording(node, tmp_path / "trace.csv", "--seconds=1"))
+    assert status == 0 and "0 reads" in output, output
+    assert time.monotonic() - began >= 1
 
 
 def test_a_file_that_is_there_is_not_written_over(node, tmp_path):
