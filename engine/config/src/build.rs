@@ -587,6 +587,7 @@ mod tests {
         write_back(&reader);
         block::read(&reader);
         query::read(&reader);
+        query::column_cache_bytes(&reader);
         query::search(&reader);
         platform::read(&reader);
         origin(&reader);

@@ -18,14 +18,14 @@ use crate::rules::Encryption;
 pub struct OriginSetupError(String);
 
 /// Makes the configured origins, as one. A directory must be there and writable; an S3 endpoint
-/// is not asked yet, see [`Origin::probe`]. What it is read with in the node's own name may be lent.
+/// is not asked yet, see [`Origin::probe`]. The node's own reads may use the keys in `vended`.
 pub fn build(
     default: &OriginSettings,
     groups: &[BucketGroup],
     clock: &Clock,
-    lent: &VendedKeys,
+    vended: &VendedKeys,
 ) -> Result<Arc<dyn Origin>, OriginSetupError> {
-    build_encrypting(default, groups, &[], clock, lent)
+    build_encrypting(default, groups, &[], clock, vended)
 }
 
 /// Like [`build`], with the encryption of each origin in the order in which [`Routes`] numbers them.
@@ -34,12 +34,12 @@ pub fn build_encrypting(
     groups: &[BucketGroup],
     encryption: &[Encryption],
     clock: &Clock,
-    lent: &VendedKeys,
+    vended: &VendedKeys,
 ) -> Result<Arc<dyn Origin>, OriginSetupError> {
     let member = |index: usize, settings: &OriginSettings| {
         let encryption = encryption.get(index).cloned().unwrap_or_default();
         let is_s3 = matches!(settings, OriginSettings::S3(_));
-        build_member(settings, encryption, clock, lent).map(|origin| Member { origin, is_s3 })
+        build_member(settings, encryption, clock, vended).map(|origin| Member { origin, is_s3 })
     };
     let mut members = vec![member(0, default)?];
     for (number, group) in groups.iter().enumerate() {
@@ -57,21 +57,21 @@ pub fn build_encrypting(
 pub fn build_one(
     settings: &OriginSettings,
     clock: &Clock,
-    lent: &VendedKeys,
+    vended: &VendedKeys,
 ) -> Result<Arc<dyn Origin>, OriginSetupError> {
-    build_member(settings, Encryption::default(), clock, lent)
+    build_member(settings, Encryption::default(), clock, vended)
 }
 
 fn build_member(
     settings: &OriginSettings,
     encryption: Encryption,
     clock: &Clock,
-    lent: &VendedKeys,
+    vended: &VendedKeys,
 ) -> Result<Arc<dyn Origin>, OriginSetupError> {
     let origin: Arc<dyn Origin> = match settings {
         OriginSettings::S3(settings) => {
             let relay = S3Relay::new(settings, clock.clone()).map_err(OriginSetupError)?;
-            Arc::new(relay.with_lent(lent.clone()).with_encryption(encryption))
+            Arc::new(relay.with_lent(vended.clone()).with_encryption(encryption))
         }
         OriginSettings::Cloud(settings) => {
             Arc::new(CloudOrigin::new(settings, clock.clone()).map_err(OriginSetupError)?)

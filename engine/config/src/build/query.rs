@@ -2,7 +2,21 @@
 
 use super::Reader;
 use crate::kind::Value;
-use crate::{QueryConfig, QueryRole, SearchConfig, endpoint_url};
+use crate::{Config, QueryConfig, QueryRole, SearchConfig, endpoint_url};
+
+impl Config {
+    /// Memory of `nilas-query` for decoded columns. 0 turns the cache off.
+    pub fn column_cache_bytes(&self) -> u64 {
+        column_cache_bytes(&Reader::new(&self.settings))
+    }
+}
+
+pub(super) fn column_cache_bytes(reader: &Reader<'_>) -> u64 {
+    match reader.optional("query", "column_cache_bytes") {
+        Some(_) => reader.size("query", "column_cache_bytes"),
+        None => reader.size("query", "memory_bytes") / 2,
+    }
+}
 
 pub(super) fn read(reader: &Reader<'_>) -> QueryConfig {
     let size = |name| reader.size("query", name);

@@ -31,6 +31,9 @@ pub(super) const KEYS: &[Key] = &[
     key("query", "file_cache_bytes", OPTIONAL_BUDGET, Some("0"),
         "Memory for metadata and delete files of up to 8 MiB, each cached for an hour. It is off by default, since \
          the node caches them."),
+    key("query", "column_cache_bytes", OPTIONAL_BUDGET, None,
+        "Memory for the decoded columns of data files that queries read often; 0 turns the cache off. Defaults to \
+         half of query.memory_bytes."),
     key("query", "memory_bytes", BUDGET, Some("2GiB"),
         "Memory for the joins, sorts and aggregations of all running queries. The caches are additional."),
     key("query", "query_memory_bytes", BUDGET, Some("1GiB"),
