@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import psycopg
 import pytest
 
-from lakehouse import cli
+from lakehouse import cli, mount
 from lakehouse.cluster import wait_until
 from lakehouse.database_faults import Installation, Subject
 from lakehouse.databases import Database, wait_for_leader
@@ -175,3 +175,30 @@ def test_the_loss_of_a_log_that_a_restored_store_lacks_can_be_accepted(tmp_path:
         wait_until(lambda: "Accepted" in installation.nilas(*accept, status=None).stdout, installation.platform.child.text)
         database.recover()
         assert database.numbers() == [1]
+
+
+@pytest.mark.long
+def test_a_block_level_snapshot_of_a_crashed_server_is_refused_and_its_own_disk_wakes(archiving: Installation, tmp_path: pathlib.Path) -> None:
+    database = archiving.create(idle="1s")
+    database.wait_for("asleep")
+    snapshot = tmp_path / "snapshot.image"
+    with mount.filesystem(tmp_path) as disk:
+        mount.run("cp", "-a", f"{database.volume}/.", disk.path)
+        disk.unmount()
+        disk.path = database.volume
+        disk.mount()
+        with database.connect():
+            with disk.frozen():
+                mount.run("cp", "--sparse=always", disk.image, snapshot)
+            database.insert(1)
+            database.kill()
+        original = disk.image
+        disk.unmount()
+        disk.image = snapshot
+        disk.mount()
+        wait_until(lambda: "was copied before its server had stopped" in refusal(database), database.status)
+        disk.unmount()
+        disk.image = original
+        disk.mount()
+        assert database.numbers() == [1]
+        database.wait_for("asleep")

@@ -5,6 +5,7 @@
 //! It ends when Postgres does, and stops Postgres cleanly on SIGTERM.
 
 mod directory;
+pub mod disk;
 mod inspect;
 mod postmaster;
 mod prepare;

@@ -165,7 +165,7 @@ impl<'a> Observed<'a> {
         if (may_lack_commits || is_ahead) && self.is_partial_copy(directory) {
             return Err(self.refuse("was copied before its server had stopped"));
         }
-        // Nothing tells the two apart, and a database must survive a power cut unattended.
+        // A disk that was rolled back in place looks like a power cut, which a database must survive unattended.
         if may_lack_commits && directory.runs.last == LastRun::Unknown {
             host.warn(MAY_BE_SNAPSHOT);
         }

@@ -227,6 +227,7 @@ fn spec(
         token: token.to_owned(),
         address: Ipv4Addr::UNSPECIFIED.into(),
         nilas: None,
+        disk: None,
         endpoint: pods::endpoint(platform, record.placement, &platform.config.query.node),
         certificates: bundle.and_then(|path| std::fs::read_to_string(path).ok()),
     };
@@ -235,6 +236,7 @@ fn spec(
         let nilas = Mount::read_only(tools::find_nilas()?, "/nilas/nilas");
         assignment.address = Ipv4Addr::LOCALHOST.into();
         assignment.nilas = Some(launcher.path_of(&nilas).to_owned());
+        assignment.disk = Some(supervisor::disk::disk_id(&home(databases, record).join("volume")));
         spec.mounts.push(nilas);
         spec.leaves_root = true;
         add_postgres(&mut spec);

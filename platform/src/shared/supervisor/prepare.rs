@@ -41,7 +41,7 @@ pub(super) async fn run(
 /// The directory gets its list of runs first, so that it is never removed as the rest of a failed recovery.
 fn rename(workspace: &Workspace, old: u64, new: u64) -> io::Result<()> {
     let path = workspace.directory(old).path;
-    RunList::new(&path, new).create()?;
+    RunList::new(&path, new, &workspace.disk).create()?;
     File::open(&path)?.sync_all()?;
     fs::rename(&path, workspace.directory(new).path)?;
     File::open(workspace.volume.path())?.sync_all()

@@ -39,6 +39,8 @@ pub struct Assignment {
     pub endpoint: String,
     /// The CAs to trust there, in PEM.
     pub certificates: Option<String>,
+    /// The ID of the volume's disk, unless the supervisor shall find it. A sandbox shows no devices.
+    pub disk: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -122,7 +124,7 @@ pub enum LastRun {
     Ended,
     /// The directory is a copy from before its end was recorded.
     CopiedMeanwhile,
-    /// There was none, or the machine has restarted, or this is a clone of its disk.
+    /// There was none, or the machine has restarted, or its disk was rolled back.
     #[default]
     Unknown,
 }

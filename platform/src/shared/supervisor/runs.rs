@@ -23,11 +23,12 @@ const DONE: &str = "done\n";
 
 pub(super) struct RunList {
     pub(super) path: PathBuf,
+    disk: String,
 }
 
 impl RunList {
-    pub(super) fn new(directory: &Path, generation: u64) -> RunList {
-        RunList { path: directory.join(format!("{PREFIX}{generation}")) }
+    pub(super) fn new(directory: &Path, generation: u64, disk: &str) -> RunList {
+        RunList { path: directory.join(format!("{PREFIX}{generation}")), disk: disk.to_owned() }
     }
 
     /// Looks up the run with a number, counted from 1.
@@ -43,7 +44,7 @@ impl RunList {
             }
             Ok(String::from_utf8_lossy(&bytes).into_owned())
         };
-        let [own_file, own_mount] = identity(&file)?;
+        let [own_file, own_mount] = identity(&file, &self.disk)?;
         let last_line = line(count)?;
         let last = match last_line.split(' ').collect::<Vec<_>>()[..] {
             [_, _, _, DONE] => LastRun::Ended,
@@ -58,7 +59,7 @@ impl RunList {
     /// Returns the number of the new run, once that is durable. It overwrites a line that a crash has cut short.
     pub(super) fn append(&self, id: &str) -> io::Result<u64> {
         let file = self.create()?;
-        let (count, [own_file, own_mount]) = (line_count(&file)?, identity(&file)?);
+        let (count, [own_file, own_mount]) = (line_count(&file)?, identity(&file, &self.disk)?);
         let line = format!("{id} {own_file} {own_mount} {OPEN}");
         assert_eq!(line.len() as u64, LINE_BYTES, "an ID has 32 digits");
         file.write_all_at(line.as_bytes(), count * LINE_BYTES)?;
@@ -92,15 +93,16 @@ fn line_count(file: &File) -> io::Result<u64> {
     Ok(file.metadata()?.len() / LINE_BYTES)
 }
 
-/// Copying the file changes the first hash. A clone of its whole file system changes only the second, as a reboot does.
-fn identity(file: &File) -> io::Result<[String; 2]> {
+/// Copying the file or its disk changes the first hash. A reboot changes only the second.
+fn identity(file: &File, disk: &str) -> io::Result<[String; 2]> {
     fn hash(value: impl Debug) -> String {
         hex::encode(&Sha256::digest(format!("{value:?}"))[..6])
     }
     let metadata = file.metadata()?;
     let born = metadata.created().ok().and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    Ok([hash((metadata.ino(), born.unwrap_or_default().as_nanos())), hash((metadata.dev(), boot))])
+    let own_file = hash((metadata.ino(), born.unwrap_or_default().as_nanos(), disk));
+    Ok([own_file, hash((metadata.dev(), boot))])
 }
 
 #[cfg(test)]
@@ -118,7 +120,8 @@ mod tests {
             id in "[0-9a-f]{32}",
         ) {
             let directory = tempfile::tempdir().unwrap();
-            let [list, copy] = [1, 2].map(|it| RunList::new(directory.path(), it));
+            let [list, copy] = [1, 2].map(|it| RunList::new(directory.path(), it, "disk"));
+            let snapshot = RunList::new(directory.path(), 1, "another disk");
             fs::write(&list.path, content).unwrap();
             let number = list.read(1).unwrap().count + 1;
             assert_eq!(list.append(&id).unwrap(), number);
@@ -128,6 +131,7 @@ mod tests {
             for expected in [LastRun::CopiedMeanwhile, LastRun::Ended] {
                 fs::copy(&list.path, &copy.path).unwrap();
                 assert_eq!(copy.read(0).unwrap().last, expected);
+                assert_eq!(snapshot.read(0).unwrap().last, expected);
                 list.end(number).unwrap();
             }
         }

@@ -17,6 +17,7 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use tokio::process::Command;
 
 use super::directory::{DataDirectory, names_in};
+use super::disk::disk_id;
 use super::protocol::{Assignment, Key, POSTGRES_PORT};
 use super::runs::RunList;
 use super::tools;
@@ -40,6 +41,7 @@ pub(super) struct Workspace {
     pub(super) private: Inherited,
     pub(super) nilas: Inherited,
     lock: Inherited,
+    pub(super) disk: String,
     endpoint: String,
     has_certificates: bool,
 }
@@ -71,6 +73,7 @@ impl Workspace {
         let nilas = assignment.nilas.clone().map_or_else(tools::find_nilas, Ok)?;
         let open = |path: &Path| Inherited::new(File::open(path)?);
         let (volume, private, nilas) = (open(&volume_path)?, open(private_path)?, open(&nilas)?);
+        let disk = assignment.disk.clone().unwrap_or_else(|| disk_id(&volume_path));
         leave_root(&[&volume_path, private_path])?;
         fs::write(private.join(ACCESS_RULES), ACCESS_RULES_TEXT)?;
         if let Some(certificates) = &assignment.certificates {
@@ -81,6 +84,7 @@ impl Workspace {
             volume,
             private,
             nilas,
+            disk,
             endpoint: assignment.endpoint.clone(),
             has_certificates: assignment.certificates.is_some(),
         })
@@ -102,7 +106,7 @@ impl Workspace {
     }
 
     pub(super) fn runs(&self, generation: u64) -> RunList {
-        RunList::new(&self.directory(generation).path, generation)
+        RunList::new(&self.directory(generation).path, generation, &self.disk)
     }
 
     /// Those that have a directory.
