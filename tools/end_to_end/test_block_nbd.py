@@ -117,6 +117,7 @@ def test_nbdcopy_qemu_and_fio_get_back_what_they_wrote(cluster, transport, tmp_p
     verify_with_fio(uri)
 
 
+@pytest.mark.long
 def test_the_same_clients_work_with_tls(secure, tmp_path):
     name, certificates = new_device(secure), secure.home / CERTIFICATES
     assert json.loads(run("nbdinfo", "--json", tls_uri(secure, name, certificates)).stdout)["TLS"]

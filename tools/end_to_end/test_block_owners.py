@@ -48,6 +48,7 @@ def create_in_format_1(cluster, name):
     cluster.direct.boto3().put_object(Bucket=OBJECT_BUCKET, Key=f"{cluster.prefix}{name}/head", Body=body)
 
 
+@pytest.mark.long
 def test_a_device_changes_its_layout_only_by_adoption(origin, tmp_path):
     for name in ("first", "second"):
         (tmp_path / name).mkdir()
@@ -143,6 +144,7 @@ def test_a_forwarded_command_that_is_held_up_until_its_caller_has_given_up_has_n
                 assert (name in snapshots()) == had_effect
 
 
+@pytest.mark.long
 def test_devices_without_clients_leave_a_wal_stream_its_whole_log(origin, tmp_path):
     with contextlib.ExitStack() as stack:
         primary, archive = stack.enter_context(Site()).create().start(), Archive(origin)
@@ -165,6 +167,7 @@ def test_devices_without_clients_leave_a_wal_stream_its_whole_log(origin, tmp_pa
         wait_until(lambda: limit() == whole, limit)
 
 
+@pytest.mark.long
 def test_a_snapshot_that_is_read_through_another_member_is_not_deleted(origin, tmp_path):
     with BlockCluster(origin, tmp_path) as cluster:
         cluster.form("a", "b")

@@ -91,6 +91,7 @@ def test_a_missing_pack_ahead_of_a_scan_fails_only_its_own_reads_until_it_is_res
         assert scan(disk, 4 * MIB, SIZE) == content[4 * MIB :]
 
 
+@pytest.mark.long
 def test_read_ahead_can_be_turned_off(origin, tmp_path):
     with BlockCluster(origin, tmp_path, KEYS | {"cache.prefetch": False}) as cluster:
         cluster.form("a")

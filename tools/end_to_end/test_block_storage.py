@@ -55,6 +55,7 @@ def packs(cluster, device):
     return {key for key in cluster.objects(device) if key.endswith(".pack")}
 
 
+@pytest.mark.long
 def test_a_write_into_a_lost_chunk_is_kept_and_the_rest_of_the_chunk_stays_unreadable(cluster):
     cluster.block("create", "lost", "--size", "1MiB")
     with cluster.connect("lost") as disk:

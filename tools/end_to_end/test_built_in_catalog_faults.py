@@ -240,6 +240,7 @@ def test_a_node_with_an_old_state_decides_no_commit(origin, tmp_path):
     assert restored["metadata-log"][-1]["metadata-file"] == changed["metadata-location"]
 
 
+@pytest.mark.long
 def test_with_write_back_a_committed_table_is_in_the_bucket(origin, lake):
     prefix, rows = secrets.token_hex(6), pyarrow.table({"id": [1, 2, 3]})
     with WriteBackCluster(origin, lake.folder / "cluster", {"auth.session_secret": SESSION_SECRET}) as cluster:

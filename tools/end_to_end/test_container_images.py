@@ -212,7 +212,7 @@ def test_a_revision_keeps_its_image_when_the_tag_moves_and_the_cache_is_lost(wor
         container.wait_until(lambda: shell(container, "cat /version") == "first")
 
 
-@pytest.mark.sample("ordinary")
+@pytest.mark.long
 def test_a_private_registry_zstandard_and_a_tag_with_a_digest(workers: Workers, folder: pathlib.Path) -> None:
     with images.registry(folder, HTPASSWD) as registry:
         options = ["--dest-creds=ci:password", "--dest-compress-format=zstd", f"--digestfile={folder}/digest"]

@@ -67,6 +67,7 @@ def test_a_recovery_returns_every_acknowledged_commit(streaming: Installation, r
     database.verify()
 
 
+@pytest.mark.sample("streaming")
 def test_a_restore_after_pruning_has_exactly_the_earlier_commits(installation: Installation) -> None:
     database = installation.create()
     pruned = database.insert(1)
@@ -108,7 +109,7 @@ def test_a_restore_that_could_be_wrong_leaves_no_database(archiving: Installatio
     assert_no_restore(database, None, "needs version 39")
 
 
-@pytest.mark.sample("streaming")
+@pytest.mark.long
 def test_an_older_copy_of_the_directory_is_not_started(installation: Installation) -> None:
     database = installation.create(idle="1s")
     with database.connect():
@@ -136,6 +137,7 @@ def test_an_older_copy_of_the_directory_is_not_started(installation: Installatio
     assert database.numbers() == [1, 2]
 
 
+@pytest.mark.long
 def test_a_recovery_keeps_commits_that_only_the_old_directory_has(archiving: Installation) -> None:
     database = archiving.create()
     database.insert(1)
@@ -146,13 +148,14 @@ def test_a_recovery_keeps_commits_that_only_the_old_directory_has(archiving: Ins
     database.verify()
 
 
+@pytest.mark.long
 def test_a_daily_backup_needs_a_write_and_a_wake(archiving: Installation) -> None:
     database = archiving.create(idle="1s")
     assert backups_after_a_day(database) == 2
     assert backups_after_a_day(database) == 1
 
 
-@pytest.mark.sample("archiving")
+@pytest.mark.long
 def test_the_backups_of_a_deleted_database_expire(installation: Installation) -> None:
     database = installation.create(retention="1s")
     database.call("DELETE")

@@ -70,6 +70,7 @@ def test_a_copy_without_the_unarchived_commits_is_neither_started_nor_deleted(ar
     assert database.restore().numbers() == [1]
 
 
+@pytest.mark.long
 def test_a_wake_replaces_an_archive_that_was_put_back(archiving: Installation) -> None:
     database = archiving.create(idle="1s")
     earlier = objects(database)
@@ -79,6 +80,7 @@ def test_a_wake_replaces_an_archive_that_was_put_back(archiving: Installation) -
     assert rows_in_the_bucket(database) == [1, 2]
 
 
+@pytest.mark.long
 def test_a_lost_backup_is_not_listed_and_the_next_wake_replaces_it(archiving: Installation) -> None:
     database = archiving.create(idle="1s")
     database.wait_for("asleep")

@@ -117,6 +117,7 @@ def test_a_recovery_from_the_old_directory_does_not_declare_its_archive_complete
         without_store.restore(before_recovery)
 
 
+@pytest.mark.long
 def test_a_stream_that_is_attached_too_late_cannot_reach_a_replaced_server(tmp_path: pathlib.Path) -> None:
     with Installation(tmp_path, "streaming") as installation:
         database = installation.create()

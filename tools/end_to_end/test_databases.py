@@ -200,6 +200,7 @@ def test_strangers_and_bad_messages_get_an_error_and_wake_nothing(database: Data
     assert (database.status()["state"], starts(database)) == ("asleep", before)
 
 
+@pytest.mark.long
 def test_slow_and_vanished_clients_are_dropped_and_a_full_allocation_is_an_error(
     workers: Workers, database: Database
 ) -> None:
@@ -442,6 +443,7 @@ def run_example(workers: Workers) -> str:
     return subprocess.check_output(["/bin/sh", "-ec", script], env=environment, text=True)
 
 
+@pytest.mark.long
 def test_it_survives_a_killed_platform_and_a_new_secret_and_then_serves_tls(
     tmp_path: pathlib.Path, threads: concurrent.futures.Executor
 ) -> None:

@@ -26,6 +26,7 @@ def commands_that_mention(folder):
     return [command for command in found if bytes(folder) in command]
 
 
+@pytest.mark.long
 def test_three_nodes_fetch_each_byte_once_and_return_the_same_rows_after_a_kill(tmp_path):
     done = demo(tmp_path, "--nodes", "3", "--json")
     assert done.returncode == 0, done.stderr

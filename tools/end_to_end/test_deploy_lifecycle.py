@@ -67,7 +67,7 @@ def test_a_cache_enters_service_when_it_is_ready_and_is_replaced_when_it_stays_d
             instance.wait_for_state("Terminated")
 
 
-@pytest.mark.sample("member")
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["member", "single"])
 def test_the_last_store_is_kept_until_its_backlog_is_uploaded_even_if_its_node_was_stopped(kind, origin, tmp_path):
     with WriteBackCluster(origin, tmp_path, KEYS) as cluster:

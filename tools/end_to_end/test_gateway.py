@@ -259,6 +259,7 @@ def test_a_hibernating_socket_gets_its_close_if_the_client_leaves_during_the_ope
     assert (closed["x-nilas-event"], closed["x-nilas-socket"]) == ("close", opened["x-nilas-socket"])
 
 
+@pytest.mark.long
 def test_with_tls_a_stopping_platform_finishes_its_requests(tmp_path):
     with Workers(tmp_path) as workers:
         api = Relayed(workers, "api")

@@ -23,6 +23,7 @@ def test_the_hot_path_is_within_its_budgets_and_takes_no_lock():
         pytest.skip(f"no allocation and no lock, but perf/budgets.json lacks {done.stdout.splitlines()[0]}")
 
 
+@pytest.mark.long
 def test_a_copy_a_lock_and_a_parser_three_percent_slower_are_each_caught(tmp_path):
     budgets = tmp_path / "budgets.json"
     budgets.write_text("{}")

@@ -134,8 +134,8 @@ def test_a_device_lives_in_the_bucket_and_a_policy_is_still_refused(bucket, tmp_
         assert [each["Key"] for each in listed if "nilas-probe" in each["Key"]] == []
 
 
+@pytest.mark.long
 @EACH_KIND
-@pytest.mark.sample("kms")
 def test_a_recovery_from_the_bucket_has_every_commit(bucket, tmp_path):
     with Site() as site:
         primary = site.create().start()

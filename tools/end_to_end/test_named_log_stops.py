@@ -38,6 +38,7 @@ def restart(cluster, *names):
     cluster.form()
 
 
+@pytest.mark.long
 def test_quorum_logs_outlast_the_stores_of_their_replicas_and_then_of_all_nodes(origin, tmp_path):
     with quorum(origin, tmp_path) as it:
         cluster, owner = it.cluster, it.receiver()

@@ -133,6 +133,7 @@ def test_a_paused_owner_is_fenced_and_a_lost_owner_loses_nothing(origin, tmp_pat
         it.assert_commits_are_recovered(acknowledged)
 
 
+@pytest.mark.long
 def test_an_owner_that_stops_after_the_other_replicas_uploads_all_that_it_has_acknowledged(origin, tmp_path):
     with quorum(origin, tmp_path) as it:
         cluster, owner = it.cluster, it.receiver()

@@ -130,6 +130,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 """
 
 
+@pytest.mark.long
 def test_compare_catches_a_server_with_an_extra_copy_under_a_lock(tmp_path):
     library = tmp_path / "slow.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-o", library, "-"], input=COPY_UNDER_A_LOCK, text=True, check=True)

@@ -71,6 +71,7 @@ def test_the_servers_instructions_work_as_pasted(terminal, tmp_path):
             terminal.paste("sh", f"curl {admin}{path}")
 
 
+@pytest.mark.long
 def test_the_demos_instructions_work_as_pasted(terminal, tmp_path):
     with printed_by("nilas-demo", "Ctrl-C", tmp_path) as output:
         printed = sections(output)

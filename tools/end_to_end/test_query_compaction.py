@@ -194,6 +194,7 @@ def test_optimize_follows_the_transforms_directions_and_nulls_of_the_sort_order(
     assert file.sort_order_id == table.load().sort_order().order_id
 
 
+@pytest.mark.long
 def test_a_table_of_ten_times_the_memory_is_compacted_in_sorted_pieces(query):
     memory_bytes, files, rows, width = 8 << 20, 160, 512, 1024
     table = WrittenTable(query, "(id BIGINT, padding BYTEA) WITH ('write.parquet.compression-codec' = 'uncompressed')")

@@ -79,6 +79,7 @@ def test_runs_and_containers_wait_for_each_other(tmp_path, limit):
         assert (attempt.number, workers.finished(run)["state"]) == (1, "succeeded")
 
 
+@pytest.mark.long
 def test_runs_and_replicas_leave_room_for_their_sleeping_database(tmp_path):
     with Workers(tmp_path, {"platform.cpu_max": 2}) as workers, Gate(workers) as gate:
         database = Database.create(workers.platform, "app", idle="1s", cpu=1)

@@ -166,6 +166,7 @@ def test_credentials_without_an_end_or_a_way_to_renew_them_are_kept_and_asked_fo
     assert len(whole) == 1, "the other polls cost a 304"
 
 
+@pytest.mark.long
 def test_a_table_that_is_large_and_often_new_takes_no_more_memory_with_each_commit(origin, scripts, watch):
     lake, table = scripts(), many_manifests.make(origin, "table-reports/large", manifests=100)
     node = watch(keys={"cache.data_bytes": "64MiB", "cache.metadata_bytes": "16MiB"}, lake=lake)

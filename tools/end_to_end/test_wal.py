@@ -321,6 +321,7 @@ def test_a_stream_refuses_wal_that_does_not_continue_its_archive(scene):
     assert archive.read(name)[:40] == before[f"{name}.partial"][:40]
 
 
+@pytest.mark.long
 def test_a_rewritten_timeline_is_refused_at_the_end_of_a_segment(scene):
     site, archive = scene.site, scene.archive
     primary = scene.stream()
@@ -354,6 +355,7 @@ def test_a_rewritten_timeline_is_refused_at_the_end_of_a_segment(scene):
     assert scene.report()["gaps"] == []
 
 
+@pytest.mark.long
 @VERSIONS
 def test_removed_wal_stops_the_stream_until_a_reset(scene):
     primary, archive = scene.stream(), scene.archive
@@ -423,6 +425,7 @@ def test_an_origin_outage_fills_only_the_log_and_a_shutdown_uploads_everything(s
     assert recovered.commits() == {1: 1, 2: 1}
 
 
+@pytest.mark.long
 def test_a_lost_response_is_checked_and_a_failed_upload_at_shutdown_is_repeated(scene):
     primary, archive = scene.stream(), scene.archive
     uploads = {"method": "PUT", "prefix": "/" + archive.location.removeprefix("s3://")}
@@ -459,6 +462,7 @@ def test_after_an_accepted_loss_the_stream_continues_from_the_bucket(scene):
     assert archive.recover(scene.site, backup, scene.node).commits() == {1: 1, 2: 1}
 
 
+@pytest.mark.long
 @VERSIONS
 def test_scram_over_tls_and_the_doctors_warnings(scene, origin):
     site, authority = scene.site, pki.Certificate(is_ca=True)
@@ -504,6 +508,7 @@ def test_scram_over_tls_and_the_doctors_warnings(scene, origin):
     assert findings() == [("warning", "Add the stream's name if commits should wait for it.")]
 
 
+@pytest.mark.long
 def test_an_archive_command_fills_an_archive_that_a_stream_continues(scene):
     site, archive = scene.site, scene.archive
     scene.start()
@@ -535,6 +540,7 @@ def test_an_archive_command_fills_an_archive_that_a_stream_continues(scene):
     assert archive.recover(site, backup, scene.node).commits() == {1: 1, 2: 1}
 
 
+@pytest.mark.long
 def test_a_new_stream_starts_although_a_checkpoint_precedes_its_slot(scene):
     """A base backup that is taken while the node first connects has this effect."""
     primary = scene.site.create(1).start()

@@ -49,6 +49,7 @@ def pair(site: Site) -> tuple[Postgres, Postgres]:
     return primary, site.copy(primary.base_backup(), "standby.signal").start({"primary_conninfo": primary.connection} | PATIENT)
 
 
+@pytest.mark.long
 def test_postgres_shuts_down_while_the_log_is_full(origin, tmp_path, site):
     primary, archive = site.create().start(PATIENT), Archive(origin)
     with WriteBackCluster(origin, tmp_path) as cluster:
@@ -88,6 +89,7 @@ def test_a_stream_follows_the_primary_through_switchovers(origin, tmp_path, site
         assert json.loads(archive.command(node, "status", "--json").stdout)["archives"][0]["gaps"] == []
 
 
+@pytest.mark.long
 def test_the_status_says_that_the_server_is_a_standby(origin, tmp_path, site):
     primary, standby = pair(site)
     both = f"host=127.0.0.1,127.0.0.1 port={primary.port},{standby.port} user={USER}"
@@ -131,6 +133,7 @@ def test_another_member_takes_over_from_an_owner_that_cannot_reach_postgres(orig
         primary.sql("INSERT INTO commits VALUES (1)")
 
 
+@pytest.mark.long
 def test_a_deposed_owner_frees_the_slot(origin, tmp_path, site):
     primary = site.create().start(PATIENT)
     with quorum(origin, tmp_path, primary) as (cluster, owner), cluster.broken((owner, ORIGIN), *both_ways(owner, *set(NAMES) - {owner})):

@@ -132,6 +132,7 @@ def test_any_damage_fails_verify_and_the_recovery_that_needs_the_file(scene, sam
     assert set(server.start(environment=direct["env"]).commits()) == {1, 2, 3}
 
 
+@pytest.mark.long
 @VERSIONS
 def test_verify_waits_for_a_checksum_that_the_origin_is_slow_to_store(scene):
     primary, archive = scene.stream(), scene.archive
@@ -144,6 +145,7 @@ def test_verify_waits_for_a_checksum_that_the_origin_is_slow_to_store(scene):
     assert f"{name}.checksum" in archive.objects()
 
 
+@pytest.mark.long
 @VERSIONS
 def test_a_standbys_backup_with_tablespaces_recovers_elsewhere(scene):
     site, archive = scene.site, scene.archive
@@ -221,6 +223,7 @@ def test_a_backup_counts_only_with_its_wal_and_outlasts_a_short_outage(scene):
     assert clients(scene) == {1, 2}
 
 
+@pytest.mark.long
 @VERSIONS
 def test_a_recovery_stops_before_a_dropped_database_and_knows_when_its_timeline_began(scene):
     primary, archive = scene.stream(), scene.archive
@@ -264,6 +267,7 @@ def test_a_recovery_stops_before_a_dropped_database_and_knows_when_its_timeline_
     assert "has a gap" in scene.restore("00000002.history", status=ABORTED).stderr
 
 
+@pytest.mark.long
 def test_the_restore_command_survives_odd_paths(scene):
     primary, site = scene.stream(), scene.site
     commit(primary, 1)
@@ -336,6 +340,7 @@ def test_a_tablespace_from_after_the_backup_is_never_overwritten(scene):
     assert clients(scene) == {1, 2}
 
 
+@pytest.mark.long
 def test_a_damaged_backup_is_replaced_by_an_older_one(scene):
     primary, archive = scene.stream(), scene.archive
     older = take_backup(scene, primary)["id"]

@@ -114,6 +114,7 @@ def scene(origin, tmp_path):
         yield scene
 
 
+@pytest.mark.long
 def test_uris_quotes_sockets_and_password_files(scene):
     escaped = PASSWORD.replace("\\", "\\\\").replace(":", "\\:")
     for name, database, mode in [("right", "replication", 0o600), ("shared", "*", 0o644), ("unrelated", "postgres", 0o600)]:
@@ -147,6 +148,7 @@ def test_each_sslmode_and_a_client_certificate(scene):
     })  # fmt: skip
 
 
+@pytest.mark.long
 def test_a_self_signed_server_is_trusted_only_by_its_own_certificate(scene):
     scene.issue("own", "localhost")
     scene.issue("namesake", "localhost")
@@ -161,6 +163,7 @@ def test_a_self_signed_server_is_trusted_only_by_its_own_certificate(scene):
     })  # fmt: skip
 
 
+@pytest.mark.long
 def test_the_system_store_is_trusted_on_request(scene):
     """libpq knows `sslrootcert=system` only since version 16, so `psql` is not asked."""
     archives = {name: Archive(scene.cluster.direct) for name in ("localhost", "127.0.0.1")}

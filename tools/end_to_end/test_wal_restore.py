@@ -53,6 +53,7 @@ def remove_checksums(scene) -> None:
             scene.archive.delete(name)
 
 
+@pytest.mark.long
 @VERSIONS
 def test_a_standby_keeps_its_longer_copy_and_is_promoted_while_the_node_is_down(scene):
     primary = scene.stream()
@@ -91,6 +92,7 @@ def test_a_promotion_takes_what_only_the_node_has(scene):
     assert standby.commits() == {1: 1, 2: 1}
 
 
+@pytest.mark.long
 def test_a_server_uses_its_own_files_for_what_was_pruned(scene):
     primary = scene.stream()
     primary.configure(**KEEP_WAL)
@@ -111,6 +113,7 @@ def test_a_server_uses_its_own_files_for_what_was_pruned(scene):
     wait_for_row(standby.start(environment=environment(scene.node.endpoint)), 3)
 
 
+@pytest.mark.long
 @VERSIONS
 def test_damage_is_found_by_the_checksum_and_in_older_files_by_the_records(scene):
     primary, archive = scene.stream(), scene.archive
@@ -163,6 +166,7 @@ def test_damage_is_found_by_the_checksum_and_in_older_files_by_the_records(scene
         assert f"{partial} is damaged" in scene.stopped("checksum")
 
 
+@pytest.mark.long
 def test_a_timeline_number_that_was_never_archived_hides_no_later_one(scene):
     primary, archive = scene.stream(), scene.archive
     primary.configure(**KEEP_WAL)
@@ -194,6 +198,7 @@ def test_a_timeline_number_that_was_never_archived_hides_no_later_one(scene):
     assert "nothing of timeline 7" in restore_in(scene, other, "000000070000000000000FFF", status=ABORTED)
 
 
+@pytest.mark.long
 def test_a_recovery_does_not_run_past_a_fork_whose_first_segment_is_not_archived(scene):
     primary, archive = scene.stream(), scene.archive
     backup = primary.base_backup()

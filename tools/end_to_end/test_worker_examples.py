@@ -14,6 +14,7 @@ from lakehouse.up import Up
 from lakehouse.workers import Workers
 
 
+@pytest.mark.sample("python")
 @pytest.mark.parametrize("language", ["python", "javascript"])
 def test_the_guide_works_as_pasted(tmp_path, language):
     postgres.binaries()

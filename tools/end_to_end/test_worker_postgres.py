@@ -41,6 +41,7 @@ def unavailable(platform):
     return response.json()["message"]
 
 
+@pytest.mark.long
 def test_a_managed_server_with_a_slow_checkpoint_ends_before_the_platform(tmp_path):
     with Workers(tmp_path, KEYS) as workers:
         workers.deploy_script("empty")

@@ -167,6 +167,7 @@ def test_nodes_that_start_and_stop_during_an_outage_wait_for_its_end(fleet, fold
     assert missing(objects, fleet.at_origin) == []
 
 
+@pytest.mark.long
 def test_an_unresolved_attempt_outlives_all_stores(origin, tmp_path, folder):
     with WriteBackCluster(origin, tmp_path, KEYS) as cluster:
         [node], key = cluster.form("a"), f"{folder}held"

@@ -80,6 +80,7 @@ def test_a_hung_store_is_reported_and_replaced_and_returns_when_it_wakes(origin,
         assert_uploaded(cluster, objects)
 
 
+@pytest.mark.long
 def test_a_member_without_the_origin_gives_up_its_partitions(origin, tmp_path, folder):
     with WriteBackCluster(origin, tmp_path, KEYS) as cluster:
         cluster.form("a", "b", "c")
@@ -95,6 +96,7 @@ def test_a_member_without_the_origin_gives_up_its_partitions(origin, tmp_path, f
         assert_uploaded(cluster, objects)
 
 
+@pytest.mark.long
 def test_dirty_objects_survive_a_zone_once_the_status_says_so(origin, tmp_path, folder):
     with WriteBackCluster(origin, tmp_path, KEYS) as cluster:
         for name in ("a1", "b1", "c1", "c2", "c3"):

@@ -43,7 +43,7 @@ def wait_for_empty_stores(cluster):
     cluster.wait_for(lambda report: all(store["used_bytes"] < 1 << 20 for store in report["stores"]))
 
 
-@pytest.mark.sample("objects", "parts")
+@pytest.mark.sample("objects")
 @pytest.mark.parametrize("kind", ["objects", "parts", "short"])
 def test_a_burst_beyond_the_stores_room_is_relayed(kind, cluster, folder):
     count, length = (180, 1 << 20) if kind == "short" else (8, 22 << 20)

@@ -105,6 +105,7 @@ def test_a_silent_origin_delays_neither_written_back_puts_nor_cache_hits(cluster
         assert all(node.is_ready() for node in cluster)
 
 
+@pytest.mark.long
 def test_a_member_that_cannot_read_the_origin_gets_new_layouts_from_the_others(cluster):
     prefix = f"second-{PREFIX}"
     with cluster.broken(("d", ORIGIN)), cluster.faults(*refused_uploads(f"{prefix}dirty")):

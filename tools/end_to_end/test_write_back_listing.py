@@ -157,6 +157,7 @@ def test_pages_are_exact_behind_many_tombstones_and_across_many_common_prefixes(
             )
 
 
+@pytest.mark.long
 def test_small_pages_do_not_hold_the_backlog_in_memory(cluster, folder):
     node, deep = cluster["a"], "/".join(["x" * 230] * 4)
     slow_listings = {"fault": "delay", "ms": 1_000, "method": "GET", "query": "list-type"}

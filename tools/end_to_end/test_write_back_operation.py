@@ -57,6 +57,7 @@ def status(cluster):
     return json.loads(cluster.command("status", "--json").stdout)
 
 
+@pytest.mark.sample("absent", "dirty")
 @pytest.mark.parametrize("before", ["absent", "dirty", "deleted"])
 def test_of_racing_conditional_creates_one_wins_unless_the_key_is_dirty(before, cluster, folder):
     key, nodes = f"{folder}lock", cluster.running() * (RACERS // len(NAMES))

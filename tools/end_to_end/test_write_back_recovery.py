@@ -68,6 +68,7 @@ def erase_end_of_log(store, length):
         file.write(bytes(length))
 
 
+@pytest.mark.long
 def test_the_last_full_copies_outlast_a_node_that_took_over_alone_and_lost_its_store(pair, folder):
     overwritten = f"{folder}overwritten"
     with pair.faults(*refused_uploads(f"{folder}held/"), *refused_uploads(overwritten)):
@@ -105,6 +106,7 @@ def test_a_store_with_a_damaged_end_does_not_win_even_if_it_starts_first(pair, f
     pair.wait_until_healthy()
 
 
+@pytest.mark.long
 def test_accept_loss_says_what_it_loses_and_uses_the_records_of_a_damaged_store(origin, tmp_path, folder):
     with WriteBackCluster(origin, tmp_path, KEYS) as cluster:
         cluster.form("a")
@@ -121,6 +123,7 @@ def test_accept_loss_says_what_it_loses_and_uses_the_records_of_a_damaged_store(
         assert_uploaded(cluster, early)
 
 
+@pytest.mark.long
 def test_accept_loss_is_refused_on_a_node_that_is_cut_off_from_running_members(origin, tmp_path, folder):
     with WriteBackCluster(origin, tmp_path, KEYS) as cluster:
         cluster.form("a", "b")
@@ -141,6 +144,7 @@ def test_accept_loss_is_refused_on_a_node_that_is_cut_off_from_running_members(o
         assert_uploaded(cluster, objects)
 
 
+@pytest.mark.long
 def test_a_relayed_write_to_a_key_on_hold_fails_at_once(origin, tmp_path, folder):
     with WriteBackCluster(origin, tmp_path, KEYS | {"cache.ambiguous_write_hold": "15m"}) as cluster:
         [node], key = cluster.form("a"), f"{folder}held"
@@ -153,6 +157,7 @@ def test_a_relayed_write_to_a_key_on_hold_fails_at_once(origin, tmp_path, folder
         assert time.monotonic() - started < FLUSH_SECONDS_MAX
 
 
+@pytest.mark.long
 def test_a_stop_lets_uploads_end_and_a_drain_of_all_nodes_empties_and_stops_them(origin, tmp_path, folder):
     with WriteBackCluster(origin, tmp_path, KEYS | {"cache.ambiguous_write_hold": "15m"}) as cluster:
         cluster.form("a", "b", "c")

@@ -209,6 +209,7 @@ def test_a_store_that_never_held_data_follows_corrected_settings(single):
         assert single.store.stat().st_size == 256 << 20
 
 
+@pytest.mark.long
 def test_a_store_of_another_cluster_or_format_stops_the_start_and_stays_as_it_is(single):
     policy = {"bucket": OBJECT_BUCKET, "prefix": "used/", "tolerate": 0}
     requests.post(f"http://127.0.0.1:{single.node.admin_port}/admin/write-back/enable", json=policy, timeout=30).raise_for_status()
