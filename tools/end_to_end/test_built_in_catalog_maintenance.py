@@ -13,6 +13,7 @@ from pyiceberg.exceptions import BadRequestError, CommitFailedException
 from lakehouse import cli, engine, maintenance
 from lakehouse.cluster import wait_until
 from lakehouse.platform import ADMIN, Lake, file_io
+from lakehouse.query import QueryFailed
 from lakehouse.rest import STATE_KEY, Namespace, refusal, set_properties, succeeded
 
 SECRET = "a secret of sufficient length"
@@ -311,6 +312,15 @@ def test_maintenance_purges_only_what_sql_dropped_a_week_ago_and_nobody_uses(tmp
         assert [table.dropped()[0]["status"] for table in (shared, moved, continued, recent)] == ["kept"] * 3 + ["recoverable"]
 
 
+def test_a_purge_leaves_a_table_in_a_subfolder(lake):
+    outer = Table(lake, [1])
+    inner = [f"{outer.location}/data/inner/{name}" for name in ("metadata/00000-inner.metadata.json", "data/a.parquet")]
+    for file in inner:
+        put(lake, file, "{}")
+    outer.sql("DROP TABLE @ PURGE")
+    assert outer.files() == {path(lake, file) for file in inner}
+
+
 @pytest.mark.long
 def test_maintenance_keeps_files_for_as_long_as_another_table_uses_them(tmp_path):
     with Lake(tmp_path) as lake:
@@ -331,6 +341,9 @@ def test_maintenance_keeps_files_for_as_long_as_another_table_uses_them(tmp_path
 
         import_from(owner)
         import_from(dropped)
+        for statement in ("VACUUM @", "DROP TABLE @ PURGE"):
+            with pytest.raises(QueryFailed, match=f"{user.name} uses files in its folders"):
+                owner.sql(statement)
         dropped.sql("DROP TABLE @")
         lake.platform.stop()
         state = json.loads((lake.data / "lake" / STATE_KEY).read_text())

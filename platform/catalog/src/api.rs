@@ -46,6 +46,7 @@ enum Operation {
     ListDropped,
     RestoreDropped,
     PurgeDropped,
+    FindImporter,
 }
 
 const ENDPOINTS: [(Method, &str, Operation); 16] = [
@@ -67,13 +68,14 @@ const ENDPOINTS: [(Method, &str, Operation); 16] = [
     (Method::POST, "transactions/commit", Operation::CommitTransaction),
 ];
 
-const EXTENSIONS: [(Method, &str, Operation); 6] = [
+const EXTENSIONS: [(Method, &str, Operation); 7] = [
     (Method::GET, "nilas/tables", Operation::ListFolders),
     (Method::POST, "nilas/restore", Operation::Restore),
     (Method::GET, "nilas/sharing", Operation::DescribeSharing),
     (Method::GET, "nilas/dropped", Operation::ListDropped),
     (Method::POST, "nilas/dropped/restore", Operation::RestoreDropped),
     (Method::POST, "nilas/dropped/purge", Operation::PurgeDropped),
+    (Method::GET, "namespaces/{namespace}/tables/{table}/nilas-importer", Operation::FindImporter),
 ];
 
 pub(crate) fn routes(catalog: Arc<Catalog>) -> Router {
@@ -136,6 +138,7 @@ async fn run(operation: Operation, call: Call) -> Result<Response> {
         Operation::CheckTable => tables::entry(&call).await.map(|_| call::no_content()),
         Operation::CommitTable => tables::commit(call).await,
         Operation::DropTable => tables::remove(call).await,
+        Operation::FindImporter => tables::importer(call).await,
         Operation::LoadCredentials => tables::credentials(call).await,
         Operation::RenameTable => tables::rename(call).await,
         Operation::CommitTransaction => tables::commit_transaction(call).await,

@@ -47,6 +47,7 @@ impl Catalog {
                     (DropStatus::Kept, None)
                 }
                 file => {
+                    self.check_purgeable(&entry).await?;
                     (status, Some(Purge::plan(&self.storage, &entry, Some(&file?.metadata)).await?))
                 }
             },
@@ -124,6 +125,7 @@ impl Catalog {
     /// Deletes a dropped table's files because its owner asks. Returns their number.
     pub(crate) async fn purge_now(&self, key: &NodeKey, id: String) -> Result<usize> {
         let record = self.find_dropped(key, &id).await?;
+        self.check_purgeable(&record.entry).await?;
         let purge = self.plan_purge(&self.storage, &record).await?;
         self.set_drop_status(id.clone(), DropStatus::Purging).await?;
         self.finish_purge(id, purge).await

@@ -1,5 +1,5 @@
 //! Finds out whether a table's folders hold files of another table, as after `add_files` or Spark's `snapshot`.
-//! Maintenance asks just before it deletes, so commits pay nothing. The answer comes from the snapshots of all other
+//! Every deletion asks just before it begins, so commits pay nothing. The answer comes from the snapshots of all other
 //! tables. Nothing is stored: a process only remembers what it has read, and then reads what is new.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ use nilas_iceberg::catalog::TableName;
 use nilas_iceberg::manifest::{Manifest, ManifestList};
 use tokio::sync::Mutex;
 
-use crate::error::{Kind, Result};
+use crate::error::{Kind, Result, bad_request};
 use crate::location::Location;
 use crate::state::{DropStatus, Entry};
 use crate::storage::Storage;
@@ -45,6 +45,16 @@ impl Catalog {
         let state = self.state.current().await.map_err(|error| error.message)?;
         let owner = state.table(name).map_err(|error| error.message)?;
         self.find_importer(owner).await.map_err(|error| error.message)
+    }
+
+    pub(crate) async fn check_purgeable(&self, owner: &Entry) -> Result<()> {
+        match Box::pin(self.find_importer(owner)).await? {
+            Some(cause) => Err(bad_request(format!(
+                "this table cannot be purged, because {cause}; purge that table first, or drop this \
+                 one without a purge"
+            ))),
+            None => Ok(()),
+        }
     }
 
     pub(crate) async fn find_importer(&self, owner: &Entry) -> Result<Option<String>> {

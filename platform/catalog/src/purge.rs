@@ -76,8 +76,14 @@ impl<'a> Purge<'a> {
         let lists = rest.iter().filter(|it| it.extension() == Some("deletions"));
         let lists = Vec::from_iter(lists.map(|it| format!("s3://{}/{it}", folder.bucket())));
         if is_made_for_table {
-            rest.extend(purge.take_folder("data"));
-            rest.extend(purge.take_folder("metadata"));
+            let nested = nested_tables(table, &purge.others);
+            let is_nested = |file: &Path| nested.iter().any(|it| file.as_ref().starts_with(it));
+            for folder in ["data", "metadata"] {
+                let (foreign, own): (Vec<_>, Vec<_>) =
+                    purge.take_folder(folder).into_iter().partition(is_nested);
+                purge.others.extend(foreign);
+                rest.extend(own);
+            }
         }
         purge.own.insert(Stage::Rest, rest);
         if let Some(metadata) = metadata.filter(|_| !purge.others.is_empty()) {
@@ -167,13 +173,7 @@ fn doubt(
     if metadata.declines_maintenance() {
         return Some("nilas.maintenance.enabled is false");
     }
-    let own = [table.location.join("metadata").prefix(), table.metadata.parent().prefix()];
-    let is_nested = |file: &Path| {
-        let (text, name): (&str, &str) = (file.as_ref(), file.filename().unwrap_or_default());
-        name.contains(".metadata.json")
-            && !own.iter().any(|it| text.strip_suffix(name) == Some(it.as_str()))
-    };
-    if files.iter().any(is_nested) {
+    if !nested_tables(table, files).is_empty() {
         return Some("a subfolder has the metadata files of another table");
     }
     let last = version_after(table.metadata.path());
@@ -183,6 +183,16 @@ fn doubt(
         .iter()
         .any(is_later)
         .then_some("it has later metadata files, so another catalog may use it")
+}
+
+/// The prefixes of the other tables that have metadata files among `files`.
+fn nested_tables(table: &Entry, files: &BTreeSet<Path>) -> BTreeSet<String> {
+    let own = [table.location.join("metadata").prefix(), table.metadata.parent().prefix()];
+    let folders = files.iter().filter_map(|file| {
+        let name = file.filename().filter(|it| it.contains(".metadata.json"))?;
+        file.as_ref().strip_suffix(name).filter(|folder| !own.iter().any(|it| it == folder))
+    });
+    folders.map(|it| it.strip_suffix("metadata/").unwrap_or(it).to_owned()).collect()
 }
 
 async fn list(storage: &Storage, folder: &Location) -> Result<BTreeSet<Path>> {

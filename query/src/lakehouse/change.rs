@@ -227,7 +227,7 @@ pub(super) fn namespace_request(routes: &Routes, namespace: &[String]) -> Questi
     request
 }
 
-async fn table_request(catalog: &Catalog, name: &TableName) -> Result<Question> {
+pub(super) async fn table_request(catalog: &Catalog, name: &TableName) -> Result<Question> {
     Ok(without_query(catalog.routes().await?.table(&name.in_catalog(), None)))
 }
 

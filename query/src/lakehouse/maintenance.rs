@@ -1,14 +1,35 @@
-//! Fetches a table's maintenance status for the SQL page, which can reach only this process.
-//! `nilas-platform` serves it beside the built-in catalog.
+//! What `nilas-platform` knows about a table's maintenance, and serves beside the built-in catalog: the status for
+//! the SQL page, which can reach only this process, and whether other tables use the table's files.
 
 use nilas_iceberg::catalog::Question;
 use serde_json::Value;
 
+use super::change::table_request;
 use super::{Freshness, Lakehouse, TableName};
 use crate::caller::Caller;
 use crate::error::{ErrorKind, Result};
 
 impl Lakehouse {
+    /// Fails if another table of the built-in catalog uses files in this one's folders.
+    pub(crate) async fn check_unshared(&self, caller: &Caller, name: &TableName) -> Result<()> {
+        let catalog = self.catalogs.open(caller, &name.catalog).await?;
+        let mut request = table_request(&catalog, name).await?;
+        request.path.push_str("/nilas-importer");
+        let response = match catalog.get(&request, "find other users of the table's files").await {
+            // The catalog of release fbc96630 has no such route.
+            Err(error) if error.kind == ErrorKind::NotFound => return Ok(()),
+            response => response?,
+        };
+        let found: Value = serde_json::from_slice(&response.body).map_err(|error| {
+            ErrorKind::Unavailable.error(format!("the catalog's response is invalid: {error}"))
+        })?;
+        let Some(cause) = found["cause"].as_str() else { return Ok(()) };
+        Err(ErrorKind::Conflict.error(format!(
+            "no file of {name} may be deleted, because {cause}; copy that table's rows to a new \
+             table, and purge it"
+        )))
+    }
+
     /// Null for a table of another catalog.
     pub(crate) async fn maintenance_status(
         &self,

@@ -47,6 +47,9 @@ const SNAPSHOT_BYTES: usize = 250;
 /// Expires snapshots by the table's retention. The result's `rows` counts the deleted files.
 pub(crate) async fn vacuum(target: &Target<'_>, with_orphans: bool) -> Result<WriteResult> {
     let Target { query, name, .. } = *target;
+    if load(query, name).await?.is_in_built_in_catalog() {
+        query.service.lakehouse.check_unshared(&query.caller, name).boxed().await?;
+    }
     let mut deleted = Deleted::default();
     // Orphans come first, so that a listing which lacks a live file stops everything.
     let mut has_more = with_orphans;

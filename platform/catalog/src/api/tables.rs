@@ -83,6 +83,13 @@ pub(super) async fn credentials(call: Call) -> Result<Response> {
     Ok(([(CACHE_CONTROL, "no-store")], Json(body)).into_response())
 }
 
+/// `VACUUM` asks whether another table uses files in this one's folders.
+pub(super) async fn importer(call: Call) -> Result<Response> {
+    let entry = entry(&call).await?;
+    let cause = Box::pin(call.catalog.find_importer(&entry)).await?;
+    Ok(([(CACHE_CONTROL, "no-store")], Json(json!({"cause": cause}))).into_response())
+}
+
 pub(super) async fn create(call: Call) -> Result<Response> {
     check_admin(&call.key)?;
     let creation: Creation = call.json()?;
