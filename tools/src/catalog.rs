@@ -3,6 +3,7 @@
 
 mod dropped;
 mod restore;
+mod views;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -34,6 +35,7 @@ pub(crate) enum CatalogCommand {
     ///
     /// Stop all writers first. Each table is one line, with a tab between the two. With --json,
     /// a line has `namespace`, `name` and `metadata-location`, which is exact for any name.
+    /// Views follow the tables, with `view` in a third column, or as their `type`.
     #[command(verbatim_doc_comment, after_help = examples(&["catalog export", "catalog export --json > tables.jsonl"]))]
     Export(ConnectionArguments),
     /// Restore a missing, damaged or outdated state from its newest copy
@@ -87,7 +89,11 @@ impl ConnectionArguments {
             }))
         };
         let lines = stream::iter(tables).map(&line).buffered(LOADS_IN_FLIGHT_MAX);
-        let lines: Vec<Option<String>> = lines.try_collect().await?;
+        let mut lines: Vec<Option<String>> = lines.try_collect().await?;
+        let views = views::lines(&session, json)
+            .await
+            .map_err(|it| failure(&session, "list the views", &it))?;
+        lines.extend(views.into_iter().map(Some));
         output::warn(
             "nilas: set the table property nilas.maintenance.enabled to false on each table that you \
              register elsewhere; maintenance here could otherwise delete files that it uses there",

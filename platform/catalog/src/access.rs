@@ -61,11 +61,14 @@ pub(crate) fn check_table(
     }))
 }
 
-/// A key that can create tables sees every namespace. Other restricted keys see those that lead to their tables.
+/// A key that can create tables sees every namespace. Other restricted keys see those that lead to their tables and views.
 pub(crate) fn sees_namespace(key: &NodeKey, state: &State, namespace: &Namespace) -> bool {
     key.is_unrestricted()
         || key.mode() == Mode::Admin
-        || state.tables_under(namespace).any(|(_, it)| covers(key, &it.location, Mode::ReadOnly))
+        || state
+            .tables_under(namespace)
+            .chain(state.views_under(namespace))
+            .any(|(_, it)| covers(key, &it.location, Mode::ReadOnly))
 }
 
 /// Checks that a key may give a table this folder. `root` is `platform.location`.

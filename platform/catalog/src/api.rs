@@ -8,6 +8,7 @@ mod namespaces;
 mod sharing;
 mod tables;
 mod token;
+mod views;
 
 use std::sync::Arc;
 
@@ -40,6 +41,15 @@ enum Operation {
     LoadCredentials,
     RenameTable,
     CommitTransaction,
+    ListViews,
+    CreateView,
+    RegisterView,
+    LoadView,
+    CheckView,
+    CommitView,
+    DropView,
+    RenameView,
+    ListViewFiles,
     ListFolders,
     Restore,
     DescribeSharing,
@@ -49,7 +59,7 @@ enum Operation {
     FindImporter,
 }
 
-const ENDPOINTS: [(Method, &str, Operation); 16] = [
+const ENDPOINTS: [(Method, &str, Operation); 24] = [
     (Method::GET, "namespaces", Operation::ListNamespaces),
     (Method::POST, "namespaces", Operation::CreateNamespace),
     (Method::GET, "namespaces/{namespace}", Operation::LoadNamespace),
@@ -66,10 +76,19 @@ const ENDPOINTS: [(Method, &str, Operation); 16] = [
     (Method::GET, "namespaces/{namespace}/tables/{table}/credentials", Operation::LoadCredentials),
     (Method::POST, "tables/rename", Operation::RenameTable),
     (Method::POST, "transactions/commit", Operation::CommitTransaction),
+    (Method::GET, "namespaces/{namespace}/views", Operation::ListViews),
+    (Method::POST, "namespaces/{namespace}/views", Operation::CreateView),
+    (Method::POST, "namespaces/{namespace}/register-view", Operation::RegisterView),
+    (Method::GET, "namespaces/{namespace}/views/{view}", Operation::LoadView),
+    (Method::HEAD, "namespaces/{namespace}/views/{view}", Operation::CheckView),
+    (Method::POST, "namespaces/{namespace}/views/{view}", Operation::CommitView),
+    (Method::DELETE, "namespaces/{namespace}/views/{view}", Operation::DropView),
+    (Method::POST, "views/rename", Operation::RenameView),
 ];
 
-const EXTENSIONS: [(Method, &str, Operation); 7] = [
+const EXTENSIONS: [(Method, &str, Operation); 8] = [
     (Method::GET, "nilas/tables", Operation::ListFolders),
+    (Method::GET, "nilas/views", Operation::ListViewFiles),
     (Method::POST, "nilas/restore", Operation::Restore),
     (Method::GET, "nilas/sharing", Operation::DescribeSharing),
     (Method::GET, "nilas/dropped", Operation::ListDropped),
@@ -142,6 +161,15 @@ async fn run(operation: Operation, call: Call) -> Result<Response> {
         Operation::LoadCredentials => tables::credentials(call).await,
         Operation::RenameTable => tables::rename(call).await,
         Operation::CommitTransaction => tables::commit_transaction(call).await,
+        Operation::ListViews => namespaces::list_views(call).await,
+        Operation::CreateView => views::create(call).await,
+        Operation::RegisterView => views::register(call).await,
+        Operation::LoadView => views::load(call).await,
+        Operation::CheckView => views::entry(&call).await.map(|_| call::no_content()),
+        Operation::CommitView => views::commit(call).await,
+        Operation::DropView => views::remove(call).await,
+        Operation::RenameView => views::rename(call).await,
+        Operation::ListViewFiles => views::list_files(call).await,
         Operation::ListFolders => extensions::list_folders(call).await,
         Operation::Restore => extensions::restore(call).await,
         Operation::DescribeSharing => sharing::describe(call).await,

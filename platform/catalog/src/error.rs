@@ -20,6 +20,7 @@ pub(crate) enum Kind {
     NoSuchRoute,
     NoSuchNamespace,
     NoSuchTable,
+    NoSuchView,
     AlreadyExists,
     NamespaceNotEmpty,
     /// A requirement does not hold. The client loads the table and tries again.
@@ -55,6 +56,7 @@ impl Kind {
             Self::NoSuchRoute => (Status::NOT_FOUND, "NotFoundException"),
             Self::NoSuchNamespace => (Status::NOT_FOUND, "NoSuchNamespaceException"),
             Self::NoSuchTable => (Status::NOT_FOUND, "NoSuchTableException"),
+            Self::NoSuchView => (Status::NOT_FOUND, "NoSuchViewException"),
             Self::AlreadyExists => (Status::CONFLICT, "AlreadyExistsException"),
             Self::NamespaceNotEmpty => (Status::CONFLICT, "NamespaceNotEmptyException"),
             Self::CommitFailed | Self::Overtaken => (Status::CONFLICT, "CommitFailedException"),

@@ -37,8 +37,12 @@ impl MetadataFile {
     }
 
     fn new(json: Bytes, metadata: Metadata) -> Arc<Self> {
-        Arc::new(Self { digest: hex::encode(&Sha256::digest(&json)[..16]), json, metadata })
+        Arc::new(Self { digest: digest(&json), json, metadata })
     }
+}
+
+pub(crate) fn digest(json: &[u8]) -> String {
+    hex::encode(&Sha256::digest(json)[..16])
 }
 
 pub(crate) struct MetadataFiles {
@@ -76,6 +80,15 @@ impl MetadataFiles {
 
     /// Reads any metadata file, which may be compressed, without the cache.
     pub(crate) async fn read(&self, location: &Location) -> Result<Arc<MetadataFile>> {
+        let json = self.read_json(location).await?;
+        let metadata = Metadata::parse(&json).map_err(|problem| {
+            Kind::DamagedTable.error(format!("the metadata file {location} is invalid: {problem}"))
+        })?;
+        Ok(MetadataFile::new(json, metadata))
+    }
+
+    /// The uncompressed text of a table's or a view's file.
+    pub(crate) async fn read_json(&self, location: &Location) -> Result<Bytes> {
         let damaged = |problem: String| {
             Kind::DamagedTable.error(format!("the metadata file {location} {problem}"))
         };
@@ -96,13 +109,18 @@ impl MetadataFiles {
         if json.len() > FILE_BYTES_MAX {
             return Err(damaged(format!("has more than {FILE_BYTES_MAX} bytes")));
         }
-        let metadata = Metadata::parse(&json).map_err(|it| damaged(format!("is invalid: {it}")))?;
-        Ok(MetadataFile::new(json, metadata))
+        Ok(json)
     }
 
     pub(crate) async fn write(&self, location: &Location, file: &Arc<MetadataFile>) -> Result<()> {
+        self.write_json(location, file.json.clone()).await?;
+        self.cache.insert(file.digest.clone(), Arc::clone(file)).await;
+        Ok(())
+    }
+
+    pub(crate) async fn write_json(&self, location: &Location, json: Bytes) -> Result<()> {
         let client = self.storage.client(location);
-        match client.put(location.path(), file.json.clone().into()).await {
+        match client.put(location.path(), json.into()).await {
             Ok(_) => {}
             Err(object_store::Error::NotFound { .. }) => {
                 let bucket = location.bucket();
@@ -110,7 +128,6 @@ impl MetadataFiles {
             }
             Err(error) => return Err(storage_failure(&format!("write {location}"), &error)),
         }
-        self.cache.insert(file.digest.clone(), Arc::clone(file)).await;
         Ok(())
     }
 

@@ -22,7 +22,12 @@ pub(crate) fn default_location(
 ) -> String {
     let usual = root.join(&names::default_folder(name, uuid));
     // A table can be older than the namespace whose folder it has. New tables then go beside it.
-    match state.tables().flat_map(|(_, it)| it.folders()).find(|it| it.contains(&usual)) {
+    match state
+        .tables()
+        .chain(state.views())
+        .flat_map(|(_, it)| it.folders())
+        .find(|it| it.contains(&usual))
+    {
         Some(taken) if *taken != usual => {
             format!("{taken}-{}", usual.path().filename().unwrap_or_default())
         }
@@ -70,6 +75,21 @@ pub(crate) fn check_rights_follow(
     from: &TableName,
     to: &TableName,
 ) -> Result<()> {
+    let Some(problem) = rename_problem(keys, root, table, from, to) else { return Ok(()) };
+    Err(bad_request(format!(
+        "a rename moves none of the table's files, so {problem}; copy it with CREATE TABLE {to} AS \
+         SELECT * FROM {from}, and purge the original"
+    )))
+}
+
+/// Describes a key that would not have those rights on a renamed table or view.
+pub(crate) fn rename_problem(
+    keys: &[NodeKey],
+    root: &Location,
+    table: &Entry,
+    from: &TableName,
+    to: &TableName,
+) -> Option<String> {
     for key in keys {
         let problem = |namespace: &Namespace| {
             if is_exposed(key, root, namespace, table) {
@@ -80,12 +100,8 @@ pub(crate) fn check_rights_follow(
             is_left_out.then_some("would not reach it")
         };
         if let (None, Some(problem)) = (problem(&from.namespace), problem(&to.namespace)) {
-            return Err(bad_request(format!(
-                "a rename moves none of the table's files, so the access key {} {problem}; copy it \
-                 with CREATE TABLE {to} AS SELECT * FROM {from}, and purge the original",
-                key.access_key
-            )));
+            return Some(format!("the access key {} {problem}", key.access_key));
         }
     }
-    Ok(())
+    None
 }

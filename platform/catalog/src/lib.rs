@@ -3,7 +3,7 @@
 //! `api` turns requests into calls of [`Catalog`]. A commit (`commit`) applies its updates to the table's `metadata`,
 //! writes the result as a new file (`files`), and then changes the table's entry in the `state`, on the condition that
 //! the entry still names the file that it started from. Nothing else is shared, so any number of processes can serve
-//! one catalog.
+//! one catalog. `views` are stored in the same way.
 //!
 //! For maintenance, `rebase` lets appends and compactions pass each other, `deletions` keeps deleted files out of
 //! commits, and `dropped` holds tables until they are purged.
@@ -30,6 +30,7 @@ mod storage;
 mod table_files;
 mod tables;
 mod vending;
+mod views;
 
 use std::sync::Arc;
 

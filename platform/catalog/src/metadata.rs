@@ -15,6 +15,7 @@ mod requirement;
 mod schema;
 #[cfg(test)]
 mod tests;
+mod view;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,6 +34,7 @@ use self::layout::{PartitionField, PartitionSpec, SortOrder};
 pub(crate) use self::named_files::{AddedFiles, AddedList};
 pub(crate) use self::overtaken::{Counters, Overtaken, ParsedSnapshot, REBASED_FROM};
 use self::schema::Schema;
+pub(crate) use self::view::{ViewChanges, ViewCreation, ViewMetadata};
 
 const FORMAT_VERSION_MAX: u8 = 3;
 /// The first partition field gets the next ID.

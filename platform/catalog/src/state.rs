@@ -1,4 +1,4 @@
-//! The namespaces and tables of the catalog, and the rules that every version of them keeps: a table's namespace and
+//! The namespaces, tables and views of the catalog, and the rules that every version of them keeps: a table's namespace and
 //! all its parents exist, and no folder belongs to two tables.
 //! A method that returns an error has changed nothing.
 
@@ -8,6 +8,7 @@ mod format;
 mod history;
 mod probe;
 mod store;
+mod views;
 mod writer;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -40,12 +41,15 @@ pub(crate) struct State {
     /// A random ID for each of the last writes, newest first.
     write_ids: VecDeque<String>,
     namespaces: BTreeMap<Namespace, Properties>,
-    tables: BTreeMap<Arc<TableName>, Arc<Entry>>,
+    tables: Entries,
+    views: Entries,
     /// Oldest first.
     dropped: Vec<Arc<Dropped>>,
 }
 
-/// What the state records of a table.
+type Entries = BTreeMap<Arc<TableName>, Arc<Entry>>;
+
+/// What the state records of a table or a view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) location: Location,
@@ -122,8 +126,10 @@ impl State {
     }
 
     pub(crate) fn table(&self, name: &TableName) -> Result<&Arc<Entry>> {
-        let missing = || Kind::NoSuchTable.error(format!("the table {name} does not exist"));
-        self.find(name).ok_or_else(missing)
+        self.find(name).ok_or_else(|| {
+            let hint = if self.views.contains_key(name) { "; it is a view" } else { "" };
+            Kind::NoSuchTable.error(format!("the table {name} does not exist{hint}"))
+        })
     }
 
     /// The tables of a namespace in the order of their names, and then those of the namespaces within it.
@@ -131,11 +137,7 @@ impl State {
         &self,
         namespace: &Namespace,
     ) -> impl Iterator<Item = (&TableName, &Entry)> {
-        let first = TableName { namespace: namespace.clone(), name: String::new() };
-        let following = self.tables.range::<TableName, _>(first..);
-        following
-            .map(|(name, it)| (&**name, &**it))
-            .take_while(|it| namespace.holds(&it.0.namespace))
+        entries_under(&self.tables, namespace)
     }
 
     /// Creates missing parents too.
@@ -171,21 +173,26 @@ impl State {
 
     pub(crate) fn drop_namespace(&mut self, name: &Namespace) -> Result<()> {
         self.namespace(name)?;
-        if self.children(name).next().is_some() || self.tables_under(name).next().is_some() {
+        if self.children(name).next().is_some()
+            || self.tables_under(name).chain(self.views_under(name)).next().is_some()
+        {
             return Err(Kind::NamespaceNotEmpty.error(format!(
-                "the namespace {name} is not empty; drop its tables and namespaces first"
+                "the namespace {name} is not empty; drop its tables, views and namespaces first"
             )));
         }
         self.namespaces.remove(name);
         Ok(())
     }
 
-    /// Checks that a table can be given this name.
+    /// Checks that a table or view can be given this name.
     pub(crate) fn check_vacant(&self, name: &TableName) -> Result<()> {
         names::check_name(&name.name)?;
         self.namespace(&name.namespace)?;
         match self.find(name) {
             Some(_) => Err(already_exists(name)),
+            None if self.views.contains_key(name) => {
+                Err(Kind::AlreadyExists.error(format!("the view {name} already exists")))
+            }
             None => Ok(()),
         }
     }
@@ -202,6 +209,7 @@ impl State {
             }
             let is_new = |folder: &&Location| expected.as_ref().is_none_or(|it| !it.owns(folder));
             for folder in next.folders().filter(is_new) {
+                self.check_no_view_in(folder, name)?;
                 let stored = self.tables.iter().map(|(name, entry)| (&**name, entry));
                 let all = stored.chain(swaps.iter().map(|swap| (&swap.name, &swap.next)));
                 let mut taken = all.filter(|it| it.0 != name).flat_map(|it| it.1.folders());
@@ -252,6 +260,15 @@ impl State {
         let id = self.write_ids.get(usize::try_from(distance).ok()?)?;
         Some(id == earlier.write_ids.front()?)
     }
+}
+
+fn entries_under<'a>(
+    entries: &'a Entries,
+    namespace: &Namespace,
+) -> impl Iterator<Item = (&'a TableName, &'a Entry)> {
+    let first = TableName { namespace: namespace.clone(), name: String::new() };
+    let following = entries.range::<TableName, _>(first..);
+    following.map(|(name, it)| (&**name, &**it)).take_while(|it| namespace.holds(&it.0.namespace))
 }
 
 pub(crate) fn no_namespace(name: &Namespace) -> Error {

@@ -95,7 +95,8 @@ impl Holder {
     /// A table that has been dropped is left out, so that it does not take the rest of the service with it.
     pub async fn issue(&self, context: &Context) -> Result<SigningKey> {
         let modes = runner::table_modes(&self.revision.record);
-        let tables = try_join_all(modes.keys().map(|name| context.tables.load(name))).await?;
+        let tables =
+            try_join_all(modes.keys().map(|name| context.tables.load_granted(name))).await?;
         let found = tables.into_iter().zip(modes.into_values());
         let found = found.filter_map(|(table, mode)| Some((table?, mode)));
         let files = runner::file_grants(context, &self.revision.record)?;

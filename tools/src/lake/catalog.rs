@@ -27,6 +27,9 @@ pub(super) struct State {
     write_ids: Vec<String>,
     namespaces: Vec<Value>,
     pub(super) tables: Vec<Table>,
+    /// A view is copied like a table without snapshots.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    views: Vec<Table>,
     #[serde(flatten)]
     rest: Map<String, Value>,
 }
@@ -56,6 +59,10 @@ impl State {
                 store.path(OBJECT)
             ))
         })
+    }
+
+    pub(super) fn tables_and_views(&self) -> impl Iterator<Item = &Table> {
+        self.tables.iter().chain(&self.views)
     }
 
     /// Replaces the destination's version `etag`.
@@ -94,7 +101,7 @@ impl Table {
 /// Returns the destination's new state. A table that cannot be copied stays as it is in `previous`, or is left out.
 pub(super) async fn copy_tables(
     copier: &Copier,
-    previous: &[Table],
+    previous: &[&Table],
     outcome: &mut Outcome,
 ) -> Result<State> {
     // By the path of each metadata file whose table is complete at the destination.
@@ -107,7 +114,7 @@ pub(super) async fn copy_tables(
             break;
         }
         let newer = State::require(&copier.source).await?.value;
-        if newer.tables.iter().filter(|it| problems.contains_key(&it.metadata)).count()
+        if newer.tables_and_views().filter(|it| problems.contains_key(&it.metadata)).count()
             >= problems.len()
         {
             // No commit explains the failures.
@@ -117,14 +124,20 @@ pub(super) async fn copy_tables(
         problems = copy_pass(copier, &state, &mut digests).await?;
     }
     outcome.problems.extend(problems.into_values());
-    let moved = state.tables.iter().map(|table| table.moved(&copier.paths)).filter_map(|table| {
+    let moved = |table: &Table| {
+        let table = table.moved(&copier.paths);
         if let Some(digest) = digests.get(&table.metadata) {
             return Some(Table { digest: digest.clone(), ..table });
         }
         let earlier = previous.iter().find(|it| it.location == table.location)?;
         Some(Table { metadata: earlier.metadata.clone(), digest: earlier.digest.clone(), ..table })
-    });
-    state.tables = moved.collect();
+    };
+    state.tables = state.tables.iter().filter_map(moved).collect();
+    state.views = state.views.iter().filter_map(moved).collect();
+    // Only a state with views has version 2, and the last one may have been left out.
+    if state.views.is_empty() && state.rest.get("version") == Some(&Value::from(2)) {
+        state.rest.insert("version".to_owned(), Value::from(1));
+    }
     // Their records name the original's files, which this lake must never delete.
     if state.rest.remove("dropped").is_some() {
         outcome
@@ -147,8 +160,8 @@ async fn copy_pass(
     digests: &mut BTreeMap<String, String>,
 ) -> Result<BTreeMap<String, String>> {
     let is_new = |table: &&Table| !digests.contains_key(&copier.paths.moved(&table.metadata));
-    let tables: Vec<&Table> = state.tables.iter().filter(is_new).collect();
-    let (total, mut left) = (state.tables.len(), tables.len());
+    let tables: Vec<&Table> = state.tables_and_views().filter(is_new).collect();
+    let (total, mut left) = (state.tables_and_views().count(), tables.len());
     let mut results = stream::iter(tables)
         .map(|table| async move { (table, metadata::copy_table(copier, table).await) })
         .buffer_unordered(TABLES_IN_FLIGHT_MAX);
@@ -160,8 +173,10 @@ async fn copy_pass(
         match result {
             Ok(digest) => digests.insert(copier.paths.moved(&table.metadata), digest),
             Err(failure) if is_local(&failure) => {
+                let is_view = state.views.iter().any(|it| it.metadata == table.metadata);
                 let problem = format!(
-                    "the table {}.{}: {}",
+                    "the {} {}.{}: {}",
+                    if is_view { "view" } else { "table" },
                     table.namespace.join("."),
                     table.name,
                     failure.message

@@ -65,8 +65,8 @@ impl CopyArguments {
         let work = async {
             let (mut outcome, previous) =
                 (Outcome::default(), State::read(&copier.destination).await?);
-            let tables = previous.as_ref().map_or(&[][..], |it| &it.value.tables);
-            let state = catalog::copy_tables(&copier, tables, &mut outcome).await?;
+            let tables = Vec::from_iter(previous.iter().flat_map(|it| it.value.tables_and_views()));
+            let state = catalog::copy_tables(&copier, &tables, &mut outcome).await?;
             copy_other_objects(&copier, &state).await?;
             databases::copy_all(&copier, &original, &mut outcome).await?;
             copy_local_files(&original, &copy, &mut outcome)?;
@@ -180,8 +180,9 @@ fn objection(
 async fn copy_other_objects(copier: &Copier, state: &State) -> Result<()> {
     copier.set_step("code and other objects".to_owned());
     let default_folder = copier.destination.path("tables");
-    let folders =
-        state.tables.iter().flat_map(|table| table.other_folders.iter().chain([&table.location]));
+    let folders = state
+        .tables_and_views()
+        .flat_map(|table| table.other_folders.iter().chain([&table.location]));
     let folders = &folders.filter(|it| !is_within(it, &default_folder)).collect::<Vec<_>>();
     let copy = |name: String| async move {
         let route = copier.route_of(&name);

@@ -50,7 +50,7 @@ impl Target {
         for expected in template.split('/') {
             match (expected, segments.next()?) {
                 ("{namespace}", segment) => target.namespace = split_levels(&decode(segment)?),
-                ("{table}", segment) => target.table = decode(segment)?,
+                ("{table}" | "{view}", segment) => target.table = decode(segment)?,
                 (_, segment) if segment == expected => {}
                 _ => return None,
             }

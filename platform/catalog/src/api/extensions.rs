@@ -64,7 +64,7 @@ pub(super) async fn restore(call: Call) -> Result<Response> {
     let mut outcome = catalog.state.restore().await?;
     if outcome.is_restored {
         let mut checks = Vec::new();
-        for (name, table) in outcome.state.tables() {
+        for (name, table) in outcome.state.tables().chain(outcome.state.views()) {
             checks.push(check_is_last(Arc::clone(&catalog), name.clone(), table.metadata.clone()));
         }
         let warnings: Vec<_> =
@@ -102,7 +102,7 @@ async fn check_is_last(
     (last != *current.path()).then(|| {
         format!(
             "{name} has the later metadata file s3://{}/{last}; if that commit had succeeded, \
-             register the table again with it",
+             register it again with that file",
             folder.bucket()
         )
     })

@@ -7,7 +7,7 @@ use std::num::NonZeroUsize;
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use nilas_config::Mode;
-use nilas_iceberg::catalog::{Namespace, Properties};
+use nilas_iceberg::catalog::{Namespace, Properties, TableName};
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -18,7 +18,7 @@ use crate::access::{check_admin, covers, sees_namespace};
 use crate::error::{Kind, Result, bad_request};
 use crate::metadata::or_default;
 use crate::names::{Identifier, namespace_folder};
-use crate::state::{State, no_namespace};
+use crate::state::{Entry, State, no_namespace};
 
 #[derive(Serialize, Deserialize)]
 struct Description {
@@ -105,11 +105,24 @@ pub(super) async fn list(call: Call) -> Result<Response> {
 
 pub(super) async fn list_tables(call: Call) -> Result<Response> {
     let state = call.catalog.state.recent(call.age_max().unwrap_or_default()).await?;
+    list_entries(&call, &state, state.tables_under(&call.target.namespace))
+}
+
+pub(super) async fn list_views(call: Call) -> Result<Response> {
+    let state = call.catalog.state.recent(call.age_max().unwrap_or_default()).await?;
+    list_entries(&call, &state, state.views_under(&call.target.namespace))
+}
+
+fn list_entries<'a>(
+    call: &Call,
+    state: &State,
+    entries: impl Iterator<Item = (&'a TableName, &'a Entry)>,
+) -> Result<Response> {
     let namespace = &call.target.namespace;
-    visible(&call, &state, namespace)?;
-    let tables = state.tables_under(namespace).take_while(|(name, _)| name.namespace == *namespace);
-    let tables = tables.filter(|(_, table)| covers(&call.key, &table.location, Mode::ReadOnly));
-    page(&call, "identifiers", tables.map(|(it, _)| (it.name.as_str(), Identifier::from(it))))
+    visible(call, state, namespace)?;
+    let entries = entries.take_while(|(name, _)| name.namespace == *namespace);
+    let entries = entries.filter(|(_, entry)| covers(&call.key, &entry.location, Mode::ReadOnly));
+    page(call, "identifiers", entries.map(|(it, _)| (it.name.as_str(), Identifier::from(it))))
 }
 
 /// A namespace's `location` decides where some engines put its tables, and so who can read them.

@@ -31,7 +31,7 @@ pub(super) async fn describe(call: Call) -> Result<Response> {
     let shared = names.map(|(_, name)| find(&state, &name)).collect::<Result<Vec<_>>>()?;
     let folders: Vec<Location> = shared.iter().map(|it| root.join(&namespace_folder(it))).collect();
     let mut uncovered = Vec::new();
-    for (name, table) in state.tables() {
+    for (name, table) in state.tables().chain(state.views()) {
         if shared.iter().any(|it| name.namespace.0.starts_with(&it.0)) {
             if !table.folders().all(|own| folders.iter().any(|it| it.contains(own))) {
                 uncovered.push(name.to_string());
@@ -39,9 +39,13 @@ pub(super) async fn describe(call: Call) -> Result<Response> {
         } else if let Some(own) =
             table.folders().find(|own| folders.iter().any(|it| it.overlaps(own)))
         {
+            let (kind, remedy) = match state.find(name) {
+                Some(_) => ("table", "copy it to a new table and purge it"),
+                None => ("view", "drop it, delete that folder and create it again"),
+            };
             return Err(bad_request(format!(
-                "the key would also cover files of the table {name}, which is in {own}; share its \
-                 namespace too, or copy it to a new table and purge it"
+                "the key would also cover files of the {kind} {name}, which is in {own}; share its \
+                 namespace too, or {remedy}"
             )));
         }
     }

@@ -24,16 +24,16 @@ use crate::tables::Table;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
-struct Registration {
-    name: String,
-    metadata_location: String,
+pub(super) struct Registration {
+    pub(super) name: String,
+    pub(super) metadata_location: String,
     overwrite: Option<bool>,
 }
 
 #[derive(Deserialize)]
-struct Rename {
-    source: Identifier,
-    destination: Identifier,
+pub(super) struct Rename {
+    pub(super) source: Identifier,
+    pub(super) destination: Identifier,
 }
 
 #[derive(Deserialize)]

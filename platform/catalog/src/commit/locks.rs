@@ -20,7 +20,7 @@ impl Default for TableLocks {
 
 impl TableLocks {
     /// All callers lock in the same order.
-    pub(super) async fn lock(&self, names: &BTreeSet<&TableName>) -> Vec<MutexGuard<'_, ()>> {
+    pub(crate) async fn lock(&self, names: &BTreeSet<&TableName>) -> Vec<MutexGuard<'_, ()>> {
         let mut indexes = BTreeSet::new();
         for name in names {
             let mut hasher = DefaultHasher::new();

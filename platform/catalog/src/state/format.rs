@@ -1,5 +1,6 @@
 //! The state as the JSON of `_nilas/catalog.json`, which docs/FORMATS.md describes.
 //! Members that were added to version 1 are optional, so that earlier and later releases read each other's states.
+//! An earlier release would drop the views with its next write. A state with views has version 2, which it refuses.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{Dropped, Entry, State};
 
 const VERSION: u32 = 1;
+const VERSION_WITH_VIEWS: u32 = 2;
 
 #[derive(Deserialize)]
 struct Header {
@@ -25,6 +27,8 @@ struct Document<'a> {
     write_ids: Cow<'a, VecDeque<String>>,
     namespaces: Vec<NamespaceRecord<'a>>,
     tables: Vec<TableRecord<'a>>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    views: Vec<TableRecord<'a>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     dropped: Vec<Arc<Dropped>>,
 }
@@ -43,22 +47,28 @@ struct TableRecord<'a> {
     entry: Cow<'a, Entry>,
 }
 
+impl<'a> TableRecord<'a> {
+    fn new((name, entry): (&'a TableName, &'a Entry)) -> Self {
+        Self {
+            namespace: Cow::Borrowed(&name.namespace.0),
+            name: Cow::Borrowed(&name.name),
+            entry: Cow::Borrowed(entry),
+        }
+    }
+}
+
 pub(super) fn encode(state: &State) -> Vec<u8> {
     let namespaces = state.namespaces.iter().map(|(name, properties)| NamespaceRecord {
         namespace: Cow::Borrowed(&name.0),
         properties: Cow::Borrowed(properties),
     });
-    let tables = state.tables.iter().map(|(name, entry)| TableRecord {
-        namespace: Cow::Borrowed(&name.namespace.0),
-        name: Cow::Borrowed(&name.name),
-        entry: Cow::Borrowed(entry),
-    });
     let document = Document {
-        version: VERSION,
+        version: if state.views.is_empty() { VERSION } else { VERSION_WITH_VIEWS },
         counter: state.counter,
         write_ids: Cow::Borrowed(&state.write_ids),
         namespaces: namespaces.collect(),
-        tables: tables.collect(),
+        tables: state.tables().map(TableRecord::new).collect(),
+        views: state.views().map(TableRecord::new).collect(),
         dropped: state.dropped.clone(),
     };
     serde_json::to_vec(&document).expect("all keys are strings")
@@ -66,7 +76,7 @@ pub(super) fn encode(state: &State) -> Vec<u8> {
 
 /// Whether a later release has written the object.
 pub(super) fn is_newer(json: &[u8]) -> bool {
-    serde_json::from_slice::<Header>(json).is_ok_and(|header| header.version > VERSION)
+    serde_json::from_slice::<Header>(json).is_ok_and(|header| header.version > VERSION_WITH_VIEWS)
 }
 
 /// The error completes a sentence about the object.
@@ -75,10 +85,13 @@ pub(super) fn decode(json: &[u8]) -> Result<State, String> {
     // An editor may have added a byte order mark during a repair.
     let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
     let Header { version } = serde_json::from_slice(json).map_err(|it| damaged(it.to_string()))?;
-    if version != VERSION {
+    if version != VERSION && version != VERSION_WITH_VIEWS {
         return Err(format!("has the format version {version}; upgrade nilas-platform"));
     }
     let document: Document = serde_json::from_slice(json).map_err(|it| damaged(it.to_string()))?;
+    if version == VERSION_WITH_VIEWS && document.views.is_empty() {
+        return Err(damaged("its views are missing".to_owned()));
+    }
     let write_ids = document.write_ids.into_owned();
     let mut state = State {
         counter: document.counter,
@@ -93,6 +106,11 @@ pub(super) fn decode(json: &[u8]) -> Result<State, String> {
         let name = TableName { namespace: Namespace(namespace.into()), name: name.into() };
         state.check_vacant(&name).map_err(|error| damaged(error.message))?;
         state.tables.insert(name.into(), entry.into_owned().into());
+    }
+    for TableRecord { namespace, name, entry } in document.views {
+        let name = TableName { namespace: Namespace(namespace.into()), name: name.into() };
+        state.check_vacant(&name).map_err(|error| damaged(error.message))?;
+        state.views.insert(name.into(), entry.into_owned().into());
     }
     Ok(state)
 }
@@ -116,11 +134,22 @@ mod tests {
     }
 
     #[test]
+    fn a_state_has_version_2_exactly_while_it_has_views() {
+        let without_views = VERSION_1.replace(r#""version":1"#, r#""version":2"#);
+        assert!(decode(without_views.as_bytes()).unwrap_err().contains("damaged"));
+        let json = without_views.replace(r#""tables":"#, r#""tables":[],"views":"#);
+        let mut state = decode(json.as_bytes()).unwrap();
+        assert_eq!(encode(&state), json.as_bytes());
+        state.views.clear();
+        assert!(encode(&state).starts_with(br#"{"version":1,"#));
+    }
+
+    #[test]
     fn no_truncated_or_newer_object_is_accepted() {
         for length in 0..VERSION_1.len() {
             assert!(decode(&VERSION_1.as_bytes()[..length]).unwrap_err().contains("damaged"));
         }
-        assert!(decode(br#"{"version": 2}"#).unwrap_err().contains("upgrade"));
+        assert!(decode(br#"{"version": 3}"#).unwrap_err().contains("upgrade"));
     }
 
     #[test]

@@ -75,6 +75,13 @@ pub(super) async fn check(context: &Context, archive: &Archive) -> Result<(Recor
     for (path, table) in needed {
         let is_output = record.outputs.values().any(|output| output.table == table);
         if !is_output && !exists(tables, &table).await.map_err(located(&lines, &path))? {
+            if tables.load_granted(&table).await?.is_some() {
+                if path.starts_with("grants.read.") {
+                    continue;
+                }
+                let message = format!("{table} is a view, which can only be read; name a table");
+                return Err(lines.error(&path, message).into());
+            }
             let message = format!(
                 "the table {table} does not exist; create it, or first deploy the worker that has \
                  it as an output"

@@ -140,7 +140,7 @@ pub async fn credentials(
     subject: &str,
     lifetime: Duration,
 ) -> Result<SigningKey> {
-    let tables = try_join_all(modes.keys().map(|name| context.tables.load(name))).await?;
+    let tables = try_join_all(modes.keys().map(|name| context.tables.load_granted(name))).await?;
     let mut found = Vec::new();
     for ((name, mode), table) in modes.into_iter().zip(tables) {
         let table = table.ok_or_else(|| {

@@ -29,7 +29,28 @@ impl Tables {
     /// The table as its catalog has it now, or `None` if it does not exist.
     pub async fn load(&self, name: &TableName) -> Result<Option<Table>> {
         let (session, request) = self.request(name).await?;
-        let response = session.get(&request).await.map_err(|trouble| failure(name, trouble))?;
+        self.fetch(name, session, &request).await
+    }
+
+    /// The table or view that a grant names. A view's folder holds only its definition, so its tables need grants too.
+    pub(crate) async fn load_granted(&self, name: &TableName) -> Result<Option<Table>> {
+        let (session, table) = self.request(name).await?;
+        if let Some(found) = self.fetch(name, session, &table).await? {
+            return Ok(Some(found));
+        }
+        let routes = session.routes().await.map_err(|trouble| failure(name, trouble))?;
+        let Some(views) = routes.views(&name.in_catalog().namespace, "") else { return Ok(None) };
+        let path = format!("{}/{}", views.path, table.path.rsplit('/').next().unwrap_or_default());
+        self.fetch(name, session, &Question { path, query: String::new(), ..views }).await
+    }
+
+    async fn fetch(
+        &self,
+        name: &TableName,
+        session: &CatalogSession,
+        request: &Question,
+    ) -> Result<Option<Table>> {
+        let response = session.get(request).await.map_err(|trouble| failure(name, trouble))?;
         let loaded = match TableAnswer::read(&response, false).map_err(Trouble::from) {
             Ok(TableAnswer::Loaded(loaded)) => loaded,
             Ok(TableAnswer::Unchanged) => unreachable!("no ETag was sent"),
