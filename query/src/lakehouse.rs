@@ -22,6 +22,8 @@ mod table;
 mod table_cache;
 mod transaction;
 mod undrop;
+mod view;
+mod view_changes;
 
 use std::sync::Arc;
 
@@ -35,12 +37,13 @@ pub use cache::CacheStatistics;
 pub use change::{CommitOutcome, NamespaceChange};
 pub use creation::LAST_ADDED;
 pub use derived::digest;
-pub use listing::{unless_hidden, unless_unreadable};
+pub use listing::{RelationKind, unless_hidden, unless_unreadable};
 pub use name::{NameDefaults, TableName};
 pub use schema_history::{avro_name, may_have_false_nulls, promote, schemas_newest_first};
 pub use store::is_missing_file;
 pub use table::Table;
 pub(crate) use transaction::TableChange;
+pub use view::{DIALECT, StoredView, ViewDefinition};
 
 use crate::caller::{Caller, Keys};
 use crate::error::{ErrorKind, Result};

@@ -66,6 +66,7 @@ mod unnest_names;
 mod using;
 mod vacuum;
 mod vector_search;
+mod views;
 mod walk;
 mod words;
 mod writes;

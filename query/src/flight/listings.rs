@@ -18,6 +18,7 @@ use crate::scan;
 use crate::service::Query;
 
 const TABLE_TYPE: &str = "TABLE";
+const VIEW_TYPE: &str = "VIEW";
 
 /// The columns of a listing.
 pub fn schema(command: &Command) -> Result<SchemaRef> {
@@ -52,6 +53,7 @@ pub(crate) async fn list(query: &Query, command: Command) -> Result<RecordBatch>
         Command::CommandGetTableTypes(command) => {
             let mut builder = command.into_builder();
             builder.append(TABLE_TYPE);
+            builder.append(VIEW_TYPE);
             builder.build()
         }
         Command::CommandGetSqlInfo(command) => server_information(query, command),
@@ -89,13 +91,19 @@ async fn tables(query: &Query, command: CommandGetTables) -> Result<RecordBatch>
     let mut builder = command.clone().into_builder();
     let found = namespaces(query, &command.catalog, &command.db_schema_filter_pattern).await?;
     for (catalog, namespace) in found {
-        let names = query.service.lakehouse.tables(&query.caller, &catalog, &namespace).await;
-        for name in unless_hidden(names)?.unwrap_or_default() {
+        let (lakehouse, mut names) = (&query.service.lakehouse, Vec::new());
+        let tables = lakehouse.tables(&query.caller, &catalog, &namespace).await;
+        names.extend(unless_hidden(tables)?.into_iter().flatten().map(|it| (it, TABLE_TYPE)));
+        if command.table_types.is_empty() || command.table_types.iter().any(|it| it == VIEW_TYPE) {
+            let views = lakehouse.views(&query.caller, &catalog, &namespace).await;
+            names.extend(unless_hidden(views)?.into_iter().flatten().map(|it| (it, VIEW_TYPE)));
+        }
+        for (name, table_type) in names {
             if !matches(&name.table, &command.table_name_filter_pattern)? {
                 continue;
             }
             let columns = if command.include_schema {
-                match unless_hidden(columns(query, &name).await) {
+                match unless_hidden(columns(query, &name, table_type).await) {
                     Ok(Some(columns)) => columns,
                     Ok(None) => continue,
                     Err(error) => {
@@ -107,16 +115,20 @@ async fn tables(query: &Query, command: CommandGetTables) -> Result<RecordBatch>
                 Schema::empty().into()
             };
             builder
-                .append(&catalog, namespace.join("."), &name.table, TABLE_TYPE, &columns)
+                .append(&catalog, namespace.join("."), &name.table, table_type, &columns)
                 .map_err(build_error)?;
         }
     }
     builder.build().map_err(build_error)
 }
 
-async fn columns(query: &Query, name: &TableName) -> Result<SchemaRef> {
-    let table = query.load(name, Access::Read).await?;
-    let columns = scan::arrow_schema(table.metadata.current_schema())?;
+async fn columns(query: &Query, name: &TableName, table_type: &str) -> Result<SchemaRef> {
+    let columns = if table_type == VIEW_TYPE {
+        let view = query.service.lakehouse.view(&query.caller, name).await?;
+        scan::arrow_schema(&view.definition?.schema)?
+    } else {
+        scan::arrow_schema(query.load(name, Access::Read).await?.metadata.current_schema())?
+    };
     let plain = messages::plain_schema(&columns);
     let fields = plain.fields().iter().zip(columns.fields());
     let fields = fields.map(|(plain, own)| plain.as_ref().clone().with_nullable(own.is_nullable()));

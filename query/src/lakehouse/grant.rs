@@ -111,7 +111,7 @@ impl Authoriser {
     }
 
     /// For a catalog's bearer token, the catalog decides.
-    fn allows(&self, caller: &Caller, location: &str, mode: Mode) -> bool {
+    pub(super) fn allows(&self, caller: &Caller, location: &str, mode: Mode) -> bool {
         let Credential::Node(key) = &caller.credential else { return true };
         match self.node.locations.folder(location) {
             Some((bucket, folder)) => key.allows(&bucket, &folder, mode),

@@ -1,4 +1,4 @@
-//! Lists a catalog's namespaces and tables for one caller, page by page.
+//! Lists a catalog's namespaces, tables and views for one caller, page by page.
 //! Listings are not cached, so a new table appears at once.
 
 use std::collections::BTreeSet;
@@ -18,6 +18,15 @@ use crate::error::{ErrorKind, Result};
 /// Namespaces of one catalog, and tables of one namespace.
 const NAMES_MAX: usize = 100_000;
 const REQUESTS_IN_FLIGHT_MAX: usize = 8;
+
+/// What a name in a namespace stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RelationKind {
+    /// An Iceberg table.
+    Table,
+    /// An Iceberg view, in any dialect.
+    View,
+}
 
 /// One page. The specification requires none of its members.
 #[derive(Default, Deserialize)]
@@ -45,7 +54,7 @@ impl Lakehouse {
         self.namespaces_where(caller, catalog, |_| Ok(true)).await
     }
 
-    /// Those that are also `wanted`. A key for only some locations sees those in which it may load a table.
+    /// Those that are also `wanted`. A key for only some locations sees those in which it may load a table or view.
     pub async fn namespaces_where(
         &self,
         caller: &Caller,
@@ -85,7 +94,11 @@ impl Lakehouse {
             return Ok(true);
         }
         let tables = unless_hidden(self.tables(caller, catalog, namespace).await)?;
-        Ok(tables.is_some_and(|tables| !tables.is_empty()))
+        if tables.is_some_and(|tables| !tables.is_empty()) {
+            return Ok(true);
+        }
+        let views = unless_hidden(self.views(caller, catalog, namespace).await)?;
+        Ok(views.is_some_and(|views| !views.is_empty()))
     }
 
     /// The tables of a namespace that the caller may load, sorted.
@@ -98,22 +111,71 @@ impl Lakehouse {
         self.tables_in(caller, catalog, namespace, &|_| true).await
     }
 
-    /// The wanted tables of the wanted namespaces that the caller may load, sorted. No other table is loaded.
-    pub async fn tables_where(
+    /// The same for views. A catalog that does not support views has none.
+    pub async fn views(
         &self,
         caller: &Caller,
         catalog: &str,
-        is_namespace_wanted: &(dyn Fn(&[String]) -> bool + Sync),
-        is_wanted: &(dyn Fn(&TableName) -> bool + Sync),
+        namespace: &[String],
     ) -> Result<Vec<TableName>> {
-        let mut tables = Vec::new();
+        self.views_in(caller, catalog, namespace, &|_| true).await
+    }
+
+    /// The wanted tables and views of the wanted namespaces that the caller may load. No others are loaded.
+    pub async fn relations_where(
+        &self,
+        caller: &Caller,
+        catalog: &str,
+        is_namespace_wanted: &(dyn Fn(&[String], RelationKind) -> bool + Sync),
+        is_wanted: &(dyn Fn(&TableName) -> bool + Sync),
+    ) -> Result<Vec<(TableName, RelationKind)>> {
+        let mut found = Vec::new();
         for namespace in all_namespaces(self.catalogs.open(caller, catalog).await?).await? {
-            if is_namespace_wanted(&namespace) {
-                let listed = self.tables_in(caller, catalog, &namespace, is_wanted).await;
-                tables.extend(unless_hidden(listed)?.into_iter().flatten());
+            for kind in [RelationKind::Table, RelationKind::View] {
+                let listed = match kind {
+                    _ if !is_namespace_wanted(&namespace, kind) => continue,
+                    RelationKind::Table => {
+                        self.tables_in(caller, catalog, &namespace, is_wanted).await
+                    }
+                    RelationKind::View => {
+                        self.views_in(caller, catalog, &namespace, is_wanted).await
+                    }
+                };
+                found.extend(unless_hidden(listed)?.into_iter().flatten().map(|name| (name, kind)));
             }
         }
-        Ok(tables)
+        Ok(found)
+    }
+
+    async fn views_in(
+        &self,
+        caller: &Caller,
+        catalog: &str,
+        namespace: &[String],
+        is_wanted: &(dyn Fn(&TableName) -> bool + Sync),
+    ) -> Result<Vec<TableName>> {
+        let session = self.catalogs.open(caller, catalog).await?;
+        let (routes, within) = (session.routes().await?, Namespace(namespace.to_vec()));
+        if routes.views(&within, "").is_none() {
+            return Ok(Vec::new());
+        }
+        let page = |token: &str| routes.views(&within, token).expect("the catalog has views");
+        let listed = match list(&session, &format!("list the views of {within}"), page).await {
+            Err(error) if error.kind == ErrorKind::Unsupported => return Ok(Vec::new()),
+            listed => listed?,
+        };
+        let name =
+            |table| TableName { catalog: catalog.into(), namespace: namespace.into(), table };
+        let names: Vec<TableName> = listed.tables.into_iter().map(name).filter(is_wanted).collect();
+        if !is_confined(caller) {
+            return Ok(names);
+        }
+        let if_visible = |name: TableName| async move {
+            unless_unreadable(self.view(caller, &name).await).map(|view| view.map(|_| name))
+        };
+        let checks: Vec<_> = names.into_iter().map(if_visible).collect();
+        let checked = futures::stream::iter(checks).buffered(REQUESTS_IN_FLIGHT_MAX);
+        Ok(checked.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
     }
 
     async fn tables_in(

@@ -69,7 +69,7 @@ impl Lakehouse {
     }
 
     /// A name has no location that a key could cover. A key may take it if it could create a table of that name.
-    async fn check_may_create(&self, caller: &Caller, name: &TableName) -> Result<()> {
+    pub(super) async fn check_may_create(&self, caller: &Caller, name: &TableName) -> Result<()> {
         let column = NestedField::optional(1, "id", PrimitiveType::Long.into());
         let schema = Schema::builder().with_fields([Arc::new(column)]).build()?;
         let creation = TableCreation::builder().name(name.table.clone()).schema(schema).build();

@@ -28,6 +28,8 @@ const RETENTION: Duration = Duration::from_secs(300);
 const RETENTION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Tables that share an epoch invalidate each other, which only costs a request.
 const EPOCHS: usize = 4096;
+/// What the built-in catalog adds to the error for a missing table.
+const VIEW_HINT: &str = "; it is a view";
 
 /// What a catalog told one caller about a table. Not `Debug`: it holds credentials.
 #[derive(Clone)]
@@ -171,7 +173,8 @@ impl TableCache {
             }
             Ok(TableAnswer::Unchanged) => unreachable!("304 is only accepted for a cached entry"),
             Err(error) if error.kind == ErrorKind::NotFound => {
-                Err(ErrorKind::NotFound.error(format!("the table {name} does not exist")))
+                let hint = if error.message.contains(VIEW_HINT) { VIEW_HINT } else { "" };
+                Err(ErrorKind::NotFound.error(format!("the table {name} does not exist{hint}")))
             }
             Err(error) => Err(error),
         }

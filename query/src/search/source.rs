@@ -14,7 +14,7 @@ use tokio::sync::SemaphorePermit;
 
 use crate::caller::Credential;
 use crate::error::{ErrorKind, Result};
-use crate::lakehouse::{Access, Table, TableName, digest};
+use crate::lakehouse::{Access, NameDefaults, Table, TableName, digest};
 use crate::scan::{
     FileRows, FileTask, LiveFile, NAME_MAPPING_PROPERTY, TableScan, Version, plan_files,
 };
@@ -67,8 +67,12 @@ pub struct Source {
 }
 
 /// The table in `namespace.table` or `namespace.table@version`, and the version if there is one.
-pub fn parse_name(query: &Query, text: &str) -> Result<(TableName, Option<String>)> {
-    let mut name = query.service.lakehouse.parse_table_name(text, &query.options.defaults)?;
+pub fn parse_name(
+    query: &Query,
+    text: &str,
+    defaults: &NameDefaults,
+) -> Result<(TableName, Option<String>)> {
+    let mut name = query.service.lakehouse.parse_table_name(text, defaults)?;
     let Some((table, version)) = name.table.split_once('@') else { return Ok((name, None)) };
     if table.is_empty() {
         return Err(ErrorKind::InvalidInput.error(format!("{text:?} names no table before the @")));
@@ -82,7 +86,7 @@ impl Source {
     /// Loads the table that `text` names, in the form of [`parse_name`].
     pub async fn open(query: &Arc<Query>, text: &str) -> Result<Source> {
         query.permit(Access::Read)?;
-        let (name, version) = parse_name(query, text)?;
+        let (name, version) = parse_name(query, text, &query.options.defaults)?;
         let table = query.load(&name, Access::Read).await?;
         let version = version.map_or(Version::Current, Version::Reference);
         Source::new(query, TableScan::new(query, table, &version)?).await

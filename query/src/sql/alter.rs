@@ -95,7 +95,7 @@ pub(crate) async fn execute(
 }
 
 /// What a new name leaves out is taken from the old one, and not from the request's defaults.
-fn new_name(query: &Query, old: &TableName, mut new: ObjectName) -> Result<TableName> {
+pub(super) fn new_name(query: &Query, old: &TableName, mut new: ObjectName) -> Result<TableName> {
     let missing = 3usize.saturating_sub(new.0.len());
     let outer = [old.catalog.clone(), old.namespace.join(".")].into_iter().take(missing);
     new.0.splice(..0, outer.map(|part| ObjectNamePart::Identifier(Ident::with_quote('"', part))));

@@ -10,9 +10,10 @@ use datafusion::sql::sqlparser::ast::{ObjectName, VisitorMut};
 
 use super::parse::{Define, Show};
 use super::planner::{Changed, Parameters, Planner};
-use super::{alter, names, show_create, type_name, walk};
+use super::{alter, names, show_create, type_name, views, walk};
 use crate::error::{ErrorKind, QueryError, Result};
-use crate::lakehouse::{Access, NamespaceChange, TableName};
+use crate::lakehouse::{Access, NamespaceChange, RelationKind, TableName};
+use crate::scan::arrow_schema;
 use crate::service::Query;
 use crate::write;
 
@@ -23,7 +24,8 @@ pub fn columns(show: &Show) -> SchemaRef {
         Show::Schemas(_) => &["catalog", "schema"],
         Show::Tables(_) => &["catalog", "schema", "table"],
         Show::Columns(_) => &["column", "type"],
-        Show::CreateTable(_) => &["statement"],
+        Show::Views(_) => &["catalog", "schema", "view"],
+        Show::CreateTable(_) | Show::CreateView(_) => &["statement"],
     };
     let mut fields: Vec<_> =
         names.iter().map(|name| Field::new(*name, DataType::Utf8, false)).collect();
@@ -39,7 +41,7 @@ fn texts<T: AsRef<str>>(values: impl IntoIterator<Item = T>) -> ArrayRef {
 
 /// The rows of a listing. Without a name, it covers the request's default catalog and schema, or else all.
 pub(crate) async fn show(query: &Arc<Query>, show: &Show) -> Result<RecordBatch> {
-    let (lakehouse, defaults) = (&query.service.lakehouse, &query.options.defaults);
+    let lakehouse = &query.service.lakehouse;
     let mut rows: Vec<Vec<String>> = Vec::new();
     match show {
         Show::Catalogs => rows.extend(lakehouse.catalogs().into_iter().map(|name| vec![name])),
@@ -51,20 +53,9 @@ pub(crate) async fn show(query: &Arc<Query>, show: &Show) -> Result<RecordBatch>
                 );
             }
         }
-        Show::Tables(name) => {
-            let mut tables = Vec::new();
-            if name.is_some() || defaults.schema.is_some() {
-                let (catalog, namespace) = names::namespace(query, name.as_ref())?;
-                tables = lakehouse.tables(&query.caller, &catalog, &namespace).await?;
-            } else {
-                for catalog in catalogs(query, None) {
-                    let all = lakehouse.tables_where(&query.caller, &catalog, &|_| true, &|_| true);
-                    tables.extend(all.await?);
-                }
-            }
-            let row = |name: TableName| vec![name.catalog, name.namespace.join("."), name.table];
-            rows.extend(tables.into_iter().map(row));
-        }
+        Show::Tables(name) => rows = relations(query, name.as_ref(), RelationKind::Table).await?,
+        Show::Views(name) => rows = relations(query, name.as_ref(), RelationKind::View).await?,
+        Show::CreateView(name) => rows.push(vec![views::show_create(query, name).await?]),
         Show::CreateTable(name) => {
             let table = query.load(&names::target(query, name)?, Access::Read).await?;
             rows.push(vec![show_create::statement(&table)]);
@@ -75,6 +66,30 @@ pub(crate) async fn show(query: &Arc<Query>, show: &Show) -> Result<RecordBatch>
     let schema = columns(show);
     let arrays = (0..schema.fields().len()).map(|index| texts(rows.iter().map(|row| &row[index])));
     Ok(RecordBatch::try_new(Arc::clone(&schema), arrays.collect())?)
+}
+
+async fn relations(
+    query: &Query,
+    within: Option<&ObjectName>,
+    kind: RelationKind,
+) -> Result<Vec<Vec<String>>> {
+    let (lakehouse, caller) = (&query.service.lakehouse, &query.caller);
+    let mut found = Vec::new();
+    if within.is_some() || query.options.defaults.schema.is_some() {
+        let (catalog, namespace) = names::namespace(query, within)?;
+        found = match kind {
+            RelationKind::Table => lakehouse.tables(caller, &catalog, &namespace).await?,
+            RelationKind::View => lakehouse.views(caller, &catalog, &namespace).await?,
+        };
+    } else {
+        let is_listed = |_: &[String], listed: RelationKind| listed == kind;
+        for catalog in catalogs(query, None) {
+            let all = lakehouse.relations_where(caller, &catalog, &is_listed, &|_| true).await?;
+            found.extend(all.into_iter().map(|(name, _)| name));
+        }
+    }
+    let row = |name: TableName| vec![name.catalog, name.namespace.join("."), name.table];
+    Ok(found.into_iter().map(row).collect())
 }
 
 /// The named catalog, or the request's default, or else all.
@@ -103,8 +118,17 @@ async fn describe_table(
     let (mut select, _) =
         super::parse::whole("SELECT * FROM t", |parser| Ok(parser.parse_query()?))?;
     walk::edit(&mut select, &mut Rename(name))?;
-    let planner = Planner::with_tables(query, &None, &mut select, Changed::Nothing).await?;
-    let fields = planner.query(select)?.schema().fields().clone();
+    let (mut sources, reference) = (views::Sources::new(query), names::reference(query, name)?);
+    sources.load(query, std::slice::from_ref(&reference)).await?;
+    // The stored columns also describe a view that cannot run here.
+    let fields = if let Some(view) = sources.view(&reference.name) {
+        arrow_schema(&view.schema)?.fields().clone()
+    } else {
+        let planner =
+            Planner::with_sources(query, &None, &mut select, Changed::Nothing, &mut sources)
+                .await?;
+        planner.query(select)?.schema().fields().clone()
+    };
     let nullable: BooleanArray = fields.iter().map(|field| Some(field.is_nullable())).collect();
     let arrays = vec![
         texts(fields.iter().map(|field| field.name())),
@@ -152,6 +176,7 @@ pub(crate) async fn define(
             (outcome, if_exists.then_some(ErrorKind::NotFound))
         }
         Define::DropIndex(index) => (Box::pin(super::index::drop(query, index)).await, None),
+        Define::View(change) => (Box::pin(views::execute(query, change)).await, None),
         Define::UndropTable(name) => {
             (Box::pin(lakehouse.undrop_table(caller, &names::target(query, &name)?)).await, None)
         }

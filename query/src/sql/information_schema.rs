@@ -1,4 +1,4 @@
-//! The tables `schemata`, `tables` and `columns` of `information_schema`, with what the caller may see.
+//! The tables `schemata`, `tables`, `views` and `columns` of `information_schema`, with what the caller may see.
 //! Each begins with the names of a catalog, a schema and a table. A filter on those is evaluated as soon as they are
 //! known, so that only the matching schemas are listed and only the matching tables are loaded.
 
@@ -21,7 +21,7 @@ use iceberg::spec::{NestedField, PrimitiveType};
 
 use super::type_name;
 use crate::error::Result;
-use crate::lakehouse::{Access, TableName, unless_unreadable};
+use crate::lakehouse::{Access, NameDefaults, RelationKind, TableName, unless_unreadable};
 use crate::scan::arrow_type;
 use crate::service::Query;
 
@@ -34,6 +34,7 @@ const LOADS_IN_FLIGHT_MAX: usize = 8;
 pub enum Listing {
     Schemata,
     Tables,
+    Views,
     Columns,
 }
 
@@ -41,8 +42,11 @@ pub enum Listing {
 type Row = Vec<Option<String>>;
 
 /// The table of `information_schema` that a name refers to, if any. Its catalog is empty if it covers all.
-pub fn find(query: &Query, parts: &[String]) -> Result<Option<(TableName, Listing)>> {
-    let defaults = &query.options.defaults;
+pub fn find(
+    query: &Query,
+    parts: &[String],
+    defaults: &NameDefaults,
+) -> Result<Option<(TableName, Listing)>> {
     let (catalog, schema, table) = match parts {
         [table] => (defaults.catalog.as_ref(), defaults.schema.as_ref(), table),
         [schema, table] => (defaults.catalog.as_ref(), Some(schema), table),
@@ -67,6 +71,7 @@ impl Listing {
         match name {
             "schemata" => Some(Self::Schemata),
             "tables" => Some(Self::Tables),
+            "views" => Some(Self::Views),
             "columns" => Some(Self::Columns),
             _ => None,
         }
@@ -79,6 +84,7 @@ impl Listing {
         Schema::new(match self {
             Self::Schemata => vec![text("catalog_name"), text("schema_name")],
             Self::Tables => [&table[..], &[text("table_type")]].concat(),
+            Self::Views => [&table[..], &[text("view_definition"), text("dialect")]].concat(),
             Self::Columns => {
                 let column = [
                     text("column_name"),
@@ -126,10 +132,13 @@ impl InformationSchema {
             let is_table_wanted = |name: &TableName| {
                 filters.may_match(&[catalog, &name.namespace.join("."), &name.table])
             };
+            let is_listed = |levels: &[String], kind: RelationKind| {
+                (self.listing != Listing::Views || kind == RelationKind::View) && is_wanted(levels)
+            };
             let names =
-                lakehouse.tables_where(caller, catalog, &is_wanted, &is_table_wanted).await?;
+                lakehouse.relations_where(caller, catalog, &is_listed, &is_table_wanted).await?;
             let mut tables = stream::iter(0..names.len())
-                .map(|index| self.rows_of(&names[index]))
+                .map(|index| self.rows_of(&names[index].0, names[index].1))
                 .buffered(LOADS_IN_FLIGHT_MAX);
             while let Some(table) = tables.next().await {
                 rows.extend(table?);
@@ -139,8 +148,12 @@ impl InformationSchema {
     }
 
     /// A table that cannot be read has no columns here.
-    async fn rows_of(&self, name: &TableName) -> Result<Vec<Row>> {
+    async fn rows_of(&self, name: &TableName, kind: RelationKind) -> Result<Vec<Row>> {
         let start = [name.catalog.clone(), name.namespace.join("."), name.table.clone()].map(Some);
+        if kind == RelationKind::View {
+            let rows = self.rows_of_view(name).await?;
+            return Ok(rows.iter().map(|rest| [&start[..], &rest[..]].concat()).collect());
+        }
         if self.listing == Listing::Tables {
             return Ok(vec![[&start[..], &[Some("BASE TABLE".to_owned())]].concat()]);
         }
@@ -151,6 +164,21 @@ impl InformationSchema {
         Ok(fields
             .map(|(field, position)| [&start[..], &column(field, position)].concat())
             .collect())
+    }
+
+    /// The values after the view's name. A view that cannot be read has no columns and no definition here.
+    async fn rows_of_view(&self, name: &TableName) -> Result<Vec<Row>> {
+        if self.listing == Listing::Tables {
+            return Ok(vec![vec![Some("VIEW".to_owned())]]);
+        }
+        let loaded = self.query.service.lakehouse.view(&self.query.caller, name).await;
+        let view = unless_unreadable(loaded.and_then(|view| view.definition))?;
+        if self.listing == Listing::Views {
+            let (sql, dialect) = view.map(|view| (view.sql, view.dialect)).unzip();
+            return Ok(vec![vec![sql, dialect]]);
+        }
+        let fields = view.iter().flat_map(|view| view.schema.as_struct().fields());
+        Ok(fields.zip(1..).map(|(field, position)| column(field, position)).collect())
     }
 
     fn batch(&self, rows: &[Row]) -> Result<RecordBatch> {

@@ -14,7 +14,7 @@ use super::information_schema::{self, Listing};
 use super::located;
 use super::walk::{self, flow};
 use crate::error::{ErrorKind, QueryError, Result};
-use crate::lakehouse::TableName;
+use crate::lakehouse::{NameDefaults, TableName};
 use crate::search::{Call, parse_name};
 use crate::service::Query;
 
@@ -63,12 +63,17 @@ pub fn namespace(query: &Query, name: Option<&ObjectName>) -> Result<(String, Ve
 
 /// The table that `name` refers to, and what its suffix selects.
 pub fn reference(query: &Query, name: &ObjectName) -> Result<Reference> {
+    resolve(query, name, &query.options.defaults)
+}
+
+fn resolve(query: &Query, name: &ObjectName, defaults: &NameDefaults) -> Result<Reference> {
     let (mut parts, mut view, span) = (parts(name), View::Current, name.span());
     if matches!(&parts[..], [only] if only.contains("://")) {
         let message = "a file is not a table; use read_parquet('...'), read_csv or read_json";
         return Err(located(ErrorKind::InvalidSql.error(message), span));
     }
-    let found = information_schema::find(query, &parts).map_err(|error| located(error, span))?;
+    let found =
+        information_schema::find(query, &parts, defaults).map_err(|error| located(error, span))?;
     if let Some((name, listing)) = found {
         return Ok(Reference { name, view: View::Listing(listing), span, call: None });
     }
@@ -82,7 +87,7 @@ pub fn reference(query: &Query, name: &ObjectName) -> Result<Reference> {
             last.truncate(at);
         }
     }
-    let name = query.service.lakehouse.table_name(&parts, &query.options.defaults);
+    let name = query.service.lakehouse.table_name(&parts, defaults);
     Ok(Reference { name: name.map_err(|error| located(error, span))?, view, span, call: None })
 }
 
@@ -101,9 +106,16 @@ pub fn take_references(
     query: &Query,
     node: &mut impl VisitMut,
     constants: Constants<'_>,
+    defaults: &NameDefaults,
 ) -> Result<Vec<Reference>> {
-    let mut finder =
-        Finder { query, constants, scopes: Vec::new(), references: Vec::new(), relations: 0 };
+    let mut finder = Finder {
+        query,
+        constants,
+        defaults,
+        scopes: Vec::new(),
+        references: Vec::new(),
+        relations: 0,
+    };
     walk::edit(node, &mut finder)?;
     Ok(finder.references)
 }
@@ -131,6 +143,7 @@ struct Scope {
 struct Finder<'a> {
     query: &'a Query,
     constants: Constants<'a>,
+    defaults: &'a NameDefaults,
     scopes: Vec<Scope>,
     references: Vec<Reference>,
     relations: usize,
@@ -155,7 +168,7 @@ impl Finder<'_> {
             self.relations += size;
             return version.as_ref().map_or(Ok(()), |_| invalid("AS OF applies only to tables"));
         }
-        let mut reference = reference(self.query, name)?;
+        let mut reference = resolve(self.query, name, self.defaults)?;
         if let Some(version) = version.take() {
             reference.view = match version {
                 _ if reference.view != View::Current => {
@@ -183,7 +196,7 @@ impl Finder<'_> {
         span: Span,
     ) -> Result<TableVersion> {
         let (table, call) = calls::evaluate(function, arguments, &self.constants)?;
-        let (name, version) = parse_name(self.query, &table)?;
+        let (name, version) = parse_name(self.query, &table, self.defaults)?;
         let view = version.map_or(View::Current, View::Named);
         Ok(self.number(Reference { name, view, span, call: Some(call) }))
     }

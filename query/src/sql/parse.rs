@@ -14,6 +14,7 @@ use super::index::{self, CreateIndex, DropIndex};
 use super::labels::Labels;
 use super::tokens::{Sql, tokenize};
 use super::vacuum::{self, Vacuum};
+use super::views::{self, ViewChange};
 use super::{located, rewrite};
 use crate::error::{ErrorKind, QueryError, Result};
 
@@ -42,6 +43,8 @@ pub enum Show {
     Tables(Option<ObjectName>),
     Columns(ObjectName),
     CreateTable(ObjectName),
+    Views(Option<ObjectName>),
+    CreateView(ObjectName),
 }
 
 /// A statement that returns a count and a snapshot.
@@ -73,6 +76,7 @@ pub enum Define {
     UndropTable(ObjectName),
     AlterTable(Box<AlterTable>),
     DropIndex(DropIndex),
+    View(ViewChange),
 }
 
 /// The result of a step of the grammar.
@@ -99,7 +103,10 @@ impl From<QueryError> for Failure {
 /// The statement in `text`, and how many parameters it takes.
 pub fn statement(text: &str) -> Result<(Command, usize)> {
     whole(text, |parser| {
-        let command = command(parser)?;
+        let command = match views::parse(parser, text)? {
+            Some(command) => command,
+            None => command(parser)?,
+        };
         let mut ended = false;
         while parser.consume_token(&Token::SemiColon) {
             ended = true;
@@ -214,7 +221,7 @@ fn table_name(parser: &mut Parser) -> Parsed<ObjectName> {
     Ok(parser.parse_object_name(false)?)
 }
 
-fn select(parser: &mut Parser) -> Parsed<Select> {
+pub(super) fn select(parser: &mut Parser) -> Parsed<Select> {
     let mut query = parser.parse_query()?;
     let labels = Labels::of(&query);
     rewrite::apply(&mut query)?;
@@ -269,7 +276,7 @@ fn show(parser: &mut Parser) -> Parsed<Command> {
     let Some(kind) = parser.parse_one_of_keywords(&kinds) else {
         return refuse(
             parser,
-            "SHOW supports only CATALOGS, SCHEMAS, TABLES, COLUMNS and CREATE TABLE",
+            "SHOW supports only CATALOGS, SCHEMAS, TABLES, VIEWS, COLUMNS, CREATE TABLE and CREATE VIEW",
         );
     };
     if kind == Keyword::CATALOGS {
@@ -303,9 +310,11 @@ fn create(parser: &mut Parser) -> Parsed<Command> {
         let what = parser.peek_token_ref().token.to_string().to_uppercase();
         let message = match or_replace {
             true => {
-                format!("CREATE OR REPLACE {what} is not supported; only a TABLE can be replaced")
+                format!("CREATE OR REPLACE {what} is not supported; replace a TABLE or VIEW")
             }
-            false => format!("CREATE {what} is not supported; use CREATE TABLE, SCHEMA or INDEX"),
+            false => {
+                format!("CREATE {what} is not supported; create a TABLE, VIEW, SCHEMA or INDEX")
+            }
         };
         return refuse(parser, message);
     }
@@ -335,7 +344,7 @@ fn drop(parser: &mut Parser) -> Parsed<Command> {
         return Ok(Command::Define(Define::DropIndex(index::parse_drop(parser)?)));
     }
     let Some(kind) = parser.parse_one_of_keywords(&[Keyword::TABLE, Keyword::SCHEMA]) else {
-        return refuse(parser, "DROP supports only TABLE, SCHEMA and INDEX");
+        return refuse(parser, "DROP supports only TABLE, VIEW, SCHEMA and INDEX");
     };
     let if_exists = parser.parse_keywords(&[Keyword::IF, Keyword::EXISTS]);
     let name = parser.parse_object_name(false)?;
@@ -368,7 +377,7 @@ mod tests {
         #[test]
         fn any_text_parses_or_fails_at_a_position_within_it(
             words in prop::collection::vec(prop::sample::select(WORDS.split(' ').collect::<Vec<_>>()), 0..12),
-            start in prop::sample::select(vec!["", "SELECT * FROM t", "CREATE TABLE t (a INT)", "CREATE TABLE t (", "CREATE INDEX ON t USING vamana (v) WITH (", "DROP INDEX", "DROP TABLE t", "VACUUM t", "ALTER TABLE t", "ALTER TABLE t ADD c", "ALTER TABLE t ADD c MAP<INT, STRUCT<a", "ALTER TABLE t CREATE TAG a", "ALTER TABLE t SET PROPERTIES partitioning = ARRAY[", "CALL system.rollback_to_snapshot(", "CREATE OR REPLACE TABLE t"]),
+            start in prop::sample::select(vec!["", "SELECT * FROM t", "CREATE TABLE t (a INT)", "CREATE TABLE t (", "CREATE INDEX ON t USING vamana (v) WITH (", "DROP INDEX", "CREATE VIEW v", "CREATE VIEW v (a) AS", "ALTER VIEW v", "DROP VIEW", "DROP TABLE t", "VACUUM t", "ALTER TABLE t", "ALTER TABLE t ADD c", "ALTER TABLE t ADD c MAP<INT, STRUCT<a", "ALTER TABLE t CREATE TAG a", "ALTER TABLE t SET PROPERTIES partitioning = ARRAY[", "CALL system.rollback_to_snapshot(", "CREATE OR REPLACE TABLE t"]),
             noise in prop::option::weighted(0.2, "\\PC{0,8}"),
         ) {
             let text = format!("{start} {} {}", words.join(" "), noise.unwrap_or_default());

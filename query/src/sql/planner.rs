@@ -23,7 +23,6 @@ use datafusion::sql::planner::{
     ContextProvider, NullOrdering, ParserOptions, PlannerContext, SqlToRel,
 };
 use datafusion::sql::sqlparser::ast::{self, Spanned, Visit, VisitMut};
-use futures::future::try_join_all;
 
 use super::ambiguity::BareNames;
 use super::calls::{self, Constants};
@@ -33,12 +32,13 @@ use super::information_schema::InformationSchema;
 use super::names::{Reference, View, take_references};
 use super::relations::Relations;
 use super::spelling::Spellings;
+use super::views::{self, Sources};
 use super::{
     checked_calls, comparisons, files, large_values, located, overflow, percentile, refusals,
     shorthands,
 };
 use crate::error::{ErrorKind, QueryError, Result};
-use crate::lakehouse::{Access, Table, TableName};
+use crate::lakehouse::{Table, TableName};
 use crate::memory;
 use crate::scan::{Reads, TableScan, Version, arrow_schema, metadata_table};
 use crate::service::Query;
@@ -47,6 +47,7 @@ use crate::service::Query;
 pub type Parameters = Option<Arc<[ScalarValue]>>;
 
 /// The table that a write changes. The statement reads this version of it wherever it names the table.
+#[derive(Clone, Copy)]
 pub enum Changed<'a> {
     Nothing,
     Appended(&'a Arc<Table>, &'a Reads),
@@ -80,6 +81,7 @@ pub struct Planner {
     pub bare_names: BareNames,
     expressions: Vec<Arc<dyn ExprPlanner>>,
     relations: Vec<Arc<dyn RelationPlanner>>,
+    reads_views: bool,
 }
 
 impl Planner {
@@ -97,7 +99,15 @@ impl Planner {
         let expressions =
             [own].into_iter().chain(functions.expr_planners().iter().cloned()).collect();
         let (snapshots, bare_names) = Default::default();
-        Self { state, functions, snapshots, bare_names, expressions, relations: Vec::new() }
+        Self {
+            state,
+            functions,
+            snapshots,
+            bare_names,
+            expressions,
+            relations: Vec::new(),
+            reads_views: false,
+        }
     }
 
     /// A planner for `node`, whose names it resolves in place. Each table is loaded once.
@@ -107,14 +117,33 @@ impl Planner {
         node: &mut (impl Visit + VisitMut + Send),
         changed: Changed<'_>,
     ) -> Result<Self> {
+        let mut sources = Sources::new(query);
+        if let Changed::Appended(table, _) | Changed::Rows(table, _) = changed {
+            sources.add_table(table);
+        }
+        let mut planner =
+            Self::with_sources(query, parameters, node, changed, &mut sources).await?;
+        planner.snapshots = sources.snapshots;
+        Ok(planner)
+    }
+
+    /// The same for a statement or one of its views, which share their `sources`.
+    pub async fn with_sources(
+        query: &Arc<Query>,
+        parameters: &Parameters,
+        node: &mut (impl Visit + VisitMut + Send),
+        changed: Changed<'_>,
+        sources: &mut Sources,
+    ) -> Result<Self> {
         let mut planner = Self::new(query, parameters);
         refusals::aggregate_clauses(node, planner.functions)?;
         large_values::check_syntax(node)?;
         let references = {
             let evaluate = &|expr| planner.constant(expr);
-            take_references(query, node, Constants { evaluate, is_bound: parameters.is_some() })?
+            let constants = Constants { evaluate, is_bound: parameters.is_some() };
+            take_references(query, node, constants, sources.defaults())?
         };
-        let tables = load(query, &references, &changed).await?;
+        sources.load(query, &references).await?;
         let mut providers: Vec<(TableName, Arc<dyn TableProvider>)> = Vec::new();
         for Reference { name, view, span, call } in references {
             if let View::Listing(listing) = view {
@@ -122,8 +151,13 @@ impl Planner {
                 providers.push((name, Arc::new(provider)));
                 continue;
             }
-            let table = tables.iter().find(|table| table.name == name).cloned();
-            let table = table.ok_or_else(|| ErrorKind::Internal.error("a table was not loaded"))?;
+            if let Some(view) = sources.view(&name) {
+                let provider = views::provider(query, &view, changed, sources).await;
+                providers.push((name, provider.map_err(|error| located(error, span))?));
+                planner.reads_views = true;
+                continue;
+            }
+            let table = sources.table(&name)?;
             let reads = changed.reads(&table, view == View::Current && call.is_none());
             if let View::Metadata(kind) = view {
                 providers.push((name, metadata_table(table, kind).await?));
@@ -136,8 +170,8 @@ impl Planner {
                 scan = scan.with_lineage();
             }
             let snapshot = (name.clone(), scan.snapshot_id());
-            if !planner.snapshots.contains(&snapshot) {
-                planner.snapshots.push(snapshot);
+            if !sources.snapshots.contains(&snapshot) {
+                sources.snapshots.push(snapshot);
             }
             let provider = match call {
                 Some(call) => calls::provider(query, scan, call).map_err(|it| located(it, span))?,
@@ -150,6 +184,7 @@ impl Planner {
             files::take_calls(node, Constants { evaluate, is_bound }, providers.len())?
         };
         providers.extend(Box::pin(files::providers(query, file_calls)).await?);
+        providers.iter_mut().for_each(|(name, _)| sources.mark_scan(name));
         let mut columns: Vec<_> =
             providers.iter().map(|(_, provider)| provider.schema().fields().clone()).collect();
         if let Changed::Appended(table, _) = changed {
@@ -234,7 +269,14 @@ impl Planner {
     }
 
     pub fn query(&self, query: Box<ast::Query>) -> Result<LogicalPlan> {
-        self.sql_to_rel().sql_statement_to_plan(ast::Statement::Query(query)).map_err(plan_error)
+        let plan = self
+            .sql_to_rel()
+            .sql_statement_to_plan(ast::Statement::Query(query))
+            .map_err(plan_error)?;
+        if self.reads_views {
+            views::check_size(&plan)?;
+        }
+        Ok(plan)
     }
 
     /// An expression on one row of `schema`.
@@ -260,31 +302,6 @@ impl Planner {
         }
         Ok(Schema::new(fields))
     }
-}
-
-async fn load(
-    query: &Query,
-    references: &[Reference],
-    changed: &Changed<'_>,
-) -> Result<Vec<Arc<Table>>> {
-    let known = match changed {
-        Changed::Nothing => None,
-        Changed::Appended(table, _) | Changed::Rows(table, _) => Some(Arc::clone(table)),
-    };
-    let mut loads = Vec::new();
-    for (index, Reference { name, span, view, .. }) in references.iter().enumerate() {
-        let is_repeated = references[..index].iter().any(|earlier| earlier.name == *name);
-        let is_listing = matches!(view, View::Listing(_));
-        if !is_repeated && !is_listing && known.as_ref().is_none_or(|table| table.name != *name) {
-            loads.push(async move {
-                query.load(name, Access::Read).await.map_err(|error| match error.kind {
-                    ErrorKind::NotFound => located(error, *span),
-                    _ => error,
-                })
-            });
-        }
-    }
-    Ok(try_join_all(loads).await?.into_iter().chain(known).collect())
 }
 
 /// An error of planning, with the position of the column that it names.

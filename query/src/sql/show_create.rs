@@ -53,15 +53,15 @@ fn left_out(metadata: &TableMetadata) -> Vec<&'static str> {
     features.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name).collect()
 }
 
-fn lines(items: impl Iterator<Item = String>) -> String {
+pub(super) fn lines(items: impl Iterator<Item = String>) -> String {
     format!("(\n  {}\n)", items.collect::<Vec<_>>().join(",\n  "))
 }
 
-fn quoted(name: &str) -> String {
+pub(super) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-fn string(text: &str) -> String {
+pub(super) fn string(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 

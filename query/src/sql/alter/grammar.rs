@@ -45,7 +45,7 @@ const ACTIONS: [(&str, Grammar); 25] = [
 /// Parses what follows `ALTER`.
 pub fn parse_alter(parser: &mut Parser) -> Parsed<AlterTable> {
     if !consume_word(parser, "TABLE") {
-        return refuse(parser, "ALTER supports only ALTER TABLE");
+        return refuse(parser, "ALTER supports only ALTER TABLE and ALTER VIEW");
     }
     let if_exists = consume_word(parser, "IF EXISTS");
     let table = parser.parse_object_name(false)?;

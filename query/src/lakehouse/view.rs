@@ -1,0 +1,194 @@
+//! Loads a view from its catalog. Views are not cached, so a replacement takes effect at once.
+//! An access key must cover the view's location. That lets it read the definition, and none of the view's tables.
+
+use std::collections::BTreeMap;
+
+use iceberg::spec::Schema;
+use nilas_config::Mode;
+use nilas_iceberg::catalog::{CatalogError, Question};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::catalog::Catalog;
+use super::change::without_query;
+use super::{Lakehouse, NameDefaults, TableName};
+use crate::caller::Caller;
+use crate::error::{ErrorKind, Result};
+
+/// The name of this engine's SQL in a view's metadata.
+pub const DIALECT: &str = "nilas";
+/// In a version's summary: [`ViewDefinition::query_columns`] as a JSON array.
+const QUERY_COLUMNS: &str = "nilas.query-columns";
+
+/// A view as its catalog has it.
+pub struct StoredView {
+    pub(super) uuid: String,
+    /// The dialects of the current version, in lower case.
+    pub(super) dialects: Vec<String>,
+    pub(super) properties: BTreeMap<String, String>,
+    pub(super) last_version_id: i64,
+    /// A view that cannot be read can still be listed, replaced and dropped.
+    pub definition: Result<ViewDefinition>,
+}
+
+/// The current version of a view.
+pub struct ViewDefinition {
+    /// The view's name.
+    pub name: TableName,
+    /// [`DIALECT`] if the view has it, and otherwise its first.
+    pub dialect: String,
+    /// The query in that dialect.
+    pub sql: String,
+    /// What completes the names in the query.
+    pub defaults: NameDefaults,
+    /// The view's columns.
+    pub schema: Schema,
+    /// What the query calls these columns, if the view renames them.
+    pub query_columns: Option<Vec<String>>,
+    /// The view's properties, such as `comment`.
+    pub properties: BTreeMap<String, String>,
+}
+
+#[derive(Deserialize)]
+struct Response {
+    metadata: Metadata,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Metadata {
+    view_uuid: String,
+    location: String,
+    current_version_id: i64,
+    versions: Vec<Version>,
+    schemas: Vec<Value>,
+    properties: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Version {
+    version_id: i64,
+    schema_id: i64,
+    #[serde(default)]
+    summary: Value,
+    representations: Vec<Value>,
+    default_catalog: Option<String>,
+    default_namespace: Option<Vec<String>>,
+}
+
+impl Lakehouse {
+    /// Loads a view. It is `NotFound` also if the catalog does not support views.
+    pub async fn view(&self, caller: &Caller, name: &TableName) -> Result<StoredView> {
+        let catalog = self.catalogs.open(caller, &name.catalog).await?;
+        let action = format!("load the view {name}");
+        let load = async { catalog.get(&view_request(&catalog, name).await?, &action).await };
+        let response = load.await.map_err(|error| match error.kind {
+            ErrorKind::NotFound | ErrorKind::Unsupported => {
+                ErrorKind::NotFound.error(format!("the view {name} does not exist"))
+            }
+            _ => error,
+        })?;
+        let Response { metadata } = serde_json::from_slice(&response.body).map_err(|error| {
+            catalog.error(&action, CatalogError::Unusable { cause: error.to_string() }.into())
+        })?;
+        if !self.authoriser.allows(caller, &metadata.location, Mode::ReadOnly) {
+            return Err(ErrorKind::Forbidden.error(format!(
+                "the buckets and prefixes of this access key do not cover the view {name}"
+            )));
+        }
+        let definition = metadata.definition(name).map_err(|cause| {
+            ErrorKind::Unsupported.error(format!("the view {name} cannot be read: {cause}"))
+        });
+        let texts = metadata.current().map(Version::texts).unwrap_or_default();
+        let dialects = texts.into_iter().map(|(dialect, _)| dialect).collect();
+        Ok(StoredView {
+            last_version_id: metadata.versions.iter().map(|it| it.version_id).max().unwrap_or(0),
+            uuid: metadata.view_uuid,
+            dialects,
+            properties: metadata.properties.unwrap_or_default(),
+            definition,
+        })
+    }
+}
+
+impl Metadata {
+    fn current(&self) -> Option<&Version> {
+        self.versions.iter().find(|it| it.version_id == self.current_version_id)
+    }
+
+    fn definition(&self, name: &TableName) -> Result<ViewDefinition, String> {
+        let version = self.current().ok_or("its current version is missing")?;
+        let schema = self.schemas.iter().find(|it| it["schema-id"] == version.schema_id);
+        let schema = schema.ok_or("its schema is missing")?;
+        let preferred = version.texts().into_iter().min_by_key(|(dialect, _)| dialect != DIALECT);
+        let (dialect, sql) = preferred.ok_or("it has no SQL")?;
+        let catalog = version.default_catalog.as_ref().filter(|it| !it.is_empty());
+        let namespace = version.default_namespace.as_ref().filter(|it| !it.is_empty());
+        let query_columns = version.summary[QUERY_COLUMNS].as_str();
+        Ok(ViewDefinition {
+            name: name.clone(),
+            dialect,
+            sql: sql.to_owned(),
+            defaults: NameDefaults {
+                catalog: Some(catalog.unwrap_or(&name.catalog).clone()),
+                schema: namespace.map(|levels| levels.join(".")),
+            },
+            schema: serde_json::from_str(&schema.to_string())
+                .map_err(|error| format!("its schema is not supported ({error})"))?,
+            query_columns: query_columns.and_then(|names| serde_json::from_str(names).ok()),
+            properties: self.properties.clone().unwrap_or_default(),
+        })
+    }
+}
+
+impl Version {
+    /// Each dialect in lower case, with its SQL.
+    fn texts(&self) -> Vec<(String, &str)> {
+        let texts = self.representations.iter().filter(|it| it["type"] == "sql");
+        texts
+            .filter_map(|it| Some((it["dialect"].as_str()?.to_lowercase(), it["sql"].as_str()?)))
+            .collect()
+    }
+}
+
+impl ViewDefinition {
+    /// The `view-version` of a request.
+    pub(super) fn version(&self, version_id: i64, schema_id: i32, now_ms: u64) -> Value {
+        let namespace = Vec::from_iter(self.defaults.schema.iter().flat_map(|it| it.split('.')));
+        let mut version = json!({
+            "version-id": version_id,
+            "schema-id": schema_id,
+            "timestamp-ms": now_ms,
+            "summary": {"engine-name": DIALECT, "engine-version": env!("CARGO_PKG_VERSION")},
+            "representations": [{"type": "sql", "dialect": self.dialect, "sql": self.sql}],
+            "default-namespace": namespace,
+        });
+        // Each engine has its own name for the view's catalog.
+        if self.defaults.catalog.as_ref() != Some(&self.name.catalog) {
+            version["default-catalog"] = json!(self.defaults.catalog);
+        }
+        if let Some(names) = &self.query_columns {
+            version["summary"][QUERY_COLUMNS] = json!(names).to_string().into();
+        }
+        version
+    }
+}
+
+/// The path of all views in the namespace of `name`.
+pub(super) async fn views_request(catalog: &Catalog, name: &TableName) -> Result<Question> {
+    let request = catalog.routes().await?.views(&name.in_catalog().namespace, "");
+    request.map(without_query).ok_or_else(|| {
+        ErrorKind::Unsupported.error(format!(
+            "the catalog {} lists no endpoints for views; use WITH, or CREATE TABLE AS",
+            name.catalog
+        ))
+    })
+}
+
+pub(super) async fn view_request(catalog: &Catalog, name: &TableName) -> Result<Question> {
+    let views = views_request(catalog, name).await?;
+    let table = catalog.routes().await?.table(&name.in_catalog(), None);
+    let encoded_name = table.path.rsplit('/').next().unwrap_or_default();
+    Ok(Question { path: format!("{}/{encoded_name}", views.path), ..views })
+}
