@@ -361,13 +361,18 @@ def test_an_idle_session_stays_open_while_another_is_busy(database: Database) ->
         waiting.pgconn.put_copy_data(b"7\n")
         waiting.pgconn.put_copy_end()
         list(iter(waiting.pgconn.get_result, None))
-        # Longer than --idle, so that a stall of the machine does not end it.
-        waiting.execute("SET idle_session_timeout = '6s'")
-        working.execute("SELECT pg_sleep(6.5)")
+        # Postgres restarts a session's timer whenever it reports it as idle. One statement waits for two such reports.
+        idle_since = f"(SELECT state_change FROM pg_stat_activity WHERE pid = {waiting.info.backend_pid})"
+        working.execute(f"SET statement_timeout = '{WAIT_SECONDS_MAX}s'")
+        working.execute(f"""DO $$ DECLARE seen timestamptz; BEGIN FOR _ IN 1 .. 2 LOOP
+            seen := {idle_since};
+            WHILE seen IS NOT DISTINCT FROM {idle_since} LOOP PERFORM pg_sleep(0.05), pg_stat_clear_snapshot(); END LOOP;
+        END LOOP; END $$""")
         assert waiting.execute("TABLE copied").fetchall() == [(7,)]
-        waiting.execute("SET idle_session_timeout = '500ms'")
+        # The driver could read the final error together with this response.
+        (client := socket_of(waiting)).sendall(query("SET idle_session_timeout = '500ms'"))
         working.execute("SELECT 1")
-        assert re.match(b"E.*idle-session timeout", rest_of(socket_of(waiting)), re.DOTALL)
+        assert re.match(b"C.{4}SET\0Z.{4}IE.*idle-session timeout", rest_of(client), re.DOTALL)
 
 
 def test_all_time_zones_can_be_listed(database: Database) -> None:
