@@ -309,7 +309,13 @@ SLOW_MODULES = "{'json', 'typing', 're', 'ssl', 'decimal'}"
         ("w.py", "def worker(ctx): ctx.interval_start", 1, "cron trigger", []),
         ("w.py", "def worker(ctx): ctx.changes()", 1, "read the whole table", []),
         ("w.py", "def worker(ctx): yield {}", 1, "must not yield", []),
-        ("w.py", "def worker(ctx)", 1, "SyntaxError", []),
+        ("w.py", "def worker(ctx)", 78, "SyntaxError", []),
+        ("w.py", "1 / 0\ndef worker(ctx): pass", 78, "ZeroDivisionError", []),
+        ("w.py", "def worker(ctx): import absent", 78, "absent", []),
+        ("w.py", "int('a bad message in a script')", 1, "ValueError", []),
+        ("w.mjs", "import 'absent'", 78, "absent", []),
+        ("w.mjs", "missing(); export function worker() {}", 78, "missing", []),
+        ("w.cjs", "JSON.parse('a bad message in a script')", 1, "SyntaxError", []),
         (
             "w.mjs",
             "\ufeffexport default (ctx) =>\r\n ctx.log(ctx.messages, ctx.intervalEnd.getUTCFullYear())",
@@ -350,7 +356,8 @@ def test_the_entry_points_run_files_as_people_write_them(tmp_path, main, code, s
 )
 def test_a_mistake_that_would_lose_rows_fails_the_run(tmp_path, main, code, advice):
     done = run_entry_point(tmp_path, main, code)
-    assert done.returncode == 1 and advice in done.stdout.splitlines()[-1], done.stdout
+    status = 78 if advice.endswith("worker(ctx)") else 1
+    assert done.returncode == status and advice in done.stdout.splitlines()[-1], done.stdout
 
 
 @pytest.mark.parametrize(

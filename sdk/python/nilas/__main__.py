@@ -5,7 +5,13 @@ import sys
 
 from nilas._context import Context
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
 EXIT_WITHOUT_RETRY = 65
+EXIT_CANNOT_START = 78
+"""The code is at fault and not the event, so a queue waits instead of setting messages aside."""
 
 
 def main() -> None:
@@ -13,32 +19,48 @@ def main() -> None:
         sys.exit("usage: python3 -m nilas WORKER.py")
     del sys.argv[0]
     context = Context()
+    program = _Program(os.path.abspath(sys.argv[0]))
     try:
         try:
-            _run(os.path.abspath(sys.argv[0]), context)
+            program.run(context)
         finally:
             context.close()
     except Exception as error:  # noqa: BLE001 - it is printed, and decides the exit code.
         _report(error)
-        sys.exit(EXIT_WITHOUT_RETRY if getattr(error, "key_reused", False) else 1)
+        if getattr(error, "key_reused", False):
+            sys.exit(EXIT_WITHOUT_RETRY)
+        sys.exit(EXIT_CANNOT_START if program.is_loading or isinstance(error, ImportError) else 1)
 
 
-def _run(path: str, context: Context) -> None:
-    with open(path, "rb") as file:
-        source = file.read()
-    code = compile(source, path, "exec")
-    is_script = "worker" not in code.co_names
-    module = type(sys)("__main__" if is_script else "__worker__")
-    module.__file__ = path
-    sys.modules[module.__name__] = module
-    sys.path.insert(0, os.path.dirname(path))
-    exec(code, vars(module))  # noqa: S102 - running this file is the purpose.
-    if is_script and not hasattr(module, "worker"):
-        if _expects_context(source):
-            raise TypeError(f"{os.path.basename(path)} defines no worker; write `def worker(ctx)`")
-        print(f"{os.path.basename(path)} defines no worker(ctx), so it ran as a script", file=sys.stderr)
-        return
-    result = module.worker(context)
+class _Program:
+    def __init__(self, path: str) -> None:
+        self.path = path
+        self.is_loading = True
+
+    def run(self, context: Context) -> None:
+        with open(self.path, "rb") as file:
+            source = file.read()
+        code = compile(source, self.path, "exec")
+        is_script = "worker" not in code.co_names
+        module = type(sys)("__main__" if is_script else "__worker__")
+        module.__file__ = self.path
+        sys.modules[module.__name__] = module
+        folder, name = os.path.split(self.path)
+        sys.path.insert(0, folder)
+        # A script handles its event at the top level.
+        self.is_loading = not is_script
+        exec(code, vars(module))  # noqa: S102 - running this file is the purpose.
+        if is_script and not hasattr(module, "worker"):
+            if _expects_context(source):
+                self.is_loading = True
+                raise TypeError(f"{name} defines no worker; write `def worker(ctx)`")
+            print(f"{name} defines no worker(ctx), so it ran as a script", file=sys.stderr)
+            return
+        worker, self.is_loading = module.worker, False
+        _finish(worker(context), context)
+
+
+def _finish(result: "Any", context: Context) -> None:
     if hasattr(result, "__await__"):
         import asyncio
 

@@ -9,6 +9,21 @@ import { endWhenIdle, watchConnections } from "./ending.js";
 import { NilasError } from "./http.js";
 
 const EXIT_WITHOUT_RETRY = 65;
+/** The code is at fault and not the event, so a queue waits instead of setting messages aside. */
+const EXIT_CANNOT_START = 78;
+
+let isLoading = true;
+
+/** @param {any} error */
+function exitCode(error) {
+  if (error?.keyReused) return EXIT_WITHOUT_RETRY;
+  if (/MODULE_NOT_FOUND$/.test(error?.code)) return EXIT_CANNOT_START;
+  if (!isLoading) return 1;
+  // A script handles its event while it is loaded.
+  const source = readFileSync(main, "utf8");
+  const isWorker = /\bexports?\b/.test(source) || expectsContext(source);
+  return isWorker || (error instanceof SyntaxError && !error.message.includes("JSON")) ? EXIT_CANNOT_START : 1;
+}
 
 /** @param {any} error */
 function fail(error) {
@@ -16,7 +31,7 @@ function fail(error) {
   // The last line becomes the run's error.
   const advice = error instanceof NilasError && error.status === 403 ? "; check [grants] in deployment.toml" : "";
   const summary = `${String(error).replace(/\s+/g, " ")}${advice}\n`;
-  process.stderr.write(summary, () => process.exit(error?.keyReused ? EXIT_WITHOUT_RETRY : 1));
+  process.stderr.write(summary, () => process.exit(exitCode(error)));
 }
 
 /**
@@ -46,6 +61,7 @@ watchConnections();
 const exported = await import(pathToFileURL(main).href);
 const worker = exported.worker ?? exported.default?.worker ?? exported.default;
 if (typeof worker === "function") {
+  isLoading = false;
   const context = new Context();
   const result = await worker(context);
   if (typeof result?.next === "function") {
@@ -56,5 +72,6 @@ if (typeof worker === "function") {
 } else if (expectsContext(readFileSync(main, "utf8"))) {
   throw new TypeError(`${basename(main)} exports no worker; write \`export function worker(ctx)\``);
 } else {
+  isLoading = false;
   console.error(`${basename(main)} exports no worker(ctx), so it ran as a script`);
 }

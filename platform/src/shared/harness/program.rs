@@ -15,6 +15,9 @@ use super::{Assignment, Failure};
 
 /// With this exit code a program asks not to be retried. It is `EX_DATAERR` of sysexits.h.
 const EXIT_WITHOUT_RETRY: i32 = 65;
+/// These say that the program is broken, whatever its event: `EX_CONFIG`, which the SDKs use if the code cannot be
+/// loaded, and a shell's codes for a command that it cannot execute or find.
+const EXITS_BEFORE_START: [i32; 3] = [78, 126, 127];
 const READ_BYTES: usize = 64 << 10;
 /// The most that a pipe can hold.
 const PIPE_BYTES_MAX: u64 = 1 << 20;
@@ -56,7 +59,7 @@ pub(super) async fn run(
             message: format!("the program exited with code {code}{last_line}"),
             is_fatal: code == EXIT_WITHOUT_RETRY,
             is_outage: false,
-            is_before_start: false,
+            is_before_start: EXITS_BEFORE_START.contains(&code),
         }),
         None => Err(Failure::killed(status.terminating_signal().unwrap_or_default())),
     }
