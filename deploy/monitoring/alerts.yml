@@ -324,7 +324,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A worker no longer gets the commits of its table.
+          summary: A worker is stopped, may have lost events, or cannot follow a redo.
           description: Find the cause with nilas deployments.
       - alert: NilasJobsFailing
         expr: increase(nilas_platform_runs_total{outcome="failed"}[1h]) > 0

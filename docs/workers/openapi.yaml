@@ -157,7 +157,8 @@ paths:
                   created: {type: integer}
                   retried: {type: integer}
                   skipped: {type: integer}
-                  next_commands: {type: array, items: {type: string}, description: "With `redo`, the commands for scheduled workers downstream, in order"}
+                  followers: {type: array, items: {type: string}, description: "With `redo`, the scheduled workers that run again by themselves"}
+                  next_commands: {type: array, items: {type: string}, description: "With `redo`, the commands for the other scheduled readers, in order"}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/check:
@@ -186,13 +187,13 @@ paths:
   /v1/deployments/{name}/skip:
     post:
       operationId: skipCommits
-      summary: Give up the table commits whose runs have failed or were cancelled
+      summary: Give up the table commits whose runs have failed or were cancelled, and dismiss notices of lost events and redos
       parameters:
         - $ref: "#/components/parameters/name"
       responses:
         "200":
-          description: Their number
-          content: {application/json: {schema: {type: object, required: [skipped], properties: {skipped: {type: integer}}}}}
+          description: Their numbers
+          content: {application/json: {schema: {type: object, required: [skipped], properties: {skipped: {type: integer}, dismissed: {type: integer}}}}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/subscriptions:
@@ -1025,6 +1026,7 @@ components:
         author: {type: string, description: An access key}
         created_at: {$ref: "#/components/schemas/Time"}
         stopped: {type: string, description: Why one of its subscriptions waits for an operator}
+        incomplete: {type: string, description: What its outputs may lack although it keeps running}
         changed: {type: boolean, description: Whether this request has added the revision}
         url: {type: string, description: "After a change, where the gateway serves a container"}
         warnings: {$ref: "#/components/schemas/Strings"}

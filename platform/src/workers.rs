@@ -8,6 +8,7 @@ mod events;
 mod feed;
 mod jobs;
 mod queues;
+mod restores;
 mod schedule;
 mod state;
 mod subscribers;
@@ -27,6 +28,7 @@ use crate::shared::holds::DailyPass;
 pub struct Workers {
     context: Arc<Context>,
     feed: feed::Feed,
+    compared: restores::Compared,
     metrics: jobs::metrics::Metrics,
 }
 
@@ -41,7 +43,12 @@ impl Deref for Workers {
 impl Workers {
     pub fn new(context: &Arc<Context>) -> Workers {
         let feed = feed::Feed::new(&context.tables);
-        Workers { context: Arc::clone(context), feed, metrics: Default::default() }
+        Workers {
+            context: Arc::clone(context),
+            feed,
+            compared: Default::default(),
+            metrics: Default::default(),
+        }
     }
 }
 
@@ -65,5 +72,7 @@ pub fn spawn(workers: &Arc<Workers>, maintenance: Arc<dyn DailyPass>, tasks: &mu
     tasks.spawn(jobs::dispatch::run(workers.clone()));
     tasks.spawn(upkeep::run(workers.clone(), maintenance));
     tasks.spawn(jobs::retention::run(workers.clone()));
+    tasks.spawn(restores::run(workers.clone()));
+    tasks.spawn(schedule::followers::run(workers.clone()));
     tasks.spawn(schedule::ticker::run(workers.clone()));
 }

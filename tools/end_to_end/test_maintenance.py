@@ -12,7 +12,7 @@ from lakehouse import cli, postgres, runs
 from lakehouse.maintenance import PROPERTIES, SETTINGS, as_sql, status, until
 from lakehouse.platform import Lake
 from lakehouse.seaweed import OBJECT_BUCKET
-from lakehouse.workers import Workers, wait_for_postgres
+from lakehouse.workers import Gate, Workers, wait_for_postgres
 
 OUTSIDER = {"access_key": "outsider", "secret_key": "the outsider's secret key", "buckets": ["other"]}
 COMMITS = 7
@@ -100,6 +100,20 @@ def test_a_subscriber_holds_history_back_by_name_and_misses_no_row(lake):
     until("every commit has a run", lambda: len(lake.runs(name)) == COMMITS)
     assert [runs.finished(lake, run["id"]).printed() for run in lake.runs(name)] == [[f"[{it}]"] for it in range(COMMITS)]
     wait_for_expiry(lake, "shop.followed")
+
+
+def test_a_subscriber_blocks_its_table_only_once_it_is_far_behind(lake):
+    create(lake, "shop.busy")
+    with Gate(lake) as gate:
+        gate.deploy("busy", 'trigger = [{event = "org.apache.iceberg.snapshot.committed", subject = "shop.busy"}]')
+        fill(lake, "shop.busy")
+        with gate.next().connection:
+            wait_for_cause(lake, "shop.busy", "the subscriber busy")
+            until("it is pending", lambda: status(lake.platform, "shop.busy")["state"] == "pending")
+            lake.postgres("UPDATE jobs SET created_at = now() - interval '1 hour' WHERE deployment = 'busy'")
+            until("it is blocked", lambda: status(lake.platform, "shop.busy")["state"] == "blocked")
+            lake.call("DELETE", "/v1/deployments/busy")
+    lake.sql("DROP TABLE shop.busy")
 
 
 @pytest.mark.long

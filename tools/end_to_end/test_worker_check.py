@@ -92,8 +92,8 @@ def test_a_fault_is_reported(workers: Workers, body: str, expected: str) -> None
 def test_rows_that_are_replaced_unsafely_are_reported(workers: Workers) -> None:
     files = python("ctx.client.sql('DELETE FROM shop.totals'); ctx.outputs['rows'].append({'id': 1})")
     [step] = check(workers, files, "concurrency = 2\n" + output("shop.totals") + 'mode = "merge"\nkey = ["id"]')["steps"]
-    refill, overlap = step["problems"]
-    assert "deletes rows of shop.totals and then adds" in refill and "concurrency = 1" in overlap
+    [refill] = step["problems"]
+    assert "deletes rows of shop.totals and then adds" in refill
 
 
 def test_events_that_change_their_positions_are_reported(workers: Workers) -> None:

@@ -168,15 +168,14 @@ def test_an_old_interval_does_not_overwrite_a_newer_one(workers, name, mode):
     with pytest.raises(QueryFailed, match="would overwrite"):
         workers.call("POST", f"/v1/deployments/{name}/backfill", {"from": "2025-03-29", "to": "2025-03-30", "redo": True})
     assert "2 queued" in backfill(workers, name, "--redo")
-    if name == "replacing":
-        old = workers.runs(name)[2]["id"]
-        workers.postgres(f"UPDATE jobs SET state = 'failed' WHERE id = {old}")
-        workers.call("POST", f"/v1/runs/{old}/retry")
-        assert "would overwrite" in workers.finished(old)["error"]
+    old = workers.runs(name)[2]["id"]
+    workers.postgres(f"UPDATE jobs SET state = 'failed' WHERE id = {old}")
+    workers.call("POST", f"/v1/runs/{old}/retry")
+    assert "would overwrite" in workers.finished(old)["error"]
 
 
 @pytest.mark.long
-def test_a_redo_prints_each_readers_command_after_those_of_its_writers(workers):
+def test_a_redo_names_each_reader_after_its_writers(workers):
     for name, read in [("top", []), ("middle", ["steps.top"]), ("bottom", ["steps.top", "steps.middle"])]:
         workers.deploy_script(name, settings=f"{DAILY}grants.read = {read}\n" + output(f"steps.{name}") + MERGE)
-    assert re.findall(r"nilas backfill (\w+)", backfill(workers, "top", "--redo")) == ["middle", "bottom"]
+    assert "follow: middle, bottom." in backfill(workers, "top", "--redo")

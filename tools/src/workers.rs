@@ -67,7 +67,7 @@ pub(crate) enum WorkerCommand {
     /// Cancel waiting or running runs
     #[command(after_help = examples(&["cancel 42", "cancel orders --backfill"]))]
     Cancel(CancelArguments),
-    /// Give up the table commits whose failed or cancelled runs stop a worker
+    /// Give up the commits that stop a worker, its lost events, and a redo that it cannot follow
     #[command(after_help = examples(&["skip totals"]))]
     Skip(NameArguments),
     /// Run the past intervals of a schedule that have not succeeded

@@ -116,7 +116,7 @@ impl Pass<'_> {
                 format!("no snapshot expires while the workers' needs are unknown: {error}");
             self.record.problems.push(problem);
         }
-        let oldest = holds.iter().flatten().min_by_key(|hold| hold.since_ms);
+        let oldest = holds.iter().flatten().min_by_key(|hold| (hold.since_ms, !hold.is_stalled));
         let upkeep = json!({
             // The holds do not cover what is committed, or subscribed to, from now on.
             "keep_since_ms": oldest.map_or(self.began_ms, |it| it.since_ms.min(self.began_ms)),
@@ -147,7 +147,13 @@ impl Pass<'_> {
             Some(hold) if is_critical && done.held_snapshots >= kept / 4 => {
                 self.stop(hold, done.held_snapshots).await?;
             }
-            Some(hold) => self.record.problems.push(describe(hold, done.held_snapshots)),
+            Some(hold) if hold.is_stalled => {
+                self.record.problems.push(describe(hold, done.held_snapshots))
+            }
+            Some(hold) => {
+                self.record.notes.push(describe(hold, done.held_snapshots));
+                self.record.make_due_by(self.began_ms);
+            }
         }
         Ok(())
     }
@@ -248,12 +254,11 @@ fn is_critical(bytes: usize, kept: u64, expired: u64) -> bool {
 
 fn describe(hold: &Hold, held_snapshots: u64) -> String {
     let (name, held) = (&hold.deployment, counted(held_snapshots, "snapshot"));
-    match hold.kind {
-        HoldKind::Subscriber => {
-            format!("the subscriber {name} holds back {held}; let it catch up, or undeploy it")
-        }
-        HoldKind::Run => format!("a run of {name} holds back {held}; let it finish, or cancel it"),
-    }
+    let (holder, cure) = match hold.kind {
+        HoldKind::Subscriber => ("the subscriber", "; let it catch up, or undeploy it"),
+        HoldKind::Run => ("a run of", "; let it finish, or cancel it"),
+    };
+    format!("{holder} {name} holds back {held}{}", if hold.is_stalled { cure } else { " for now" })
 }
 
 /// The time of the last snapshot that changed rows, or 0.

@@ -13,6 +13,8 @@ pub struct Hold {
     pub kind: HoldKind,
     /// The `timestamp-ms` of the oldest snapshot that must stay. All later ones stay too.
     pub since_ms: i64,
+    /// The holder is paused, stopped or far behind. Any other hold soon ends by itself.
+    pub is_stalled: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -182,6 +182,11 @@ pub struct Host {
 }
 
 impl Record {
+    /// Whether an output replaces or merges, so that its rows depend on the order of the runs.
+    pub(crate) fn overwrites_rows(&self) -> bool {
+        self.outputs.values().any(|it| matches!(it.mode, OutputMode::Replace | OutputMode::Merge))
+    }
+
     /// A record with the defaults that all kinds share.
     pub fn new(name: impl Into<String>, kind: Kind) -> Record {
         Record {

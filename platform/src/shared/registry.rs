@@ -93,15 +93,19 @@ async fn list(_: Admin, context: extract::State<Arc<Context>>) -> Result<Json<Va
     Ok(Json(json!({"deployments": deployments, "catalog": context.tables.default_catalog()})))
 }
 
-/// Adds the member `stopped` to the deployments whose subscriptions wait for an operator.
+/// Adds the member `stopped` to the deployments whose subscriptions wait for an operator, and `incomplete` to those
+/// whose outputs lack something.
 async fn with_stops(context: &Context, revisions: Vec<Revision>) -> Result<Vec<Value>> {
-    let select = "SELECT json_object_agg(deployment, cause) FROM stopped_subscriptions";
-    let causes: Option<Value> =
-        context.database.client().await?.query_one(select, &[]).await?.get(0);
+    let select = "SELECT json_build_object(
+        'stopped', (SELECT json_object_agg(deployment, cause) FROM stopped_subscriptions),
+        'incomplete', (SELECT json_object_agg(deployment, cause) FROM incomplete_deployments))";
+    let causes: Value = context.database.client().await?.query_one(select, &[]).await?.get(0);
     let describe = |revision: Revision| {
         let mut described = json!(revision);
-        if let Some(cause) = causes.as_ref().and_then(|it| it.get(&revision.name)) {
-            described["stopped"] = cause.clone();
+        for member in ["stopped", "incomplete"] {
+            if let Some(cause) = causes[member].get(&revision.name) {
+                described[member] = cause.clone();
+            }
         }
         described
     };

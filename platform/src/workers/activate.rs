@@ -8,7 +8,7 @@ use crate::shared::record::{Kind, Trigger};
 use crate::shared::registry::{Activate, Deployed, Revision, State};
 use crate::workers::events::Subscription;
 use crate::workers::jobs::deployment::{self, Deployment};
-use crate::workers::schedule::order;
+use crate::workers::restores;
 
 pub const ACTIVATE: Activate =
     |transaction, revision, is_restored| Box::pin(activate(transaction, revision, is_restored));
@@ -29,6 +29,9 @@ async fn activate(
     if is_deployed || is_restored {
         deployment::put(transaction, &settings(revision, is_restored)?).await?;
     }
+    if is_restored {
+        restores::mark_lost(transaction, &revision.name).await?;
+    }
     if !is_deployed {
         deployment::remove(transaction, &revision.name).await?;
     }
@@ -42,7 +45,7 @@ fn settings(revision: &Revision, is_restored: bool) -> Result<Deployment> {
         revision: revision.revision,
         is_paused: revision.state == State::Paused,
         is_restored,
-        concurrency: if order::matters(record) { 1 } else { record.concurrency.cast_signed() },
+        concurrency: if record.overwrites_rows() { 1 } else { record.concurrency.cast_signed() },
         attempts: record.attempts.cast_signed(),
         schedule: None,
         subscriptions: Vec::new(),

@@ -3,6 +3,7 @@
 
 mod assignment;
 pub mod keys;
+pub mod late;
 mod outage;
 mod outputs;
 
@@ -129,6 +130,8 @@ impl Attempt<'_> {
     /// Executes a job's attempt, unless that could repeat a write or undo a later one.
     pub(super) async fn execute_checked(&self) -> Result<(), Failure> {
         keys::check_retry(self).await?;
+        keys::check_restored(self).await?;
+        late::check(self).await?;
         schedule::order::check(self).await?;
         self.execute().await
     }

@@ -230,7 +230,7 @@ impl Check {
         let effects = proxy.effects().await?;
         let problems = match first {
             Some(first) => effects.differences(first),
-            None => effects.patterns.problems(&self.deployed.record),
+            None => effects.patterns.problems(),
         };
         let effects = problems.is_empty().then_some(effects);
         self.report.steps.push(Step { name, problems });

@@ -22,6 +22,7 @@ use nilas_service::access::Mode;
 use serde_json::{Value, json};
 
 pub(crate) use self::log::RETENTION_DAYS;
+pub(crate) use self::triggers::TOPIC as TRIGGERS_TOPIC;
 use crate::shared::caller::{Admin, Caller};
 use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::postgres::in_time;

@@ -10,6 +10,7 @@
 //! 3. **A late attempt cannot commit.** Its commit requires the position that the output had when the attempt began.
 //! 4. **Missed commits get a job** after a deploy, a reconnect and the return of a table (`catch_up`).
 //! 5. **Maintenance keeps the snapshots after a position** (`holds`).
+//! 6. **A batch is noted before it starts**, since some of its writes can precede the position (`started`).
 
 mod batches;
 pub(super) mod catch_up;
@@ -19,6 +20,7 @@ mod holds;
 mod plan;
 mod positions;
 mod routes;
+mod started;
 pub(super) mod store;
 mod subscriber;
 
@@ -29,6 +31,7 @@ use serde::Deserialize;
 pub(super) use self::batches::remembers_all_messages;
 use self::positions::Advance;
 pub(super) use self::routes::routes;
+pub(super) use self::subscriber::has_reached;
 use crate::shared::cloud_event::COMMIT_TYPE;
 use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::harness::{Failure, Position};

@@ -74,9 +74,7 @@ async fn worker_table(api: &Api, deployments: &[&Value]) -> Result<String, Failu
         let count = |state| summary.get(&name).map_or("0".to_owned(), |runs| cell(&runs[state]));
         [
             name.clone(),
-            deployment
-                .get("stopped")
-                .map_or_else(|| cell(&deployment["state"]), |_| "stopped".to_owned()),
+            worker_state(deployment),
             cell(&deployment["revision"]),
             count("waiting"),
             count("running"),
@@ -87,10 +85,23 @@ async fn worker_table(api: &Api, deployments: &[&Value]) -> Result<String, Failu
     });
     let heads =
         ["NAME", "STATE", "REVISION", "WAITING", "RUNNING", "FAILED (24 H)", "NEXT", "TRIGGERS"];
-    let causes = deployments
-        .iter()
-        .filter_map(|it| Some(format!("\n{}: {}", cell(&it["name"]), cell(it.get("stopped")?))));
-    Ok(table(heads, rows) + &causes.collect::<String>())
+    let mut text = table(heads, rows);
+    for deployment in deployments {
+        for cause in ["stopped", "incomplete"].into_iter().filter_map(|it| deployment.get(it)) {
+            text += &format!("\n{}: {}", cell(&deployment["name"]), cell(cause));
+        }
+    }
+    Ok(text)
+}
+
+fn worker_state(deployment: &Value) -> String {
+    if deployment["stopped"].is_string() {
+        "stopped".to_owned()
+    } else if deployment["incomplete"].is_string() && deployment["state"] == "active" {
+        "incomplete".to_owned()
+    } else {
+        cell(&deployment["state"])
+    }
 }
 
 async fn container_table(api: &Api, deployments: &[&Value]) -> Result<String, Failure> {
@@ -139,7 +150,12 @@ impl NameArguments {
     pub(super) async fn skip(self, json: bool) -> Result<Report, Failure> {
         let path = format!("{}/skip", deployment_path(&self.name));
         let counts = self.connection.connect()?.post(&path, &json!({})).await?;
-        Ok(report(&counts, json, format!("Commits given up: {}.", cell(&counts["skipped"]))))
+        let [skipped, dismissed] = ["skipped", "dismissed"].map(|it| cell(&counts[it]));
+        Ok(report(
+            &counts,
+            json,
+            format!("Commits given up: {skipped}. Notices dismissed: {dismissed}."),
+        ))
     }
 
     pub(super) async fn history(self, json: bool) -> Result<Report, Failure> {

@@ -229,10 +229,14 @@ impl BackfillArguments {
         let mut text = format!(
             "Intervals: {created} queued, {retried} retried, {skipped} already done or queued."
         );
+        let followers: Vec<String> = items(&counts["followers"]).iter().map(cell).collect();
+        if !followers.is_empty() {
+            text += &format!("\nThese scheduled workers follow: {}.", followers.join(", "));
+        }
         let commands = counts["next_commands"].as_array().into_iter().flatten();
         let commands: Vec<&str> = commands.filter_map(serde_json::Value::as_str).collect();
         if !commands.is_empty() {
-            text += "\nScheduled workers read the results. Run each command once the runs before it have finished:\n";
+            text += "\nSome scheduled readers cannot follow by themselves. Run each command once the runs before it have finished:\n";
             text += &commands.join("\n");
         }
         Ok(report(&counts, json, text))

@@ -20,7 +20,7 @@ import { localTime, selector } from "./runs.js";
  * @property {number} concurrency
  */
 /**
- * @typedef {{name: string, revision: number, state: string, record: Settings}} Deployment
+ * @typedef {{name: string, revision: number, state: string, incomplete?: string, record: Settings}} Deployment
  * @typedef {{deployment: string, paused: boolean, catchup: string, next_tick: string | null, blocked_by: number | null}} Schedule
  * @typedef {"waiting" | "running" | "succeeded" | "failed" | "set_aside" | "retrying" | "oldest_waiting_seconds"} Figure
  * @typedef {{deployment: string} & Record<Figure, number>} Summary

@@ -26,7 +26,7 @@ const [BOX_WIDTH, BOX_HEIGHT, CELL_WIDTH, CELL_HEIGHT] = [168, 76, 200, 88];
  * @param {Status} status
  * @returns {Health}
  */
-export function healthOf({ name, state }, { schedules, summaries, subscriptions }) {
+export function healthOf({ name, state, incomplete }, { schedules, summaries, subscriptions }) {
   /** @param {{deployment: string}} each */
   const isOwn = (each) => each.deployment === name;
   const { waiting = 0, failed = 0, set_aside = 0, retrying = 0, oldest_waiting_seconds = 0 } = summaries.find(isOwn) ?? {};
@@ -41,6 +41,7 @@ export function healthOf({ name, state }, { schedules, summaries, subscriptions 
   const lasting = set_aside >= failed ? set_aside && `${count(set_aside)} set aside` : `${count(failed)} failed in 24 h`;
   const failures = [lasting, retrying && `${count(retrying)} retrying`].filter(Boolean).join(", ");
   if (causes.length) return { state: state === "active" ? "blocked" : state, colour: "red", causes, lag, failures };
+  if (incomplete) return { state: state === "active" ? "incomplete" : state, colour: "red", causes: [incomplete], lag, failures };
   return { state, colour: state === "active" && !failures ? "green" : "amber", causes, lag, failures };
 }
 

@@ -10,7 +10,7 @@ use crate::shared::record::Record;
 use crate::shared::registry::Revision;
 use crate::shared::runner::stopped;
 use crate::shared::tables::{History, TableName};
-use crate::workers::{Workers, queues, subscribers};
+use crate::workers::{Workers, queues, restores, subscribers};
 
 /// The SQL condition for jobs whose attempts have all committed a position with their outputs.
 pub const HAS_POSITION: &str =
@@ -70,6 +70,39 @@ pub async fn is_position_enough(
         && subscribers::remembers_all_messages(workers, record).await?)
 }
 
+/// Says that work from `since` on cannot safely be repeated. The caller adds what to do.
+pub fn expired_since(since: Timestamp) -> String {
+    format!(
+        "an earlier attempt may have written rows or messages since {since:.0}, and their \
+         idempotency keys may have expired, so the rows could be written twice"
+    )
+}
+
+pub fn refusal(job: i64, since: Timestamp) -> String {
+    format!(
+        "{}; check what it wrote, and then use `nilas retry {job} --force`",
+        expired_since(since)
+    )
+}
+
+/// Fails if this attempt could repeat a write of one that a restore of Postgres has erased.
+pub(super) async fn check_restored(attempt: &Attempt<'_>) -> Result<(), Failure> {
+    let (workers, record) = (attempt.workers, &attempt.deployed.record);
+    if attempt.positions.is_some() || record.written_tables().next().is_none() {
+        return Ok(());
+    }
+    let check = async {
+        if let Some(since) = restores::forgotten_start(workers, attempt.run_id).await?
+            && !are_kept_since(workers, record, since).await?
+        {
+            let cause = refusal(attempt.run_id, since);
+            return Err(Failure::fatal(format!("Postgres was restored, so {cause}")));
+        }
+        Ok::<(), Failure>(())
+    };
+    attempt.stop.run_until_cancelled(Box::pin(check)).await.ok_or_else(stopped)?
+}
+
 /// Fails if this attempt could repeat a write of an earlier one.
 pub(super) async fn check_retry(attempt: &Attempt<'_>) -> Result<(), Failure> {
     if attempt.number == 1 {
@@ -81,12 +114,7 @@ pub(super) async fn check_retry(attempt: &Attempt<'_>) -> Result<(), Failure> {
         let lacks_keys = !are_kept_since(workers, record, since).await?
             || needs_expired_snapshots(attempt, since).await?;
         if lacks_keys && !is_position_enough(workers, record, attempt.run_id, since).await? {
-            return Err(Failure::fatal(format!(
-                "an earlier attempt may have written rows or messages since {since:.0}, and their \
-                 idempotency keys may have expired; check what it wrote, and then use \
-                 `nilas retry {} --force`",
-                attempt.run_id
-            )));
+            return Err(Failure::fatal(refusal(attempt.run_id, since)));
         }
         check_not_overtaken(attempt, since).await?;
         check_output_names(attempt).await
@@ -96,9 +124,12 @@ pub(super) async fn check_retry(attempt: &Attempt<'_>) -> Result<(), Failure> {
 
 /// Whether a table may have a commit with one of the job's keys.
 pub async fn has_written(attempt: &Attempt<'_>) -> Result<bool> {
+    has_written_since(attempt, first_start(attempt).await?).await
+}
+
+pub async fn has_written_since(attempt: &Attempt<'_>, since: Timestamp) -> Result<bool> {
     let prefix = attempt.key_prefix();
     let histories = written_histories(attempt).await?;
-    let since = first_start(attempt).await?;
     Ok(histories.iter().any(|history| {
         !history.is_complete_since(since) || history.keys().any(|key| key.starts_with(&prefix))
     }))
@@ -173,7 +204,7 @@ async fn any_record_since(
 }
 
 /// The start of the job's first attempt, or of the first since a forced retry.
-async fn first_start(attempt: &Attempt<'_>) -> Result<Timestamp> {
+pub async fn first_start(attempt: &Attempt<'_>) -> Result<Timestamp> {
     let select = "SELECT first_started_at FROM jobs WHERE id = $1";
     let client = attempt.workers.database.client().await?;
     Ok(client.query_one(select, &[&attempt.run_id]).await?.try_get(0)?)

@@ -1,4 +1,4 @@
-//! Patterns that are unsafe although repeating one event shows no difference: they go wrong when runs overlap, when a
+//! Patterns that are unsafe although repeating one event shows no difference: they go wrong when a
 //! run fails for good between two commits, or when a source deletes rows.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,9 +7,7 @@ use bytes::Bytes;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::shared::cloud_event::COMMIT_TYPE;
 use crate::shared::error::Result;
-use crate::shared::record::{OutputMode, Record, Trigger};
 use crate::shared::request;
 use crate::shared::tables::{TableName, Tables};
 
@@ -34,7 +32,7 @@ impl Patterns {
     }
 
     /// The problems of a worker whose undisturbed run has made these requests.
-    pub(super) fn problems(&self, record: &Record) -> Vec<String> {
+    pub(super) fn problems(&self) -> Vec<String> {
         let refills = self.refilled.iter().map(|table| {
             format!(
                 "the run deletes rows of {table} and then adds rows in another commit, so readers \
@@ -42,19 +40,7 @@ impl Patterns {
                  replace_interval or merge"
             )
         });
-        let mut problems: Vec<String> = refills.collect();
-        // The commits of one table never run at once.
-        let is_ordered = record.concurrency == 1
-            || matches!(&record.triggers[..], [Trigger::Event { event_type, subject: Some(_), .. }] if event_type == COMMIT_TYPE);
-        for (name, output) in &record.outputs {
-            if !is_ordered && matches!(output.mode, OutputMode::Replace | OutputMode::Merge) {
-                problems.push(format!(
-                    "the output {name} replaces rows and runs can overlap, so older rows can replace \
-                     newer ones; set concurrency = 1"
-                ));
-            }
-        }
-        problems
+        refills.collect()
     }
 
     /// Whether the worker appends, and follows a table that has had rows deleted or updated.

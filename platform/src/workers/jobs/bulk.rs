@@ -17,6 +17,7 @@ use crate::shared::error::{ErrorKind, Result};
 use crate::shared::{registry, request};
 use crate::workers::Workers;
 use crate::workers::attempt::keys::{self, HAS_POSITION};
+use crate::workers::attempt::late;
 
 const SELECT: &str = "SELECT coalesce(array_agg(id), '{}') FROM jobs
     WHERE deployment = $1 AND state = ANY ($2) AND NOT is_split AND (is_backfill OR NOT $3)
@@ -78,7 +79,8 @@ async fn retry(
     Ok(Json(json!({ "runs": count })))
 }
 
-/// Refuses if neither keys nor a position would keep one of the runs from repeating a write.
+/// Refuses if neither keys nor a position would keep one of the runs from repeating a write, or if it would
+/// overwrite newer rows.
 pub(super) async fn require_safe_retry(workers: &Workers, name: &str, ids: &[i64]) -> Result<()> {
     // What holds for the oldest run with a position, and the oldest without, holds for the later ones.
     let select = format!(
@@ -92,14 +94,10 @@ pub(super) async fn require_safe_retry(workers: &Workers, name: &str, ids: &[i64
         if !keys::are_kept_since(workers, &current.record, since).await?
             && !keys::is_position_enough(workers, &current.record, id, since).await?
         {
-            return Err(ErrorKind::Conflict.error(format!(
-                "run {id} may have written rows or messages since {since:.0}, and their \
-                 idempotency keys may have expired, so the rows could be written twice; check the \
-                 tables of {name}, and then use `nilas retry {id} --force`"
-            )));
+            return Err(ErrorKind::Conflict.error(keys::refusal(id, since)));
         }
     }
-    Ok(())
+    late::require_newest(workers, &current.record, ids).await
 }
 
 async fn cancel(

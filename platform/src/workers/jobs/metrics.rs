@@ -22,7 +22,8 @@ const READ_TIME_MAX: Duration = Duration::from_secs(5);
 
 const BACKLOG: &str = "
     SELECT count(*) AS waiting, (SELECT count(*) FROM jobs WHERE state = 'running') AS running,
-        (SELECT count(*) FROM stopped_subscriptions) AS stopped,
+        (SELECT count(*) FROM stopped_subscriptions) + (SELECT count(*) FROM losses JOIN deployments ON name = deployment)
+            + (SELECT count(refusal) FROM redo_steps) AS stopped,
         greatest(date_part('epoch', now() - min(run_at) FILTER (WHERE NOT paused)), 0) AS oldest_seconds
     FROM jobs JOIN deployments ON name = deployment WHERE jobs.state = 'waiting'";
 
@@ -70,7 +71,7 @@ pub(crate) async fn write(workers: &Workers, page: &mut Exposition) {
     let help = "How long the oldest waiting job has been due, without paused deployments.";
     page.gauge("nilas_platform_oldest_waiting_job_seconds", help)
         .sample(&[], backlog.oldest_seconds);
-    let help = "Subscriptions to tables that wait for an operator.";
+    let help = "Subscriptions, lost events and redos that wait for an operator.";
     page.gauge("nilas_platform_stopped_subscriptions", help).sample(&[], backlog.stopped);
 }
 

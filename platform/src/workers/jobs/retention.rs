@@ -7,7 +7,7 @@ use crate::shared::error::Result;
 use crate::shared::postgres;
 use crate::workers::Workers;
 
-const RETENTION_DAYS: i32 = 30;
+pub(crate) const RETENTION_DAYS: i32 = 30;
 const JOBS_AT_ONCE_MAX: i64 = 1000;
 
 /// A job that a schedule or subscription waits for stays, so that it can be retried. Schedules note what they can no longer
@@ -19,8 +19,9 @@ const DELETE: &str = "
                 AND (state = 'succeeded' OR NOT EXISTS (SELECT FROM schedules WHERE awaited_job = jobs.id))
                 AND id NOT IN (SELECT blocked_by FROM stopped_subscriptions WHERE blocked_by IS NOT NULL)
                 AND NOT (is_withdrawn AND trigger = 'queue' AND state = 'cancelled')
-                -- The messages that a deployed worker has set aside stay.
+                -- The messages that a deployed worker has set aside stay, and so do the failures that mark it as incomplete.
                 AND NOT (state = 'failed' AND trigger = 'queue' AND deployment IN (SELECT name FROM deployments))
+                AND NOT EXISTS (SELECT FROM unsettled_failures JOIN deployments ON name = deployment WHERE id = jobs.id)
             ORDER BY finished_at LIMIT $2 FOR UPDATE SKIP LOCKED
         )) RETURNING deployment, interval_end
     ), noted AS (

@@ -23,6 +23,7 @@ use crate::shared::cloud_event::CloudEvent;
 use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::postgres::notify;
 use crate::shared::request;
+use crate::workers::attempt::keys;
 use crate::workers::{Workers, events};
 
 const LISTED_DEFAULT: i64 = 100;
@@ -252,22 +253,22 @@ pub(crate) async fn require_keys(
 ) -> Result<()> {
     let current =
         crate::shared::registry::live(&workers.database.client().await?, deployment).await?;
-    if crate::workers::attempt::keys::are_kept_since(workers, &current.record, since).await? {
+    if keys::are_kept_since(workers, &current.record, since).await? {
         return Ok(());
     }
     Err(ErrorKind::Conflict.error(format!(
-        "an earlier attempt may have written rows or messages since {since:.0}, and their \
-         idempotency keys may have expired, so the rows could be written twice; check the tables \
-         of {deployment}, and then use --force"
+        "{}; check the tables of {deployment}, and then use --force",
+        keys::expired_since(since)
     )))
 }
 
 /// Gives those of the jobs that failed or were cancelled all their attempts again. Returns their number.
-/// With `force`, later attempts no longer require the keys of earlier ones.
+/// With `force`, later attempts no longer require the keys of earlier ones, and may overwrite newer rows.
 pub(crate) async fn revive(client: &impl GenericClient, ids: &[i64], force: bool) -> Result<u64> {
     let update =
         "UPDATE jobs SET state = 'waiting', failures = 0, interruptions = 0, run_at = now(), finished_at = NULL,
             precedence = CASE WHEN stream IS NULL THEN 0 ELSE greatest(precedence, -2) END, is_withdrawn = false,
+            is_retried = true, is_forced = $2, is_settled = false,
             first_started_at = CASE WHEN NOT $2 THEN first_started_at END
         WHERE id = ANY ($1) AND state IN ('failed', 'cancelled') AND NOT is_split";
     Ok(client.execute(update, &[&ids, &force]).await?)

@@ -15,7 +15,7 @@ use crate::shared::record::Trigger;
 use crate::workers::{Workers, jobs};
 
 /// The job queue notifies this when a batch's job ends. Sends and deploys do so too.
-pub(super) const TOPIC: &str = "finished:queue";
+pub(crate) const TOPIC: &str = "finished:queue";
 const EVENT_TYPE: &str = "nilas.queue.batch";
 /// The triggers with messages, and for how many more seconds each waits for its batch to fill.
 const DUE: &str = r#"

@@ -1,6 +1,7 @@
 //! `POST /v1/deployments/NAME/backfill`: runs the past intervals that have not succeeded.
 //! With `redo` it also runs the others again, as after the fix of a bug.
 
+pub(crate) mod followers;
 mod readers;
 mod redo;
 
@@ -22,7 +23,7 @@ use self::redo::Redo;
 use super::{order, store};
 use crate::shared::caller::Admin;
 use crate::shared::error::{ErrorKind, Result};
-use crate::shared::record::{OutputMode, Record};
+use crate::shared::record::Record;
 use crate::shared::request;
 use crate::shared::schedule::{Interval, Schedule};
 use crate::workers::jobs::{Enqueued, runs};
@@ -30,6 +31,11 @@ use crate::workers::{Workers, subscribers};
 
 /// In one request. A year has 8,784 hours at most.
 const INTERVALS_MAX: usize = 10_000;
+const MARK_FORCED: &str =
+    "UPDATE jobs SET is_forced = true WHERE id = ANY ($1) AND state = 'waiting'";
+/// The intervals of these failed jobs have got new ones.
+const SETTLE: &str = "UPDATE jobs SET is_settled = true
+    WHERE deployment = $1 AND state = 'failed' AND interval_start >= $2 AND interval_end <= $3";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -49,37 +55,7 @@ pub(super) async fn post(
     body: Body,
 ) -> Result<(StatusCode, Json<Value>)> {
     let backfill: Backfill = request::json(body).await?;
-    let stored = store::load(&workers, &name).await?.ok_or_else(|| {
-        ErrorKind::NotFound.error(format!(
-            "{name:?} is not deployed with a cron trigger; `nilas deployments` lists the triggers"
-        ))
-    })?;
-    let schedule = store::schedule(&stored)?;
-    let intervals = backfill.intervals(&schedule, stored.get("now"))?;
-    let range = Interval { start: intervals[0].start, end: intervals[intervals.len() - 1].end };
-    let record = subscribers::store::record(&workers, &name).await?;
-    if record.as_ref().is_some_and(|it| backfill.must_be_newest(it)) {
-        order::require_newest(&workers, &name, range.start, range.end).await?;
-    }
-    let again = Redo::of(&workers, &name, &backfill).await?;
-    if !backfill.force && !backfill.redo {
-        refuse_repeated_rows(&workers, &stored, &intervals).await?;
-    }
-    let mut client = workers.database.client().await?;
-    let transaction = client.transaction().await?;
-    let jobs = again.enqueue(&transaction, &name, &intervals).await?;
-    if !record.as_ref().is_some_and(order::matters) {
-        yield_to_others(&transaction, &jobs).await?;
-    }
-    let existing: Vec<i64> = jobs.iter().filter(|job| !job.is_new).map(|job| job.id).collect();
-    let retried = runs::revive(&transaction, &existing, backfill.force).await?;
-    let (created, skipped) = (jobs.len() - existing.len(), existing.len() as u64 - retried);
-    let mut counts = json!({ "created": created, "retried": retried, "skipped": skipped });
-    if backfill.redo {
-        counts["next_commands"] = readers::commands(&transaction, &name, range).await?.into();
-    }
-    transaction.commit().await?;
-    Ok((StatusCode::ACCEPTED, Json(counts)))
+    Ok((StatusCode::ACCEPTED, Json(backfill.start(&workers, &name, None).await?)))
 }
 
 /// Marks the new jobs, and those about to be retried. One that the schedule has queued, or waits for, keeps its turn.
@@ -93,10 +69,52 @@ async fn yield_to_others(transaction: &Transaction<'_>, jobs: &[Enqueued]) -> Re
 }
 
 impl Backfill {
-    /// A merge can be forced, since its intervals may have no key in common.
-    fn must_be_newest(&self, record: &Record) -> bool {
-        order::has_mode(record, OutputMode::Replace)
-            || (self.redo && !self.force && order::has_mode(record, OutputMode::Merge))
+    /// Queues the intervals, and returns the response. `step` is set if this follows the redo of another worker.
+    async fn start(&self, workers: &Workers, name: &str, step: Option<i64>) -> Result<Value> {
+        let stored = store::load(workers, name).await?.ok_or_else(|| {
+            ErrorKind::NotFound.error(format!(
+                "{name:?} is not deployed with a cron trigger; `nilas deployments` lists the triggers"
+            ))
+        })?;
+        let intervals = self.intervals(&store::schedule(&stored)?, stored.get("now"))?;
+        let range = Interval { start: intervals[0].start, end: intervals[intervals.len() - 1].end };
+        let record = subscribers::store::record(workers, name).await?;
+        let again = Redo::of(workers, name, self).await?;
+        if !self.force && !self.redo {
+            refuse_repeated_rows(workers, &stored, &intervals).await?;
+        }
+        let mut client = workers.database.client().await?;
+        let transaction = client.transaction().await?;
+        let jobs = again.enqueue(&transaction, name, &intervals).await?;
+        let is_ordered = record.as_ref().is_some_and(Record::overwrites_rows);
+        if !is_ordered {
+            yield_to_others(&transaction, &jobs).await?;
+        }
+        let existing: Vec<i64> = jobs.iter().filter(|job| !job.is_new).map(|job| job.id).collect();
+        let retried = runs::revive(&transaction, &existing, self.force).await?;
+        let ids: Vec<i64> = jobs.iter().map(|job| job.id).collect();
+        if self.force {
+            transaction.execute(MARK_FORCED, &[&ids]).await?;
+        }
+        if record.as_ref().is_some_and(|it| order::must_be_newest(it, self.force)) {
+            order::require_newest(&transaction, name, &ids, self.redo).await?;
+        }
+        if is_ordered {
+            order::sort_waiting(&transaction, name).await?;
+        }
+        let (created, skipped) = (jobs.len() - existing.len(), existing.len() as u64 - retried);
+        let mut counts = json!({ "created": created, "retried": retried, "skipped": skipped });
+        if self.redo {
+            transaction.execute(SETTLE, &[&name, &range.start, &range.end]).await?;
+            followers::mark_queued(&transaction, name, range, step).await?;
+            if let (Some(record), None) = (&record, step) {
+                let readers = readers::plan(&transaction, record, range).await?;
+                counts["followers"] = readers.followers.into();
+                counts["next_commands"] = readers.commands.into();
+            }
+        }
+        transaction.commit().await?;
+        Ok(counts)
     }
 
     /// The intervals that start in the range and have ended. There is at least one.

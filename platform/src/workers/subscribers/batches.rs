@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::positions::{Place, Position, Positions};
-use super::{Delivery, Work, store, unreadable};
+use super::{Delivery, Work, started, store, unreadable};
 use crate::shared::cloud_event::CloudEvent;
 use crate::shared::error::Result;
 use crate::shared::logs::Kind;
 use crate::shared::record::Record;
 use crate::workers::Workers;
-use crate::workers::attempt::Attempt;
+use crate::workers::attempt::{Attempt, late};
 
 pub(super) const EVENT_TYPE: &str = "nilas.queue.batch";
 /// A position has at most 5 KB. Only a backup from before this many gaps could repeat messages.
@@ -33,10 +33,10 @@ struct Range {
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Handled(Vec<Range>);
 
-#[derive(Clone, Copy, Deserialize)]
-struct MessageId {
-    offset: i64,
-    sent_at: Timestamp,
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) struct MessageId {
+    pub offset: i64,
+    pub sent_at: Timestamp,
 }
 
 #[derive(Deserialize)]
@@ -59,6 +59,29 @@ impl Range {
 }
 
 impl Handled {
+    pub(super) fn contains(&self, message: MessageId) -> bool {
+        self.0.iter().any(|it| it.contains(message))
+    }
+
+    /// Whether it has a later message. A higher offset with an earlier time stems from before a restore.
+    fn has_passed(&self, message: MessageId) -> bool {
+        let time = message.sent_at.as_microsecond();
+        self.0.iter().any(|it| it.offsets[1] > message.offset && it.sent_at_us[1] >= time)
+    }
+
+    fn of(positions: &Positions, queue: &str) -> Handled {
+        let mut handled = match positions.get(queue) {
+            Some(Position { at: Place::Queue(handled), .. }) => handled.clone(),
+            _ => Handled::default(),
+        };
+        for position in positions.committed(queue) {
+            if let Place::Queue(other) = &position.at {
+                handled.include(other);
+            }
+        }
+        handled
+    }
+
     /// Adds the messages of another copy. A late commit can have some that a later run without rows never saw.
     fn include(&mut self, other: &Handled) {
         for range in other.0.iter().rev() {
@@ -77,7 +100,7 @@ impl Handled {
 
     /// Returns whether the message is new. `previous` is the one before it in the queue, unless that has expired.
     fn insert(&mut self, message: MessageId, previous: Option<MessageId>) -> bool {
-        if self.0.iter().any(|it| it.contains(message)) {
+        if self.contains(message) {
             return false;
         }
         let (offset, time) = (message.offset, message.sent_at.as_microsecond());
@@ -100,23 +123,16 @@ impl Handled {
 }
 
 pub(super) async fn decide(attempt: &Attempt<'_>) -> Result<Work> {
+    let job = store::job(attempt).await?;
     // Anyone can post an event of this type.
-    if !store::job(attempt).await?.is_batch {
+    if !job.is_batch {
         return Ok(Work::Unordered);
     }
     let event: CloudEvent = serde_json::from_str(attempt.event).map_err(unreadable)?;
     let data = event.data.as_ref().map_or("", |it| it.get());
     let Batch { queue, missed, messages } = serde_json::from_str(data).map_err(unreadable)?;
     let mut positions = Positions::load(attempt.workers, &attempt.deployed.record).await?;
-    let mut handled = match positions.get(&queue) {
-        Some(Position { at: Place::Queue(handled), .. }) => handled.clone(),
-        _ => Handled::default(),
-    };
-    for position in positions.committed(&queue) {
-        if let Place::Queue(other) = &position.at {
-            handled.include(other);
-        }
-    }
+    let mut handled = Handled::of(&positions, &queue);
     if let Some(table) = positions.undone_output(&queue) {
         let cause = format!(
             "{table} has lost the rows of earlier messages; restore them or send those again, \
@@ -131,7 +147,8 @@ pub(super) async fn decide(attempt: &Attempt<'_>) -> Result<Work> {
     } else if attempt.number > 1 {
         store::update_job(attempt, "stops_queue = false").await?;
     }
-    let (mut previous, mut new) = (None, Vec::new());
+    let before = handled.clone();
+    let (mut previous, mut new, mut ids) = (None, Vec::new(), Vec::new());
     for message in messages {
         let id: MessageId = serde_json::from_str(message.get()).map_err(unreadable)?;
         if previous.is_none() {
@@ -139,7 +156,15 @@ pub(super) async fn decide(attempt: &Attempt<'_>) -> Result<Work> {
         }
         if handled.insert(id, previous.replace(id)) {
             new.push(message);
+            ids.push(id);
         }
+    }
+    let is_late = ids.first().is_some_and(|it| before.has_passed(*it));
+    if is_late && !job.is_forced && attempt.deployed.record.overwrites_rows() {
+        return Ok(Work::Stop(late::refusal(attempt.run_id)));
+    }
+    if let Some(cause) = started::note(attempt, &queue, &ids, &before).await? {
+        return Ok(Work::Stop(cause));
     }
     if missed > 0 && !attempt.has_run {
         let message =
@@ -166,7 +191,7 @@ pub(crate) async fn remembers_all_messages(workers: &Workers, record: &Record) -
 }
 
 /// Makes the job's failure stop its queue, unless it has failed with that cause before, and so was retried by hand.
-async fn stop_once(attempt: &Attempt<'_>, cause: &str) -> Result<bool> {
+pub(super) async fn stop_once(attempt: &Attempt<'_>, cause: &str) -> Result<bool> {
     let update = "UPDATE jobs SET stops_queue = (error IS DISTINCT FROM $3)
         WHERE id = $1 AND generation = $2 RETURNING stops_queue";
     let client = attempt.workers.database.client().await?;

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use tokio_postgres::types::Json;
 
 use super::plan::{Branch, Mark};
-use super::subscriber::{Subscriber, metadata};
+use super::subscriber::{Subscriber, metadata, with_catalog};
 use super::{catch_up, store};
 use crate::shared::error::Result;
 use crate::shared::holds::{Hold, HoldKind, Holds};
@@ -15,6 +15,8 @@ use crate::shared::registry::{self, Deployed};
 use crate::shared::tables::{History, Table, TableName};
 use crate::workers::{Workers, jobs};
 
+/// A worker that is less far behind is healthy. This is the default timeout of a run.
+const LAG_MINUTES_MAX: i32 = 15;
 /// Needs a further condition.
 const FAIL: &str = "
     UPDATE jobs SET state = 'failed', error = $2, finished_at = now(), lease_until = NULL, is_cancelling = false
@@ -69,7 +71,8 @@ async fn of_runs(workers: &Workers, name: &TableName, table: &Table) -> Result<V
         if is_writer
             && let Some(since_ms) = History::of(table)?.oldest_needed_ms(row.get::<_, Timestamp>(1))
         {
-            holds.push(Hold { deployment: record.name, kind: HoldKind::Run, since_ms });
+            let is_stalled = is_stalled(workers, &record.name, row.get(1)).await?;
+            holds.push(Hold { deployment: record.name, kind: HoldKind::Run, since_ms, is_stalled });
         }
     }
     Ok(holds)
@@ -96,10 +99,19 @@ async fn of_subscribers(workers: &Workers, name: &TableName, table: &Table) -> R
         // The clocks of writers can differ.
         let times = oldest.map(|index| main.snapshots[index..].iter().map(|it| it.timestamp_ms));
         if let Some(since_ms) = times.and_then(Iterator::min) {
-            holds.push(Hold { deployment, kind: HoldKind::Subscriber, since_ms });
+            let is_stalled = subscriber.is_stopped()
+                || is_stalled(workers, &deployment, subscriber.waiting_since()).await?;
+            holds.push(Hold { deployment, kind: HoldKind::Subscriber, since_ms, is_stalled });
         }
     }
     Ok(holds)
+}
+
+/// Whether the worker is paused, or has taken too long over work that began at `since`.
+async fn is_stalled(workers: &Workers, deployment: &str, since: Timestamp) -> Result<bool> {
+    let select = "SELECT FROM deployments WHERE name = $1 AND (paused OR $2 < now() - make_interval(mins => $3))";
+    let client = workers.database.client().await?;
+    Ok(client.query_opt(select, &[&deployment, &since, &LAG_MINUTES_MAX]).await?.is_some())
 }
 
 /// Fails the stream's first job and gives up the position, so that a retry gets a reset.
@@ -128,10 +140,4 @@ async fn stop_subscriber(
     let mark = subscriber.locate(&Branch::of(&table)).await?;
     subscriber.move_to(Mark::unknown(&mark.table_uuid, mark.epoch)).await?;
     catch_up::request(&workers.database.client().await?, name).await
-}
-
-fn with_catalog(workers: &Workers, name: &TableName) -> TableName {
-    let mut name = name.clone();
-    name.catalog.get_or_insert_with(|| workers.tables.default_catalog().to_owned());
-    name
 }

@@ -26,6 +26,7 @@ pub(super) struct Job {
     pub stream: Option<String>,
     pub is_batch: bool,
     pub is_skipped: bool,
+    pub is_forced: bool,
 }
 
 /// Follows a change of a deployment's triggers. `is_restored` says that it comes from a database that was lost.
@@ -133,12 +134,17 @@ pub(crate) async fn record(workers: &Workers, name: &str) -> Result<Option<Recor
 }
 
 pub(super) async fn job(attempt: &Attempt<'_>) -> Result<Job> {
-    let select = "SELECT stream, trigger = 'queue', is_skipped FROM jobs
+    let select = "SELECT stream, trigger = 'queue', is_skipped, is_forced FROM jobs
         WHERE id = $1 AND generation = $2 AND state = 'running'";
     let client = attempt.workers.database.client().await?;
     let row =
         client.query_opt(select, &[&attempt.run_id, &attempt.number]).await?.ok_or_else(ended)?;
-    Ok(Job { stream: row.get(0), is_batch: row.get(1), is_skipped: row.get(2) })
+    Ok(Job {
+        stream: row.get(0),
+        is_batch: row.get(1),
+        is_skipped: row.get(2),
+        is_forced: row.get(3),
+    })
 }
 
 pub(super) async fn update_job(attempt: &Attempt<'_>, assignments: &'static str) -> Result<()> {

@@ -15,9 +15,11 @@ use crate::shared::record::{Record, Trigger};
 use crate::shared::tables::{Table, TableName};
 use crate::workers::Workers;
 
+/// How far a writer's clock may be ahead of the database's.
+const CLOCK_SKEW_MS_MAX: i64 = 60_000;
 const START: &str = "
-    SELECT stream, start, since, has_started, head.event, head.state, now() FROM subscribers LEFT JOIN (
-        SELECT event, state FROM open_commits WHERE deployment = $1 AND stream = $2 ORDER BY precedence, id LIMIT 1
+    SELECT stream, start, since, has_started, head.event, head.state, head.created_at, now() FROM subscribers LEFT JOIN (
+        SELECT event, state, created_at FROM open_commits WHERE deployment = $1 AND stream = $2 ORDER BY precedence, id LIMIT 1
     ) AS head ON true
     WHERE deployment = $1 AND stream IN ($2, '*') ORDER BY stream = '*' LIMIT 1";
 
@@ -56,6 +58,11 @@ impl<'a> Subscriber<'a> {
     /// A time before the positions were read, by the database's clock.
     pub fn loaded_at(&self) -> Timestamp {
         self.row.get("now")
+    }
+
+    /// When the stream's first job was made. The feed may have yet to make it.
+    pub fn waiting_since(&self) -> Timestamp {
+        self.row.get::<_, Option<Timestamp>>("created_at").unwrap_or_else(|| self.loaded_at())
     }
 
     pub fn is_stopped(&self) -> bool {
@@ -142,6 +149,40 @@ impl<'a> Subscriber<'a> {
             head => main.before(since_ms, head.map_or(0, |it| it.before().epoch)),
         })
     }
+}
+
+/// Whether a worker has handled all commits up to `time` of the tables that it reads and subscribes to.
+pub(crate) async fn has_reached(
+    workers: &Workers,
+    record: &Record,
+    time: Timestamp,
+) -> Result<bool> {
+    for name in &record.grants.read {
+        let name = with_catalog(workers, name);
+        let Some(mut subscriber) = Subscriber::load(workers, record, &name).await? else {
+            continue;
+        };
+        let Some(table) = workers.tables.load(&name).await? else { continue };
+        let table = metadata(&name, &table)?;
+        let main = Branch::of(&table);
+        let Some(next) = main.index_after(&subscriber.locate(&main).await?) else {
+            return Ok(false);
+        };
+        if main
+            .snapshots
+            .get(next)
+            .is_some_and(|it| it.timestamp_ms <= time.as_millisecond() + CLOCK_SKEW_MS_MAX)
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+pub(super) fn with_catalog(workers: &Workers, name: &TableName) -> TableName {
+    let mut name = name.clone();
+    name.catalog.get_or_insert_with(|| workers.tables.default_catalog().to_owned());
+    name
 }
 
 /// `None` unless a trigger matches the table. One without a subject does only with `allows_any`.

@@ -1,45 +1,119 @@
-//! The commands that bring the scheduled workers downstream of a redo up to date.
-//! Unlike subscribers, they do not run by themselves when past rows change.
+//! Finds the workers downstream of a redo, and stores a step for each, which `followers` carries out.
+//! Unlike subscribers, scheduled workers get no event when past rows change.
 
 use deadpool_postgres::Transaction;
 use jiff::Timestamp;
 
 use crate::shared::error::Result;
+use crate::shared::id::random_id;
 use crate::shared::record::{OutputMode, Record};
 use crate::shared::registry;
 use crate::shared::schedule::Interval;
 use crate::workers::schedule::{order, store};
 
-/// In the order in which to run them. The range grows to whole intervals at each worker.
-pub(super) async fn commands(
+const ADD_STEP: &str = "
+    INSERT INTO redo_steps (round, origin, deployment, writers, interval_start, interval_end, queued_at)
+    VALUES ($1, $2, $3, $4, $5, $6, CASE WHEN $2::text = $3::text THEN now() END)";
+
+/// The scheduled workers downstream, each after its writers.
+#[derive(Default)]
+pub(super) struct Readers {
+    /// Those that run again by themselves.
+    pub followers: Vec<String>,
+    /// For the others.
+    pub commands: Vec<String>,
+}
+
+/// A worker that a redo reaches, and the time for which its rows may change.
+struct Step {
+    record: Record,
+    writers: Vec<String>,
+    range: Interval,
+    is_redone: bool,
+}
+
+/// Stores the steps that follow a redo of `origin`. The range grows to whole intervals at each worker.
+pub(super) async fn plan(
     transaction: &Transaction<'_>,
-    name: &str,
-    mut range: Interval,
-) -> Result<Vec<String>> {
+    origin: &Record,
+    range: Interval,
+) -> Result<Readers> {
     let records: Vec<Record> =
         registry::all_live(transaction).await?.into_iter().map(|it| it.record).collect();
-    let select = "SELECT *, now() FROM schedules WHERE deployment = $1 AND state <> 'removed'";
-    let mut commands = Vec::new();
-    for reader in downstream(records, name) {
-        let Some(row) = transaction.query_opt(select, &[&reader.name]).await? else { continue };
-        let (schedule, now) = (store::schedule(&row)?, row.get::<_, Timestamp>("now"));
-        let start = schedule.last_ended(range.start).end;
-        let until = if order::matters(&reader) { now } else { range.end };
-        let all = schedule.intervals(schedule.first_from(start));
-        let Some(Interval { end, .. }) =
-            all.take_while(|it| it.start < until && it.end <= now).last()
-        else {
-            continue;
-        };
-        let mut command =
-            format!("nilas backfill {} --from {start} --to {end} --redo", reader.name);
-        if order::has_mode(&reader, OutputMode::Append) || !reader.grants.write.is_empty() {
-            command += "  # first delete its rows of that range, and add --force";
+    let mut steps =
+        vec![Step { record: origin.clone(), writers: Vec::new(), range, is_redone: true }];
+    let mut readers = Readers::default();
+    for record in downstream(records, &origin.name) {
+        let mut step = Step { record, writers: Vec::new(), range, is_redone: false };
+        for earlier in &steps {
+            if reads_from(&step.record, std::slice::from_ref(&earlier.record)) {
+                step.writers.push(earlier.record.name.clone());
+                step.range = span(step.range, earlier.range);
+            }
         }
-        commands.push(command);
-        range = Interval { start, end: end.max(range.end) };
+        if let Some(own) = ended_intervals(transaction, &step.record, step.range).await? {
+            if can_follow(&step.record) {
+                readers.followers.push(step.record.name.clone());
+            } else if own.start < own.end {
+                readers.commands.push(command(&step.record, own));
+            }
+            step.range = span(step.range, own);
+            // An interval that has not ended yet may still run before the redo is finished.
+            step.is_redone = step.record.written_tables().next().is_some();
+        }
+        steps.push(step);
     }
-    Ok(commands)
+    while steps.last().is_some_and(|it| !it.is_redone) {
+        steps.pop();
+    }
+    let round = random_id();
+    for Step { record, writers, range, is_redone } in steps {
+        let (start, end) = is_redone.then_some((range.start, range.end)).unzip();
+        transaction
+            .execute(ADD_STEP, &[&round, &origin.name, &record.name, &writers, &start, &end])
+            .await?;
+    }
+    Ok(readers)
+}
+
+/// Whether running an interval again only replaces its rows, as far as the record shows.
+pub(super) fn can_follow(record: &Record) -> bool {
+    let grants = &record.grants;
+    let reads_own_rows = record.written_tables().any(|it| grants.read.contains(it));
+    let has_other_effects = !grants.queues.is_empty() || !grants.databases.is_empty();
+    !(record.outputs.is_empty() || adds_rows(record) || reads_own_rows || has_other_effects)
+}
+
+pub(super) fn command(record: &Record, Interval { start, end }: Interval) -> String {
+    let mut command = format!("nilas backfill {} --from {start} --to {end} --redo", record.name);
+    if adds_rows(record) {
+        command += "  # first delete its rows of that range, and add --force";
+    }
+    command
+}
+
+fn adds_rows(record: &Record) -> bool {
+    order::has_mode(record, OutputMode::Append) || !record.grants.write.is_empty()
+}
+
+fn span(first: Interval, second: Interval) -> Interval {
+    Interval { start: first.start.min(second.start), end: first.end.max(second.end) }
+}
+
+/// The reader's intervals that overlap the range, and all later ones if their order matters. `None` without a schedule.
+async fn ended_intervals(
+    transaction: &Transaction<'_>,
+    reader: &Record,
+    range: Interval,
+) -> Result<Option<Interval>> {
+    let select = "SELECT *, now() FROM schedules WHERE deployment = $1 AND state <> 'removed'";
+    let Some(row) = transaction.query_opt(select, &[&reader.name]).await? else { return Ok(None) };
+    let (schedule, now) = (store::schedule(&row)?, row.get::<_, Timestamp>("now"));
+    let start = schedule.last_ended(range.start).end;
+    let covering = schedule.first_from(range.end).start;
+    let latest = schedule.last_ended(now).end;
+    let end = if reader.overwrites_rows() { latest } else { covering.min(latest) };
+    Ok(Some(Interval { start, end }))
 }
 
 /// The workers that read what `name` writes, directly or through others. Outside a cycle, each follows its writers.

@@ -1,0 +1,166 @@
+"""What a worker's outputs lack is shown with its cause, and neither a late run nor a restored Postgres makes them wrong."""
+
+import json
+
+import pytest
+
+from lakehouse import runs, sdk
+from lakehouse.pipeline import on_commit, pipelines
+from lakehouse.query import QueryFailed
+from lakehouse.runs import output, python, shell
+
+MERGE = 'mode = "merge"\nkey = ["id"]\n'
+DAILY = 'trigger = [{cron = "@daily", start = 2100-01-01}]\n'
+ONE_ROW = r'printf "id\n1" >"$NILAS_OUTPUT/rows.csv"'
+SECRET = "the webhook's secret"
+
+
+@pytest.fixture(scope="module")
+def lake(tmp_path_factory):
+    with pipelines(tmp_path_factory.mktemp("gaps")) as lake:
+        lake.secret("HOOK", SECRET)
+        yield lake
+
+
+def incomplete(lake, name):
+    return lake.call("GET", f"/v1/deployments/{name}").get("incomplete", "")
+
+
+def send(lake, kind, name, data):
+    if kind == "queue":
+        lake.call("POST", f"/v1/queues/{name}/messages", {"messages": [data]})
+    elif kind == "event":
+        lake.call("POST", "/v1/events", {"specversion": "1.0", "type": name, "source": "/test", "id": str(data), "data": data})
+    else:
+        lake.call("POST", f"/v1/hooks/{name}", {"data": data}, headers={"x-gitlab-token": SECRET}, credential=None)
+
+
+def backfill(lake, name, first, last, **flags):
+    return lake.call("POST", f"/v1/deployments/{name}/backfill", {"from": f"2025-03-0{first}", "to": f"2025-03-0{last + 1}", **flags})
+
+
+def states(lake, name, count):
+    return [run["state"] for run in sdk.finished_runs(lake, name, count)]
+
+
+@pytest.mark.parametrize("kind", ["webhook", "queue", pytest.param("event", marks=pytest.mark.long)])
+def test_a_failed_event_marks_its_worker_and_its_retry_overwrites_no_newer_row(lake, kind):
+    script = r"""value=$(grep -o 'value-[a-z]*' "$NILAS_TRIGGER" | head -1); [ "$value$NILAS_ATTEMPT" = value-old1 ] && exit 65
+        printf "id,name\n1,$value" >"$NILAS_OUTPUT/rows.csv" """
+    trigger = f'trigger = [{{{kind} = "{"HOOK" if kind == "webhook" else kind}"}}]\n'
+    lake.deploy_script(kind, script, "concurrency = 2\n" + trigger + output(f"shop.by_{kind}") + MERGE)
+    send(lake, kind, kind, "value-old")
+    [old] = [run["id"] for run in sdk.finished_runs(lake, kind, 1)]
+    assert f"{kind}: run {old} has failed" in lake.nilas("deployments").stdout
+    send(lake, kind, kind, "value-new")
+    assert states(lake, kind, 2) == ["failed", "succeeded"]
+    with pytest.raises(QueryFailed, match="would overwrite"):
+        lake.call("POST", f"/v1/deployments/{kind}/retry")
+    # As if the retry had been accepted before the later run ended.
+    lake.postgres(f"UPDATE jobs SET state = 'waiting', finished_at = NULL, is_retried = true WHERE id = {old}")
+    assert "would overwrite" in lake.finished(old)["error"] and lake.sql(f"SELECT name FROM shop.by_{kind}") == [["value-new"]]
+    lake.postgres(f"UPDATE jobs SET finished_at = now() - interval '40 days' WHERE deployment = '{kind}'; NOTIFY nilas, 'retention'")
+    lake.until(lambda: len(lake.runs(kind)) == 1)
+    assert incomplete(lake, kind)
+    lake.call("POST", f"/v1/runs/{old}/retry", {"force": True})
+    assert lake.finished(old)["state"] == "succeeded" and not incomplete(lake, kind)
+
+
+def test_a_merge_is_backfilled_in_order_or_by_force(lake):
+    name = runs.deploy(lake, shell(""), DAILY + output("shop.history") + MERGE)
+    lake.change(name, "pause")
+    for day in (3, 2):
+        backfill(lake, name, day, day)
+    lake.change(name, "resume")
+    assert states(lake, name, 2) == ["succeeded"] * 2
+    for last in (1, 3):
+        with pytest.raises(QueryFailed, match="would overwrite"):
+            backfill(lake, name, 1, last)
+    assert backfill(lake, name, 2, 2)["skipped"] == backfill(lake, name, 1, 1, force=True)["created"] == 1
+    assert states(lake, name, 3) == ["succeeded"] * 3
+
+
+def test_an_import_error_stops_the_queue_and_sets_no_message_aside(lake):
+    settings = 'attempts = 1\ntrigger = [{queue = "unloaded"}]'
+    sdk.deploy(lake, "unloaded.py", "import absent\ndef worker(ctx): pass", settings)
+    sdk.connect(lake).queue("unloaded").send([1, 2])
+    assert states(lake, "unloaded", 1) == ["failed"] and "No module named 'absent'" in lake.stopped("unloaded")
+    lake.deploy_script("unloaded", "", settings)
+    lake.call("POST", "/v1/deployments/unloaded/retry")
+    assert states(lake, "unloaded", 1) == ["succeeded"] and not lake.stopped("unloaded")
+
+
+def test_scheduled_readers_follow_a_redo_through_a_subscriber_or_show_that_they_cannot(lake):
+    def deploy_source(value):
+        lake.deploy_script("source", rf'printf "id,name\n1,{value}" >"$NILAS_OUTPUT/rows.csv"', DAILY + output("shop.source") + MERGE)
+
+    deploy_source("wrong")
+    copy = runs.deploy(lake, python("ctx.outputs['rows'].append(ctx.changes())"), on_commit("shop.source") + output("shop.copy") + MERGE)
+    reading = DAILY + 'grants.read = ["shop.copy"]\n'
+    program = python("ctx.outputs['rows'].append(ctx.client.sql('SELECT * FROM shop.copy'))")
+    report = runs.deploy(lake, program, reading + output("shop.report") + MERGE)
+    appender = runs.deploy(lake, shell(""), reading + output("shop.appended"))
+    lake.change(copy, "pause")
+    for name in ("source", report, appender):
+        backfill(lake, name, 2, 2)
+        assert states(lake, name, 1) == ["succeeded"]
+    deploy_source("right")
+    assert backfill(lake, "source", 2, 2, redo=True)["followers"] == [report]
+    lake.until(lambda: lake.postgres(f"SELECT count(ready_at) FROM redo_steps WHERE deployment = '{copy}'") == "1")
+    assert "a redo of source; it waits" in incomplete(lake, report)
+    lake.change(copy, "resume")
+    assert states(lake, report, 2) == ["succeeded"] * 2 and not incomplete(lake, report)
+    assert lake.sql("SELECT name FROM shop.report") == [["right"]]
+    lake.until(lambda: f"nilas backfill {appender} --from 2025-03-02T00:00:00Z --to 2025-03-03T00:00:00Z" in incomplete(lake, appender))
+    backfill(lake, appender, 2, 2, redo=True, force=True)
+    assert not incomplete(lake, appender)
+
+
+def test_a_restore_is_shown_and_repeats_no_write(lake):
+    program = python("ctx.client.table('shop.direct').append(ctx.messages); assert 2 not in [it['id'] for it in ctx.messages]")
+    direct = runs.deploy(lake, program, 'trigger = [{queue = "direct"}]\n' + output("shop.direct"))
+    keyless = runs.deploy(lake, shell(ONE_ROW), output("shop.keyless"))
+    for name in (direct, keyless):
+        lake.change(name, "pause")
+    send(lake, "queue", "direct", {"id": 1})
+    run = lake.start_run(keyless)
+    backup = lake.back_up_postgres()
+    send(lake, "queue", "direct", {"id": 2})
+    for name, state in [(direct, "failed"), (keyless, "succeeded")]:
+        lake.change(name, "resume")
+        assert states(lake, name, 1) == [state]
+    lake.sql("ALTER TABLE shop.keyless SET TBLPROPERTIES ('history.expire.max-snapshot-age-ms' = '1')")
+    lake.sql("INSERT INTO shop.keyless (id) VALUES (2)")
+    lake.sql("VACUUM shop.keyless")
+    assert "restored" not in incomplete(lake, direct)
+    lake.replace_postgres(backup)
+    assert states(lake, direct, 1) == ["failed"] and "an unfinished run may have written" in lake.stopped(direct)
+    assert "keys may have expired" in lake.finished(run)["error"]
+    for table in ("direct", "keyless"):
+        assert lake.sql(f"SELECT id FROM shop.{table} ORDER BY id") == [[1], [2]]
+    assert "Postgres was restored, so the messages" in incomplete(lake, direct) and not incomplete(lake, keyless)
+    lake.sql("DELETE FROM shop.direct")
+    lake.call("POST", f"/v1/deployments/{direct}/retry")
+    assert states(lake, direct, 1) == ["succeeded"] and lake.sql("SELECT id FROM shop.direct") == [[1]]
+    assert lake.change(direct, "skip")["dismissed"] == 1 and not incomplete(lake, direct)
+
+
+@pytest.mark.long
+def test_a_copy_of_the_files_and_a_new_database_are_noticed_but_a_restart_is_not(lake):
+    def restart_and_count():
+        lake.platform.stop()
+        before = int(lake.postgres("SELECT counter FROM continuity"))
+        lake.restart()
+        path = f"**/_nilas/continuity/{lake.postgres('TABLE registry')}.json"
+        lake.until(lambda: any(json.loads(it.read_text())["counter"] > before for it in lake.data.glob(path)))
+        return before
+
+    name = runs.deploy(lake, shell(""), 'trigger = [{webhook = "HOOK"}]')
+    before = restart_and_count()
+    assert not incomplete(lake, name)
+    lake.postgres(f"UPDATE continuity SET counter = {before - 1}")
+    lake.restart()
+    lake.until(lambda: "Postgres was restored" in incomplete(lake, name))
+    lake.replace_postgres(None)
+    lake.change(name, "resume")
+    assert "Postgres was lost" in incomplete(lake, name)
