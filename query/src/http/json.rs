@@ -11,6 +11,7 @@ use datafusion::arrow::json::writer::{
     Encoder, EncoderFactory, EncoderOptions, NullableEncoder, make_encoder,
 };
 use datafusion::arrow::util::display::FormatOptions;
+use nilas_base::{HashMap, HashSet};
 use serde_json::Value;
 
 use crate::error::{ErrorKind, Result};
@@ -53,7 +54,7 @@ pub(super) fn write_arrays(batch: &RecordBatch, is_first: bool, out: &mut Vec<u8
 pub(super) fn write_lines(batch: &RecordBatch, out: &mut Vec<u8>) -> Result<()> {
     let options = options();
     let mut columns = encoders(batch, &options)?;
-    let names = batch.schema_ref().fields().iter().map(|field| Value::from(field.name().as_str()));
+    let names = distinct_names(batch).into_iter().map(Value::from);
     let keys: Vec<String> = names.map(|name| format!("{name}:")).collect();
     for row in 0..batch.num_rows() {
         out.push(b'{');
@@ -65,6 +66,28 @@ pub(super) fn write_lines(batch: &RecordBatch, out: &mut Vec<u8>) -> Result<()> 
         out.extend_from_slice(b"}\n");
     }
     Ok(())
+}
+
+/// Parsers keep only one value of a repeated key, so a second `id` becomes `id_2`, or the next such name that is free.
+fn distinct_names(batch: &RecordBatch) -> Vec<String> {
+    let names = || batch.schema_ref().fields().iter().map(|field| field.name());
+    let mut taken: HashSet<String> = names().cloned().collect();
+    let mut numbers: HashMap<&String, usize> = HashMap::default();
+    let mut distinct = Vec::new();
+    for name in names() {
+        let number = numbers.entry(name).or_default();
+        distinct.push(loop {
+            *number += 1;
+            if *number == 1 {
+                break name.clone();
+            }
+            let numbered = format!("{name}_{number}");
+            if taken.insert(numbered.clone()) {
+                break numbered;
+            }
+        });
+    }
+    distinct
 }
 
 fn encoders<'a>(

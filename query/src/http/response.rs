@@ -7,12 +7,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use axum::body::{Body, Bytes};
 use axum::response::{IntoResponse, Response};
 use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::Schema;
 use datafusion::arrow::ipc::writer::StreamWriter;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::HeaderMap;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
-use nilas_base::HashSet;
 use serde_json::{Map, Value, json};
 
 use super::format::Format;
@@ -73,7 +71,7 @@ impl Writer {
                 let (id, columns) = (json!(self.query.id), Value::from_iter(columns));
                 out = format!(r#"{{"id":{id},"columns":{columns},"rows":["#).into_bytes();
             }
-            Format::JsonLines => require_distinct_names(&schema)?,
+            Format::JsonLines => {}
             Format::Csv { escapes_formulas } => {
                 csv::write_header(&schema, escapes_formulas, &mut out)
             }
@@ -133,16 +131,4 @@ impl Writer {
         }
         out.extend(b"}\n");
     }
-}
-
-/// Parsers keep only one value of a repeated key.
-fn require_distinct_names(schema: &Schema) -> Result<()> {
-    let mut seen = HashSet::default();
-    let Some(repeated) = schema.fields().iter().find(|field| !seen.insert(field.name())) else {
-        return Ok(());
-    };
-    Err(ErrorKind::InvalidInput.error(format!(
-        "JSON Lines needs distinct column names, but {:?} occurs twice; rename one with AS",
-        repeated.name()
-    )))
 }

@@ -20,7 +20,7 @@ use super::functions::Function;
 use super::planner::Parameters;
 use super::rewrite::{CASE, PARAMETER};
 use super::tokens::JSON_ARROW;
-use super::{calendar, day_counts, nested, shorthands, temporal};
+use super::{calendar, call_clauses, day_counts, nested, shorthands, temporal};
 
 /// Significant bits of a `REAL`.
 const REAL_BITS: u64 = 24;
@@ -187,12 +187,14 @@ impl ExprPlanner for Expressions {
         &self,
         mut call: RawAggregateExpr,
     ) -> Result<PlannerResult<RawAggregateExpr>> {
+        call_clauses::aggregate(&call)?;
         self.calls.separate_aggregate(&mut call);
         average_in_doubles(call.func.name(), &mut call.args);
         Ok(PlannerResult::Original(call))
     }
 
     fn plan_window(&self, mut call: RawWindowExpr) -> Result<PlannerResult<RawWindowExpr>> {
+        call_clauses::window(&mut call)?;
         self.calls.separate_window(&mut call);
         average_in_doubles(call.func_def.name(), &mut call.args);
         Ok(PlannerResult::Original(call))

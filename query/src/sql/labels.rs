@@ -3,8 +3,10 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
+use datafusion::arrow::datatypes::{Field, FieldRef, Schema, SchemaRef};
 use datafusion::sql::sqlparser::ast::{Expr, Query, SelectItem, SetExpr};
+
+use super::select_items::written_name;
 
 #[derive(Clone)]
 enum Label {
@@ -46,8 +48,9 @@ impl Labels {
 
     /// The planned columns under their labels. All are nullable, since optimisation can change that.
     pub fn apply(&self, planned: &Schema) -> SchemaRef {
-        let mut fields: Vec<Field> =
-            planned.fields().iter().map(|field| Field::clone(field).with_nullable(true)).collect();
+        let written =
+            |it: &FieldRef| Field::clone(it).with_name(written_name(it.name())).with_nullable(true);
+        let mut fields: Vec<Field> = planned.fields().iter().map(written).collect();
         let rename = |(label, field): (&Label, &mut Field)| match label {
             Label::Column(name) if name.to_lowercase() == field.name().to_lowercase() => {}
             Label::Text(name) | Label::Column(name) => field.set_name(name),

@@ -35,7 +35,7 @@ use super::spelling::Spellings;
 use super::views::{self, Sources};
 use super::{
     checked_calls, comparisons, files, large_values, located, overflow, percentile, refusals,
-    shorthands,
+    selects, shorthands, with_queries,
 };
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{Table, TableName};
@@ -192,7 +192,10 @@ impl Planner {
         }
         let spellings = Spellings::apply(&columns, node);
         planner.bare_names = BareNames::of(node);
-        planner.relations = vec![Arc::new(Relations { providers, spellings })];
+        with_queries::apply(node, planner.functions)?;
+        selects::mark(node)?;
+        let parts = selects::Parts::default();
+        planner.relations = vec![Arc::new(Relations { providers, spellings, parts })];
         Ok(planner)
     }
 

@@ -3,8 +3,9 @@
 
 use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, FunctionArguments, MergeAction, MergeInsertKind, Query, Select, SetExpr,
-    Spanned, Statement, TableAlias, TableFactor, TableVersion, Visit,
+    BinaryOperator, Expr, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments,
+    GroupByExpr, MergeAction, MergeInsertKind, Query, Select, SetExpr, Spanned, Statement,
+    TableAlias, TableFactor, TableVersion, Value, Visit,
 };
 
 use super::{located, shorthands, walk};
@@ -22,11 +23,21 @@ fn refuse(node: &impl Spanned, clauses: &[(bool, &str)]) -> Result<()> {
     Err(located(ErrorKind::Unsupported.error(message), node.span()))
 }
 
+const TYPED: &str = "a type in a table alias; use CAST";
+
+fn has_types(alias: &TableAlias) -> bool {
+    alias.columns.iter().any(|column| column.data_type.is_some())
+}
+
 pub fn query(query: &Query) -> Result<()> {
     let fetch = query.fetch.as_ref();
     refuse(
         query,
         &[
+            (
+                query.with.iter().flat_map(|with| &with.cte_tables).any(|it| has_types(&it.alias)),
+                TYPED,
+            ),
             (!query.locks.is_empty(), "locking with FOR UPDATE or FOR SHARE"),
             (query.for_clause.is_some(), "FOR XML, FOR JSON or FOR BROWSE"),
             (
@@ -52,9 +63,11 @@ pub fn query(query: &Query) -> Result<()> {
 }
 
 pub fn select(select: &Select) -> Result<()> {
+    let (GroupByExpr::All(modifiers) | GroupByExpr::Expressions(_, modifiers)) = &select.group_by;
     refuse(
         select,
         &[
+            (!modifiers.is_empty(), "GROUPING SETS after keys without a comma; list only the sets"),
             (select.into.is_some(), "SELECT INTO; use CREATE TABLE AS"),
             (!select.distribute_by.is_empty(), "DISTRIBUTE BY"),
             (!select.connect_by.is_empty(), "CONNECT BY; use WITH RECURSIVE"),
@@ -67,10 +80,7 @@ pub fn select(select: &Select) -> Result<()> {
 
 pub fn table(table: &TableFactor) -> Result<()> {
     const SAMPLE: &str = "TABLESAMPLE; use WHERE random() < fraction";
-    const TYPED: &str = "a type in a table alias; use CAST";
-    let is_typed = |alias: &Option<TableAlias>| {
-        alias.iter().flat_map(|alias| &alias.columns).any(|column| column.data_type.is_some())
-    };
+    let is_typed = |alias: &Option<TableAlias>| alias.as_ref().is_some_and(has_types);
     match table {
         TableFactor::Table {
             alias,
@@ -86,6 +96,7 @@ pub fn table(table: &TableFactor) -> Result<()> {
             &[
                 (sample.is_some(), SAMPLE),
                 (is_typed(alias), TYPED),
+                (args.as_ref().is_some_and(|args| args.settings.is_some()), "SETTINGS"),
                 (!with_hints.is_empty(), "a table hint"),
                 (*with_ordinality, "WITH ORDINALITY"),
                 (!partitions.is_empty(), "PARTITION after a table; use WHERE"),
@@ -102,10 +113,20 @@ pub fn table(table: &TableFactor) -> Result<()> {
         TableFactor::Derived { sample, alias, .. } => {
             refuse(table, &[(sample.is_some(), SAMPLE), (is_typed(alias), TYPED)])
         }
-        TableFactor::Function { with_ordinality, .. } => {
-            refuse(table, &[(*with_ordinality, "WITH ORDINALITY")])
+        TableFactor::Function { with_ordinality, alias, args, .. } => {
+            let has_names = args.iter().any(|it| !matches!(it, FunctionArg::Unnamed(_)));
+            refuse(
+                table,
+                &[
+                    (*with_ordinality, "WITH ORDINALITY"),
+                    (is_typed(alias), TYPED),
+                    (has_names, "a named argument after LATERAL"),
+                ],
+            )
         }
-        TableFactor::UNNEST { .. } | TableFactor::NestedJoin { .. } => Ok(()),
+        TableFactor::UNNEST { alias, .. } | TableFactor::NestedJoin { alias, .. } => {
+            refuse(table, &[(is_typed(alias), TYPED)])
+        }
         TableFactor::Pivot { .. } | TableFactor::Unpivot { .. } => {
             refuse(table, &[(true, "PIVOT or UNPIVOT")])
         }
@@ -120,10 +141,38 @@ pub fn expression(expr: &Expr) -> Result<()> {
             refuse(expr, &[(true, "the operator ^; use power(x, y)")])
         }
         Expr::Function(call) => {
-            refuse(expr, &[(call.parameters != FunctionArguments::None, "a second argument list")])
+            refuse(
+                expr,
+                &[(call.parameters != FunctionArguments::None, "a second argument list")],
+            )?;
+            let FunctionArguments::List(list) = &call.args else { return Ok(()) };
+            let is_row = |it: &FunctionArg| {
+                matches!(it, FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(_)))
+            };
+            refuse(
+                expr,
+                &[
+                    (list.args.iter().any(is_row), "table.* as an argument; name a column"),
+                    (
+                        list.clauses.iter().any(sorts_by_position),
+                        "a position in an aggregate's ORDER BY; name the column",
+                    ),
+                ],
+            )
         }
+        Expr::Trim { trim_characters: Some(characters), .. } => refuse(
+            expr,
+            &[(characters.len() > 1, "a third argument of trim; put all characters in one string")],
+        ),
         _ => Ok(()),
     }
+}
+
+/// DataFusion would sort by that column of the table.
+fn sorts_by_position(clause: &FunctionArgumentClause) -> bool {
+    let FunctionArgumentClause::OrderBy(keys) = clause else { return false };
+    keys.iter()
+        .any(|key| matches!(&key.expr, Expr::Value(it) if matches!(it.value, Value::Number(..))))
 }
 
 /// DataFusion drops the clauses of aggregates from a call of a scalar function.
@@ -136,9 +185,14 @@ pub fn aggregate_clauses(node: &impl Visit, state: &SessionState) -> Result<()> 
             || !call.within_group.is_empty()
             || matches!(&call.args, FunctionArguments::List(list)
                 if list.duplicate_treatment.is_some() || !list.clauses.is_empty());
-        let is_scalar =
-            |name: &str| state.scalar_functions().contains_key(name) || shorthands::contains(name);
-        let is_ignored = has_clause && is_scalar(&call.name.to_string().to_lowercase());
+        let is_scalar = |name: &str| {
+            state.scalar_functions().contains_key(name)
+                || state.higher_order_functions().contains_key(name)
+                || matches!(name, "unnest" | "unnest_outer" | "make_map")
+                || shorthands::contains(name)
+        };
+        let is_ignored =
+            has_clause && is_scalar(call.name.to_string().to_lowercase().trim_matches('"'));
         let clause = "DISTINCT, ORDER BY, FILTER or OVER with a scalar function";
         refuse(expr, &[(is_ignored, clause)])
     })

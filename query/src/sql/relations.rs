@@ -1,5 +1,5 @@
 //! Plans each numbered table reference as a scan of the provider that was loaded for it.
-//! It also completes the joins that `using` marked, and names the column of `UNNEST(list) AS name`.
+//! It also completes what `selects`, `using` and `with_queries` marked, and names the column of `UNNEST(list) AS name`.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use datafusion::sql::sqlparser::ast::{TableAliasColumnDef, TableFactor};
 
 use super::names::reference_number;
 use super::spelling::Spellings;
-use super::{unnest_names, using};
+use super::{selects, unnest_names, using, with_queries};
 use crate::lakehouse::TableName;
 
 /// The tables of one statement.
@@ -24,6 +24,7 @@ pub struct Relations {
     /// By the number of the reference.
     pub providers: Vec<(TableName, Arc<dyn TableProvider>)>,
     pub spellings: Spellings,
+    pub parts: selects::Parts,
 }
 
 impl RelationPlanner for Relations {
@@ -32,8 +33,19 @@ impl RelationPlanner for Relations {
         mut relation: TableFactor,
         context: &mut dyn RelationPlannerContext,
     ) -> Result<RelationPlanning> {
+        if let TableFactor::Derived { subquery, alias: Some(alias), .. } = &relation
+            && let Some(mark) = selects::mark_of(alias)
+        {
+            let query = (**subquery).clone();
+            let plan = match self.parts.get(mark) {
+                Some(plan) => plan,
+                None if mark == selects::MARK => self.parts.plan(query, context)?,
+                None => with_queries::finish(context.plan(selects::subquery(query, None))?, mark)?,
+            };
+            return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, None))));
+        }
         if using::take_mark(&mut relation) {
-            let plan = using::merge_keys(context.plan(relation)?)?;
+            let plan = using::merge_keys(context.plan(relation)?, false)?;
             return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, None))));
         }
         if let TableFactor::UNNEST { array_exprs, .. } = &mut relation {

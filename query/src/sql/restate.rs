@@ -3,8 +3,8 @@
 
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr,
-    FunctionArgumentClause, FunctionArgumentList, FunctionArguments, Ident, ObjectName,
-    OrderByExpr, OrderByOptions, OrderBySort, Spanned, TableFactor, Value,
+    FunctionArgumentClause, FunctionArgumentList, FunctionArguments, Ident, NullTreatment,
+    ObjectName, OrderByExpr, OrderByOptions, OrderBySort, Spanned, TableFactor, Value,
 };
 
 use super::calendar::WITH_UNIT;
@@ -63,6 +63,8 @@ pub fn expression(expr: &mut Expr) -> Result<()> {
             let name = function.name.to_string().to_lowercase();
             if AGGREGATES.contains(&name.as_str()) {
                 aggregate(&name, function)?;
+            } else if name == "any_value" {
+                order_any_value(function);
             } else if WITH_UNIT.contains(&name.as_str()) {
                 quote_unit(function);
             } else if let Some(own) = synonym(&name) {
@@ -91,6 +93,16 @@ fn is_literal(expr: &Expr) -> bool {
     match expr {
         Expr::UnaryOp { expr, .. } => is_literal(expr),
         other => matches!(other, Expr::Value(_)),
+    }
+}
+
+/// DataFusion ignores the order in `any_value`. With an order, it is the first value that is not null.
+fn order_any_value(function: &mut Function) {
+    if let FunctionArguments::List(list) = &function.args
+        && let [FunctionArgumentClause::OrderBy(_)] = &list.clauses[..]
+    {
+        function.name = ObjectName::from(Ident::with_span(function.name.span(), "first_value"));
+        function.null_treatment.get_or_insert(NullTreatment::IgnoreNulls);
     }
 }
 
@@ -184,7 +196,8 @@ pub fn table(table: &mut TableFactor) {
     }
 }
 
-fn unnamed(argument: &FunctionArg) -> Option<Expr> {
+/// The value of an argument that has no name.
+pub fn unnamed(argument: &FunctionArg) -> Option<Expr> {
     match argument {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr.clone()),
         _ => None,

@@ -5,8 +5,8 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
     CastKind, DataType, Distinct, ExactNumberInfo, Expr, Ident, LimitClause, ObjectName, OrderBy,
-    OrderByKind, Query, Select, SelectItem, SetExpr, Spanned, Statement, TableFactor, Update,
-    UpdateTableFromKind, Value, ValueWithSpan, Values, VisitMut, VisitorMut,
+    OrderByKind, Query, Select, SelectItem, SetExpr, Spanned, Statement, TableFactor,
+    UnaryOperator, Update, UpdateTableFromKind, Value, ValueWithSpan, Values, VisitMut, VisitorMut,
 };
 use datafusion::sql::sqlparser::tokenizer::Span;
 use nilas_base::HashSet;
@@ -14,7 +14,7 @@ use nilas_base::HashSet;
 use super::restate::{self, call};
 use super::tokens::STRING_MARK;
 use super::walk::{self, flow};
-use super::{collisions, located, refusals, shorthands, unnest_names, using};
+use super::{collisions, group_keys, located, refusals, shorthands, unnest_names, using};
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// The function that stands for a parameter, until planning replaces it with the value.
@@ -53,7 +53,8 @@ impl VisitorMut for Rewriter {
         while let Some((body, order_by)) = bodies.pop() {
             match body {
                 SetExpr::Select(select) => {
-                    flow(using::mark_select(select, order_by.as_deref()))?;
+                    flow(using::check_conditions(select))?;
+                    flow(group_keys::restate(select))?;
                     collisions::separate(select, order_by);
                 }
                 SetExpr::SetOperation { left, right, .. } => {
@@ -171,12 +172,17 @@ fn name_repeated_items(items: &mut [SelectItem]) {
         {
             *expr = Expr::clone(inner);
         }
+        // `select_items` names these.
+        if matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_)) {
+            continue;
+        }
         let mut may_clash = false;
         let _ = walk::expressions(&*expr, |expr| {
             may_clash |= matches!(
                 expr,
                 Expr::Cast { .. }
                     | Expr::Nested(_)
+                    | Expr::UnaryOp { op: UnaryOperator::Plus, .. }
                     | Expr::TypedString(_)
                     | Expr::Subquery(_)
                     | Expr::InSubquery { .. }
@@ -186,10 +192,21 @@ fn name_repeated_items(items: &mut [SelectItem]) {
             may_clash |= matches!(expr, Expr::Function(call) if is_planned_as_another(&call.name));
             Ok(())
         });
-        if !seen.insert(expr.to_string().to_lowercase()) || may_clash {
+        if !seen.insert(plain_text(expr)) || may_clash {
             give_alias(item, index);
         }
     }
+}
+
+/// The text of `expr` without what may be left out: the tables of columns, and `ALL` in calls.
+fn plain_text(expr: &Expr) -> String {
+    let mut plain = expr.clone();
+    walk::edit_expressions(&mut plain, &mut |expr| {
+        if let Expr::CompoundIdentifier(parts) = expr {
+            parts.drain(..parts.len().saturating_sub(1));
+        }
+    });
+    plain.to_string().to_lowercase().replace("(all ", "(").replace('"', "")
 }
 
 /// Whether a call can get the name of another function's call, or of its argument.
@@ -197,7 +214,7 @@ fn is_planned_as_another(function: &ObjectName) -> bool {
     let name = function.to_string().to_lowercase();
     shorthands::contains(&name)
         || restate::synonym(&name).is_some()
-        || matches!(name.as_str(), "to_timestamp" | "array_length" | "element_at")
+        || matches!(name.as_str(), "any_value" | "to_timestamp" | "array_length" | "element_at")
 }
 
 fn give_alias(item: &mut SelectItem, index: usize) {

@@ -9,9 +9,10 @@ use datafusion::execution::SessionStateDefaults;
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, Precedence};
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
-use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Whitespace};
+use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan, Tokenizer, Whitespace};
 
 use super::located;
+use super::words::is_word;
 use crate::error::{ErrorKind, Result};
 
 /// Operators and keywords on one path through the syntax tree. Lists, such as `IN` and `VALUES`, add no depth.
@@ -22,6 +23,8 @@ const PARAMETERS_MAX: usize = 65_535;
 pub const STRING_MARK: char = '\'';
 /// The operator that `->` becomes where it does not belong to a lambda.
 pub const JSON_ARROW: &str = "->";
+/// The position given to the bracket that closes `AS MATERIALIZED (`, which the parser accepts only from PostgreSQL.
+pub const MATERIALIZED: Span = Span::empty();
 
 /// The generic dialect with time travel, and without the extensions that DataFusion parses but ignores.
 #[derive(Debug)]
@@ -57,6 +60,13 @@ impl Dialect for Sql {
         }
     }
 
+    /// Elsewhere, `x ISNULL` is a test. As an alias without `AS`, it would return `x`.
+    fn is_select_item_alias(&self, explicit: bool, word: &Keyword, parser: &mut Parser) -> bool {
+        let is_test =
+            ["ISNULL", "NOTNULL"].iter().any(|it| is_word(parser.get_current_token(), it));
+        explicit || !is_test && self.is_column_alias(word, parser)
+    }
+
     enable! {
         supports_table_versioning supports_group_by_expr supports_order_by_all
         supports_filter_during_aggregation supports_window_function_null_treatment_arg
@@ -83,6 +93,7 @@ pub fn tokenize(text: &str) -> Result<(Vec<TokenWithSpan>, usize)> {
     check_depth(&visible)?;
     let parameters = number_parameters(&mut visible)?;
     accept_time_travel(&mut visible);
+    accept_materialized(&mut visible);
     mark_json_arrows(&mut visible);
     Ok((tokens, parameters))
 }
@@ -132,6 +143,33 @@ fn accept_time_travel(tokens: &mut [&mut TokenWithSpan]) {
         if let (Keyword::VERSION, Token::SingleQuotedString(name)) = (kind, &*value) {
             *value = Token::Placeholder(format!("{STRING_MARK}{name}"));
         }
+    }
+}
+
+/// Removes `[NOT] MATERIALIZED` from the definitions of `WITH`. See [`MATERIALIZED`].
+fn accept_materialized(tokens: &mut [&mut TokenWithSpan]) {
+    let mut open_brackets = Vec::new();
+    for index in 0..tokens.len() {
+        if tokens[index].token == Token::RParen && open_brackets.pop() == Some(true) {
+            tokens[index].span = MATERIALIZED;
+        }
+        if tokens[index].token != Token::LParen {
+            continue;
+        }
+        // Otherwise the word is a table's alias, before those of its columns.
+        let has_query = tokens.get(index + 1).is_some_and(|next| {
+            next.token == Token::LParen
+                || matches!(keyword(&next.token), Keyword::SELECT | Keyword::WITH | Keyword::VALUES)
+        });
+        let words = match [3, 2, 1].map(|back| keyword(&tokens[index.saturating_sub(back)].token)) {
+            [_, Keyword::AS, Keyword::MATERIALIZED] if has_query => 1,
+            [Keyword::AS, Keyword::NOT, Keyword::MATERIALIZED] if has_query => 2,
+            _ => 0,
+        };
+        for word in &mut tokens[index - words..index] {
+            word.token = Token::Whitespace(Whitespace::Space);
+        }
+        open_brackets.push(words == 1);
     }
 }
 

@@ -29,11 +29,13 @@ pub fn mark(select: &mut Select) {
     }
 }
 
-fn name_of(table: &TableFactor) -> Option<&Ident> {
+/// The name that qualifies the columns of `table`.
+pub fn name_of(table: &TableFactor) -> Option<&Ident> {
     match table {
         TableFactor::Table { alias: None, name, .. } => name.0.last()?.as_ident(),
         TableFactor::Table { alias, .. }
         | TableFactor::Derived { alias, .. }
+        | TableFactor::NestedJoin { alias, .. }
         | TableFactor::UNNEST { alias, .. } => alias.as_ref().map(|alias| &alias.name),
         _ => None,
     }

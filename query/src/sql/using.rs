@@ -1,22 +1,25 @@
 //! `JOIN ... USING` and `NATURAL JOIN` merge each pair of key columns into one. DataFusion keeps both and, for `*`
 //! or a bare name, picks one without regard to the kind of join, which in an outer join may be the null one.
-//! So a join whose merged columns are used is marked in the syntax tree, and planned with only those.
+//! So each such join is marked in the syntax tree, and planned with the merged columns. A table's own key stays
+//! available under a hidden name, which replaces the written one in references such as `b.id`.
 
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
-use datafusion::common::not_impl_err;
+use datafusion::common::{Column, DFSchema, not_impl_err};
 use datafusion::error::Result as PlanResult;
 use datafusion::functions::core::expr_fn::coalesce;
 use datafusion::logical_expr::{self as logical, JoinType, LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, Join, JoinConstraint, JoinOperator, OrderBy, Select, SelectItem, Spanned,
-    TableFactor, TableWithJoins, Visitor,
+    Expr, Join, JoinConstraint, JoinOperator, Query, Select, SelectItem, SetExpr, Spanned,
+    TableFactor, TableWithJoins, VisitMut, VisitorMut,
 };
 
-use super::{located, walk};
+use super::select_items::belongs_to;
+use super::{located, unnest_names, walk};
 use crate::error::{ErrorKind, QueryError, Result};
 
+/// In a hidden name, this stands between the key and its table. The table keeps `NATURAL JOIN` from matching two such names.
+const OWN: &str = "$of:";
 /// The qualifier of a key that comes from both sides. DataFusion allows no bare name beside a qualified one.
 const BOTH_SIDES: &str = "$using";
 
@@ -47,77 +50,15 @@ fn all_joins<'a>(table: &'a TableWithJoins, joins: &mut Vec<&'a Join>) {
     }
 }
 
-/// The names that a `SELECT` uses outside of the tables in its `FROM`.
-#[derive(Default)]
-struct Uses {
-    bare: Vec<String>,
-    /// The qualifier and the name.
-    qualified: Vec<(Ident, String)>,
+/// Whether `select` has a join with `USING` or `NATURAL`.
+pub fn has_merges(select: &Select) -> bool {
+    let mut joins = Vec::new();
+    select.from.iter().for_each(|table| all_joins(table, &mut joins));
+    joins.into_iter().any(merges)
 }
 
-impl Visitor for Uses {
-    type Break = QueryError;
-
-    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<QueryError> {
-        match expr {
-            Expr::Identifier(name) => self.bare.push(name.value.to_lowercase()),
-            Expr::CompoundIdentifier(parts) => {
-                self.bare.extend(parts.first().map(|name| name.value.to_lowercase()));
-                let pairs = parts.windows(2);
-                self.qualified
-                    .extend(pairs.map(|pair| (pair[0].clone(), pair[1].value.to_lowercase())));
-            }
-            _ => {}
-        }
-        ControlFlow::Continue(())
-    }
-}
-
-impl Uses {
-    fn of(select: &Select, order_by: Option<&OrderBy>, joins: &[&Join]) -> Self {
-        let mut uses = Self::default();
-        let rest = Select { from: Vec::new(), ..select.clone() };
-        let _ = (walk::read(&rest, &mut uses), order_by.map(|it| walk::read(it, &mut uses)));
-        for join in joins {
-            let _ = walk::read(&join.join_operator, &mut uses);
-        }
-        uses
-    }
-
-    /// Whether a merged column of `join` is used, and the first use of a key that merging takes away.
-    fn of_keys(&self, join: &Join) -> (bool, Option<&Ident>) {
-        let Some(JoinConstraint::Using(keys)) = constraint(join) else {
-            return (merges(join), None);
-        };
-        let keys: Vec<String> =
-            keys.iter().filter_map(|key| key.0.last()?.as_ident()).map(lower).collect();
-        let right = match &join.relation {
-            TableFactor::Table { alias: Some(alias), .. }
-            | TableFactor::Derived { alias: Some(alias), .. } => Some(lower(&alias.name)),
-            TableFactor::Table { name, .. } => {
-                name.0.last().and_then(|part| part.as_ident()).map(lower)
-            }
-            _ => None,
-        };
-        let is_lost = |qualifier: &Ident| match join.join_operator {
-            JoinOperator::FullOuter(_) => true,
-            JoinOperator::Right(_) | JoinOperator::RightOuter(_) => Some(lower(qualifier)) != right,
-            _ => Some(lower(qualifier)) == right,
-        };
-        let lost = self
-            .qualified
-            .iter()
-            .find(|(qualifier, name)| keys.contains(name) && is_lost(qualifier));
-        (self.bare.iter().any(|name| keys.contains(name)), lost.map(|(qualifier, _)| qualifier))
-    }
-}
-
-fn lower(name: &Ident) -> String {
-    name.value.to_lowercase()
-}
-
-/// Marks the joins of `select` if it uses a merged column. It then cannot use the keys of the other side.
-pub fn mark_select(select: &mut Select, order_by: Option<&OrderBy>) -> Result<()> {
+/// Refuses a join without a condition.
+pub fn check_conditions(select: &Select) -> Result<()> {
     let mut joins = Vec::new();
     select.from.iter().for_each(|table| all_joins(table, &mut joins));
     if let Some(join) = joins.iter().find(|join| constraint(join) == Some(&JoinConstraint::None)) {
@@ -125,33 +66,7 @@ pub fn mark_select(select: &mut Select, order_by: Option<&OrderBy>) -> Result<()
             ErrorKind::InvalidSql.error("JOIN needs ON or USING; otherwise write CROSS JOIN");
         return Err(located(error, join.relation.span()));
     }
-    if !joins.iter().any(|join| merges(join)) {
-        return Ok(());
-    }
-    let uses = Uses::of(select, order_by, &joins);
-    let (named, lost): (Vec<_>, Vec<_>) = joins.iter().map(|join| uses.of_keys(join)).unzip();
-    let has_wildcard = select.projection.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
-    if !has_wildcard && !named.contains(&true) {
-        return Ok(());
-    }
-    let one_side =
-        select.projection.iter().find(|item| matches!(item, SelectItem::QualifiedWildcard(..)));
-    let lost = lost.into_iter().flatten().next().map(|qualifier| qualifier.span);
-    let Some(span) = lost.or(one_side.map(Spanned::span)) else {
-        select.from.iter_mut().for_each(mark);
-        return Ok(());
-    };
-    // For a bare name DataFusion takes the left key, which is the merged value in these joins.
-    let keeps_left = |join: &&Join| {
-        use JoinOperator::{FullOuter, Right, RightOuter};
-        !merges(join) || !matches!(join.join_operator, Right(_) | RightOuter(_) | FullOuter(_))
-    };
-    if !has_wildcard && joins.iter().all(keeps_left) {
-        return Ok(());
-    }
-    let message = "using both the merged column of USING (by its name or with *) and one table's own \
-                   is not supported; join with ON";
-    Err(located(ErrorKind::Unsupported.error(message), span))
+    Ok(())
 }
 
 /// Puts each merging join into brackets with all that precedes it, and sets its otherwise unused flag `global`.
@@ -186,22 +101,151 @@ pub fn take_mark(factor: &mut TableFactor) -> bool {
 }
 
 /// The plan of a marked join with one column for each pair of keys, in the place of the left one.
-pub fn merge_keys(plan: LogicalPlan) -> PlanResult<LogicalPlan> {
-    let LogicalPlan::Join(mut join) = plan else { return Ok(plan) };
-    if join.filter.is_some() {
-        return not_impl_err!("USING is not supported for columns of this type; join with ON");
-    }
+/// With `keeps_own`, a key that is replaced or moved leaves a hidden column in its place.
+pub fn merge_keys(plan: LogicalPlan, keeps_own: bool) -> PlanResult<LogicalPlan> {
+    let mut join = match plan {
+        LogicalPlan::Join(join) if join.filter.is_none() => join,
+        _ => return not_impl_err!("USING is not supported for columns of this type; join with ON"),
+    };
     join.join_constraint = logical::JoinConstraint::On;
-    let columns = join.schema.columns().into_iter().filter_map(|column| {
-        let (name, column) = (column.name.clone(), logical::Expr::Column(column));
-        match (join.on.iter().find(|(left, _)| *left == column), join.join_type) {
-            (Some((_, right)), JoinType::Right) => Some(right.clone()),
+    let mut columns = Vec::new();
+    for column in join.schema.columns() {
+        let value = logical::Expr::Column(column.clone());
+        match (join.on.iter().find(|(left, _)| *left == value), join.join_type) {
+            (Some((_, right)), JoinType::Right) => columns.push(right.clone()),
             (Some((_, right)), JoinType::Full) => {
-                Some(coalesce(vec![column, right.clone()]).alias_qualified(Some(BOTH_SIDES), name))
+                let either = coalesce(vec![value.clone(), right.clone()]);
+                columns.push(either.alias_qualified(Some(BOTH_SIDES), column.name.clone()));
             }
-            _ => Some(column).filter(|column| join.on.iter().all(|(_, right)| right != column)),
+            _ if join.on.iter().any(|(_, right)| *right == value) => {}
+            _ => {
+                columns.push(value);
+                continue;
+            }
+        }
+        if keeps_own
+            && let Some(own) = hidden(&column)
+            && !join.schema.has_column(&own)
+        {
+            columns.push(value.alias_qualified(own.relation, own.name));
+        }
+    }
+    LogicalPlanBuilder::from(LogicalPlan::Join(join)).project(columns)?.build()
+}
+
+fn hidden(key: &Column) -> Option<Column> {
+    let table = key.relation.as_ref().filter(|table| table.table() != BOTH_SIDES)?;
+    Some(Column::new(Some(table.clone()), format!("{}{OWN}{table}", key.name)))
+}
+
+fn written(column: &Column) -> Column {
+    Column::new(column.relation.clone(), key_name(&column.name))
+}
+
+/// The written name of a hidden column. Any other name is returned as it is.
+pub fn key_name(name: &str) -> &str {
+    name.split_once(OWN).map_or(name, |(key, _)| key)
+}
+
+/// The columns of `from`, with each table's own keys in their original places.
+pub fn own_columns(from: &DFSchema) -> Vec<Column> {
+    let mut columns = from.columns();
+    columns.retain(|column| hidden(column).is_none_or(|own| !from.has_column(&own)));
+    let visible =
+        |column: Column| Some(written(&column)).filter(|it| from.has_column(it)).unwrap_or(column);
+    columns.into_iter().map(visible).collect()
+}
+
+/// Gives the hidden columns that a query has selected their written names.
+pub fn restore_names(plan: LogicalPlan) -> PlanResult<LogicalPlan> {
+    let columns = plan.schema().columns();
+    let is_hidden = |column: &Column| hidden(&written(column)).as_ref() == Some(column);
+    if !columns.iter().any(is_hidden) {
+        return Ok(plan);
+    }
+    let restored = columns.into_iter().map(|column| {
+        let Column { relation, name, .. } = written(&column);
+        match is_hidden(&column) {
+            true => logical::Expr::Column(column).alias_qualified(relation, name),
+            false => logical::Expr::Column(column),
         }
     });
-    let columns: Vec<_> = columns.collect();
-    LogicalPlanBuilder::new_from_arc(Arc::new(LogicalPlan::Join(join))).project(columns)?.build()
+    LogicalPlanBuilder::from(plan).project(restored)?.build()
+}
+
+/// Points the references in `node` to the keys that `from` has only as hidden columns.
+pub fn rename_own_keys(node: &mut impl VisitMut, from: &DFSchema) {
+    let mut keys = from.columns();
+    keys.retain(|column| column.name.contains(OWN) && !from.has_column(&written(column)));
+    if !keys.is_empty() {
+        let _ = walk::edit(node, &mut OwnKeys { keys, inner_tables: Vec::new() });
+    }
+}
+
+struct OwnKeys {
+    keys: Vec<Column>,
+    /// The tables of each subquery that is being visited. They hide outer tables of the same name.
+    inner_tables: Vec<Vec<String>>,
+}
+
+fn table_names(from: &[TableWithJoins]) -> Vec<String> {
+    let factors =
+        from.iter().flat_map(|it| it.joins.iter().map(|join| &join.relation).chain([&it.relation]));
+    let names = factors.flat_map(|factor| match factor {
+        TableFactor::NestedJoin { table_with_joins, alias: None } => {
+            table_names(std::slice::from_ref(&**table_with_joins))
+        }
+        other => Vec::from_iter(unnest_names::name_of(other).map(|name| name.value.clone())),
+    });
+    names.collect()
+}
+
+impl VisitorMut for OwnKeys {
+    type Break = QueryError;
+
+    /// `ORDER BY` lies outside of the `SELECT` whose tables it sees.
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
+        self.inner_tables.push(match &*query.body {
+            SetExpr::Select(select) => table_names(&select.from),
+            _ => Vec::new(),
+        });
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<QueryError> {
+        self.inner_tables.pop();
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<QueryError> {
+        if let Some(tables) = self.inner_tables.last_mut() {
+            *tables = table_names(&select.from);
+            // A key that a lateral subquery selects keeps its name.
+            for item in &mut select.projection {
+                if let SelectItem::UnnamedExpr(expr @ Expr::CompoundIdentifier(parts)) = &*item
+                    && let Some(name) = parts.last()
+                    && self.keys.iter().any(|key| key_name(&key.name) == name.value)
+                {
+                    *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias: name.clone() };
+                }
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
+        let Expr::CompoundIdentifier(parts) = expr else { return ControlFlow::Continue(()) };
+        for at in 1..parts.len() {
+            let is_meant = |key: &&Column| {
+                key_name(&key.name) == parts[at].value && belongs_to(key, &parts[..at])
+            };
+            let meant = self.keys.iter().find(is_meant);
+            let is_inner =
+                self.inner_tables.iter().any(|tables| tables.contains(&parts[at - 1].value));
+            if let (Some(key), false) = (meant, is_inner) {
+                parts[at].value.clone_from(&key.name);
+            }
+        }
+        ControlFlow::Continue(())
+    }
 }

@@ -1,0 +1,210 @@
+//! Plans a `SELECT` in two steps if its names depend on the columns of its tables: `FROM` first, and then the rest,
+//! once `using` and `select_items` have restated it for those columns.
+//!
+//! DataFusion lets us plan only what stands in `FROM`. So [`mark`] wraps such a `SELECT` in a subquery with a reserved
+//! alias, and each part that has been planned is replaced by a subquery whose alias holds the number of its plan.
+
+use std::ops::ControlFlow;
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+
+use datafusion::common::{DFSchemaRef, internal_err};
+use datafusion::error::Result;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::planner::RelationPlannerContext;
+use datafusion::sql::sqlparser::ast::{
+    Ident, Query, Select, SelectItem, SetExpr, TableAlias, TableFactor, TableWithJoins, VisitMut,
+    VisitorMut,
+};
+
+use super::walk::{self, flow};
+use super::{parse, select_items, using};
+use crate::error::QueryError;
+
+/// The alias of a `SELECT` that is planned here.
+pub const MARK: &str = "$select";
+/// Starts the alias of a part that has been planned.
+const PLANNED: &str = "$planned";
+
+/// `SELECT 1 FROM from`.
+fn select_one(from: Vec<TableWithJoins>) -> Query {
+    static TEMPLATE: LazyLock<Query> = LazyLock::new(|| {
+        *parse::whole("SELECT 1", |parser| Ok(parser.parse_query()?)).expect("it is valid SQL").0
+    });
+    let mut query = TEMPLATE.clone();
+    if let SetExpr::Select(select) = &mut *query.body {
+        select.from = from;
+    }
+    query
+}
+
+/// A query that has only a body.
+pub fn query_of(body: SetExpr) -> Query {
+    Query { body: Box::new(body), ..select_one(Vec::new()) }
+}
+
+/// `(query) AS mark`. The alias has a quote that no statement can give it.
+pub fn subquery(query: Query, mark: Option<&str>) -> TableFactor {
+    let alias = mark.map(|mark| {
+        let name = Ident::with_quote('[', mark);
+        TableAlias { explicit: true, name, columns: Vec::new(), at: None }
+    });
+    TableFactor::Derived { lateral: false, subquery: Box::new(query), alias, sample: None }
+}
+
+/// The mark that [`subquery`] left in an alias.
+pub fn mark_of(alias: &TableAlias) -> Option<&str> {
+    (alias.name.quote_style == Some('[')).then_some(alias.name.value.as_str())
+}
+
+fn alone(relation: TableFactor) -> TableWithJoins {
+    TableWithJoins { relation, joins: Vec::new() }
+}
+
+/// Turns `query` into `SELECT * FROM (query) AS mark`.
+pub fn wrap(query: &mut Query, mark: &str) {
+    let inner = std::mem::replace(query, select_one(Vec::new()));
+    if let SetExpr::Select(select) = &mut *query.body {
+        select.projection = vec![SelectItem::Wildcard(Default::default())];
+        select.from = vec![alone(subquery(inner, Some(mark)))];
+    }
+}
+
+/// Marks each `SELECT` in `node` that needs two steps, and gives the items of the others distinct names.
+pub fn mark(node: &mut impl VisitMut) -> crate::error::Result<()> {
+    walk::edit(node, &mut Marker)
+}
+
+struct Marker;
+
+impl VisitorMut for Marker {
+    type Break = QueryError;
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
+        if matches!(&*query.body, SetExpr::Select(select) if needs_columns(select)) {
+            let with = query.with.take();
+            wrap(query, MARK);
+            query.with = with;
+            return ControlFlow::Continue(());
+        }
+        let mut bodies = vec![(&mut *query.body, query.order_by.as_mut())];
+        while let Some((body, order_by)) = bodies.pop() {
+            if matches!(&*body, SetExpr::Select(select) if needs_columns(select)) {
+                let mut operand = query_of(body.clone());
+                wrap(&mut operand, MARK);
+                *body = *operand.body;
+                continue;
+            }
+            match body {
+                SetExpr::Select(select) => {
+                    let named = select_items::separate(&mut select.projection, order_by);
+                    flow(named.map_err(QueryError::from))?;
+                }
+                SetExpr::SetOperation { left, right, .. } => {
+                    bodies.extend([(&mut **left, None), (&mut **right, None)]);
+                }
+                _ => {}
+            }
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+fn needs_columns(select: &Select) -> bool {
+    let is_expanded_here = |item: &SelectItem| match item {
+        SelectItem::Wildcard(options) => {
+            select.projection.len() > 1 || *options != Default::default()
+        }
+        other => matches!(other, SelectItem::QualifiedWildcard(..)),
+    };
+    !select.from.is_empty()
+        && (using::has_merges(select) || select.projection.iter().any(is_expanded_here))
+}
+
+/// The parts of one statement that have been planned. Planning them again would double the time at each level of nesting.
+#[derive(Debug, Default)]
+pub struct Parts(Mutex<Vec<LogicalPlan>>);
+
+impl Parts {
+    fn add(&self, plan: LogicalPlan) -> TableFactor {
+        let mut plans = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        plans.push(plan);
+        subquery(select_one(Vec::new()), Some(&format!("{PLANNED}{}", plans.len() - 1)))
+    }
+
+    /// The plan that a mark stands for, if any.
+    pub fn get(&self, mark: &str) -> Option<LogicalPlan> {
+        let number: usize = mark.strip_prefix(PLANNED)?.parse().ok()?;
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(number).cloned()
+    }
+
+    /// Plans a query that has the [`MARK`].
+    pub fn plan(
+        &self,
+        mut query: Query,
+        context: &mut dyn RelationPlannerContext,
+    ) -> Result<LogicalPlan> {
+        let SetExpr::Select(select) = &mut *query.body else {
+            return internal_err!("a marked query is not a SELECT");
+        };
+        // The items of `FROM` so far, as one. A lateral item can refer to them.
+        let mut earlier = Vec::new();
+        let mut rows = LogicalPlan::default();
+        for mut table in std::mem::take(&mut select.from) {
+            using::mark(&mut table);
+            using::rename_own_keys(&mut table, rows.schema());
+            while let Some(merged) = self.plan_next_merge(&earlier, &mut table, context)? {
+                using::rename_own_keys(&mut table, &merged);
+            }
+            earlier.push(table);
+            rows = plan_from(earlier, context)?;
+            earlier = vec![alone(self.add(rows.clone()))];
+        }
+        using::rename_own_keys(&mut **select, rows.schema());
+        using::rename_own_keys(&mut query.order_by, rows.schema());
+        select.from = earlier;
+        select.projection = select_items::expand(std::mem::take(&mut select.projection), &rows)?;
+        select_items::separate(&mut select.projection, query.order_by.as_mut())?;
+        using::restore_names(context.plan(subquery(query, None))?)
+    }
+
+    /// Plans the first join with `USING` that is left in `table`, and returns its columns.
+    fn plan_next_merge(
+        &self,
+        earlier: &[TableWithJoins],
+        table: &mut TableWithJoins,
+        context: &mut dyn RelationPlannerContext,
+    ) -> Result<Option<DFSchemaRef>> {
+        let joined = table.joins.iter_mut().map(|join| &mut join.relation);
+        for factor in [&mut table.relation].into_iter().chain(joined) {
+            if let TableFactor::NestedJoin { table_with_joins, alias: None } = factor
+                && let Some(merged) = self.plan_next_merge(earlier, table_with_joins, context)?
+            {
+                return Ok(Some(merged));
+            }
+            if using::take_mark(factor) {
+                let from = earlier.iter().cloned().chain([alone(factor.clone())]).collect();
+                let join = match plan_from(from, context)? {
+                    LogicalPlan::Join(all) if !earlier.is_empty() => {
+                        Arc::unwrap_or_clone(all.right)
+                    }
+                    join => join,
+                };
+                let merged = using::merge_keys(join, true)?;
+                let columns = Arc::clone(merged.schema());
+                *factor = self.add(merged);
+                return Ok(Some(columns));
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn plan_from(
+    from: Vec<TableWithJoins>,
+    context: &mut dyn RelationPlannerContext,
+) -> Result<LogicalPlan> {
+    match context.plan(subquery(select_one(from), None))? {
+        LogicalPlan::Projection(projection) => Ok(Arc::unwrap_or_clone(projection.input)),
+        _ => internal_err!("FROM was planned without a projection"),
+    }
+}

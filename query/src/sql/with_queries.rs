@@ -1,0 +1,206 @@
+//! A `WITH` query has one result, but DataFusion computes it again for each use. That shows if the query calls a function
+//! such as `random`, or has `LIMIT` without `ORDER BY`. If such a query is used more than once, its result is stored, as
+//! with `AS MATERIALIZED`. Unlike the results that `sharing` stores to save time, these are never given up.
+//!
+//! A stored result has no order. The rows of a sorted query are therefore numbered, and each use sorts by that number.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use datafusion::common::not_impl_err;
+use datafusion::error::Result as PlanResult;
+use datafusion::execution::SessionState;
+use datafusion::functions_window::expr_fn::row_number;
+use datafusion::logical_expr::{
+    ExprFunctionExt, Limit, LogicalPlan, LogicalPlanBuilder, Volatility, ident,
+};
+use datafusion::sql::sqlparser::ast::{
+    Cte, CteAsMaterialized, Expr, Ident, Query, SetExpr, SetQuantifier, TableFactor, Visit,
+    VisitMut, Visitor, VisitorMut,
+};
+
+use super::subqueries::has_node;
+use super::tokens::MATERIALIZED;
+use super::walk::{self, flow};
+use super::{located, parse, selects};
+use crate::error::{ErrorKind, QueryError, Result};
+
+/// The marks of a query whose result is stored, without and with an order.
+pub const STORED: &str = "$stored";
+pub const SORTED: &str = "$sorted";
+const POSITION: &str = "$row_in_order";
+
+/// Rewrites each `WITH` in a statement whose names have been resolved.
+pub fn apply(node: &mut impl VisitMut, functions: &SessionState) -> Result<()> {
+    walk::edit(node, &mut Rewriter { functions, stored: 0 })
+}
+
+/// What a part of a statement contains.
+#[derive(Default)]
+struct Contents {
+    /// The name of a `WITH` query for each use. Tables have longer names by now.
+    uses: Vec<String>,
+    functions: Vec<String>,
+    picks_any_rows: bool,
+    /// Whether this is the second visit of a nested definition.
+    is_nested: bool,
+}
+
+impl Contents {
+    fn of(node: &impl Visit) -> Self {
+        let mut contents = Self::default();
+        let _ = walk::read(node, &mut contents);
+        contents
+    }
+
+    fn uses_of(&self, name: &Ident) -> usize {
+        self.uses.iter().filter(|used| **used == name.value).count()
+    }
+
+    fn varies(&self, functions: &SessionState) -> bool {
+        let mut called =
+            self.functions.iter().filter_map(|it| functions.scalar_functions().get(it));
+        self.picks_any_rows || called.any(|it| it.signature().volatility == Volatility::Volatile)
+    }
+}
+
+impl Visitor for Contents {
+    type Break = QueryError;
+
+    fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<QueryError> {
+        // A nested definition can itself be used repeatedly.
+        for cte in query.with.iter().flat_map(|with| &with.cte_tables) {
+            if !self.is_nested {
+                let mut nested = Self { is_nested: true, ..Self::default() };
+                let _ = walk::read(&*cte.query, &mut nested);
+                self.uses.extend(nested.uses);
+            }
+        }
+        self.picks_any_rows |= query.limit_clause.is_some() && query.order_by.is_none();
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &TableFactor) -> ControlFlow<QueryError> {
+        if let TableFactor::Table { name, args: None, .. } = table
+            && let [only] = &name.0[..]
+        {
+            self.uses.extend(only.as_ident().map(|name| name.value.clone()));
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<QueryError> {
+        if let Expr::Function(call) = expr {
+            let name = call.name.0.last().and_then(|part| part.as_ident());
+            self.functions.extend(name.map(|name| name.value.to_lowercase()));
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+struct Rewriter<'a> {
+    functions: &'a SessionState,
+    stored: usize,
+}
+
+impl VisitorMut for Rewriter<'_> {
+    type Break = QueryError;
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
+        let Some(mut with) = query.with.take() else { return ControlFlow::Continue(()) };
+        // The uses in the query and in later definitions. Those in a definition that runs repeatedly are listed twice.
+        let mut readers = Contents::of(&*query);
+        for mut cte in std::mem::take(&mut with.cte_tables).into_iter().rev() {
+            let contents = Contents::of(&*cte.query);
+            let is_recursive = with.recursive && contents.uses_of(&cte.alias.name) > 0;
+            let is_repeated = readers.uses_of(&cte.alias.name) > 1;
+            let is_stored = cte.closing_paren_token.0.span == MATERIALIZED
+                || is_repeated && contents.varies(self.functions);
+            if is_recursive || is_repeated && !is_stored {
+                readers.uses.extend(contents.uses.iter().cloned());
+            }
+            readers.uses.extend(contents.uses);
+            if is_recursive {
+                flow(check_recursive(&cte))?;
+            } else if is_stored {
+                flow(self.mark(&mut cte, &mut with.cte_tables))?;
+            } else if with.recursive {
+                // DataFusion drops the clauses around a `UNION` here, although it is not recursive.
+                *cte.query = selects::query_of(SetExpr::Query(cte.query.clone()));
+            }
+            cte.materialized = is_stored.then_some(CteAsMaterialized::Materialized);
+            with.cte_tables.push(cte);
+        }
+        with.cte_tables.reverse();
+        query.with = Some(with);
+        ControlFlow::Continue(())
+    }
+}
+
+impl Rewriter<'_> {
+    /// If `cte` is sorted, a definition that restores the order takes its name and joins the `later` ones.
+    fn mark(&mut self, cte: &mut Cte, later: &mut Vec<Cte>) -> Result<()> {
+        if cte.query.order_by.is_none() {
+            selects::wrap(&mut cte.query, STORED);
+            return Ok(());
+        }
+        self.stored += 1;
+        let name = format!("stored_result__{}", self.stored);
+        let text = format!(r#"SELECT * EXCLUDE ("{POSITION}") FROM {name} ORDER BY "{POSITION}""#);
+        let (query, _) = parse::whole(&text, |parser| Ok(parser.parse_query()?))?;
+        later.push(Cte { query, ..cte.clone() });
+        (cte.alias.name, cte.alias.columns) = (Ident::new(name), Vec::new());
+        selects::wrap(&mut cte.query, SORTED);
+        Ok(())
+    }
+}
+
+/// Refuses the clauses that DataFusion would drop.
+fn check_recursive(cte: &Cte) -> Result<()> {
+    use SetQuantifier::{AllByName, ByName, DistinctByName};
+    let Query { with, body, order_by, limit_clause, .. } = &*cte.query;
+    let is_by_name = matches!(
+        **body,
+        SetExpr::SetOperation { set_quantifier: ByName | AllByName | DistinctByName, .. }
+    );
+    if with.is_none() && order_by.is_none() && limit_clause.is_none() && !is_by_name {
+        return Ok(());
+    }
+    let message = "WITH, ORDER BY, LIMIT, OFFSET or BY NAME on the UNION of a recursive query is not supported; \
+                   move it to the query that reads the result";
+    Err(located(ErrorKind::Unsupported.error(message), cte.alias.name.span))
+}
+
+/// Completes the plan of a query that has the mark [`STORED`] or [`SORTED`].
+pub fn finish(plan: LogicalPlan, mark: &str) -> PlanResult<LogicalPlan> {
+    let is_volatile = |node: &LogicalPlan| node.expressions().iter().any(|it| it.is_volatile());
+    // DataFusion would not store it.
+    if !plan.all_out_ref_exprs().is_empty() && has_node(&plan, &is_volatile)? {
+        return not_impl_err!(
+            "a WITH query that calls a function such as random cannot be computed once if it has a \
+             lateral join or an outer query's column; call the function in another WITH query"
+        );
+    }
+    if mark == SORTED { numbered(plan) } else { Ok(plan) }
+}
+
+/// `plan` with the column [`POSITION`].
+fn numbered(plan: LogicalPlan) -> PlanResult<LogicalPlan> {
+    match plan {
+        LogicalPlan::Projection(projection) => {
+            let input = numbered(Arc::unwrap_or_clone(projection.input))?;
+            let columns = projection.expr.into_iter().chain([ident(POSITION)]);
+            LogicalPlanBuilder::from(input).project(columns)?.build()
+        }
+        LogicalPlan::Limit(Limit { skip, fetch, input }) => {
+            let input = Arc::new(numbered(Arc::unwrap_or_clone(input))?);
+            Ok(LogicalPlan::Limit(Limit { skip, fetch, input }))
+        }
+        LogicalPlan::Sort(sort) => {
+            let number = row_number().order_by(sort.expr).build()?.alias(POSITION);
+            let rows = LogicalPlanBuilder::new_from_arc(sort.input).window([number])?;
+            rows.sort_by([ident(POSITION)])?.build()
+        }
+        other => LogicalPlanBuilder::from(other).window([row_number().alias(POSITION)])?.build(),
+    }
+}
