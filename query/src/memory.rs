@@ -5,6 +5,7 @@
 
 mod accounts;
 mod allocator;
+mod cgroup;
 mod limits;
 mod scope;
 mod sizes;
@@ -12,8 +13,8 @@ mod system;
 
 pub use self::accounts::{Account, stalls};
 pub use self::allocator::{Allocator, overflow_to, spills_to_disk};
-pub use self::limits::{configure, is_low, refresh};
-pub use self::scope::{follow_tasks, unowned};
+pub use self::limits::{cache_room_bytes, configure, count_cached, is_low, refresh};
+pub use self::scope::{follow_tasks, for_cache, unowned};
 pub use self::sizes::{expanded_bytes, rows_within};
 pub use self::system::{STACK_BYTES, count_stacks};
 use crate::error::Result;

@@ -4,6 +4,7 @@
 mod dispatch;
 mod renewal;
 mod request_body;
+mod watchdog;
 
 use std::net::TcpListener as Socket;
 use std::process::ExitCode;
@@ -79,11 +80,13 @@ fn start(startup: Startup) -> Result<(), Failure> {
         print("ok: the configuration, the TLS files and the spill directory can be used\n");
         return Ok(());
     };
+    let watchdog = watchdog::start(workers.handle(), config.server.drain.timeout)?;
     let process = Process { startup, service, certificates, workers: workers.handle().clone() };
     let served = listeners.block_on(serve(process, socket));
     if let Ok(Some(socket)) = served {
-        return Err(renewal::execute(socket));
+        return Err(renewal::execute(Some(socket)));
     }
+    drop(watchdog);
     listeners.shutdown_background();
     // Long enough for abandoned queries to delete their spill files.
     workers.shutdown_timeout(dispatch::GRACE);

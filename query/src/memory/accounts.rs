@@ -18,6 +18,9 @@ pub(super) const OWNERS_MAX: Owner = 1 << 30;
 const SLOTS_MAX: usize = 1024;
 /// A thread updates the shared counters once its own count has moved this far.
 pub(super) const BATCH_BYTES: isize = 64 << 10;
+/// What a thread of a cancelled query may still allocate when there is no room, so that it can release its locks and
+/// reach its next check.
+const OVERDRAFT_BYTES: isize = 2 << 20;
 
 /// The state of one account, in a cache line of its own.
 #[repr(align(64))]
@@ -49,10 +52,14 @@ struct Local {
     owner: Cell<Owner>,
     /// The owner's bytes that the shared counters lack.
     pending_bytes: Cell<isize>,
+    /// The last account for which this thread has overdrawn, and by how many bytes.
+    overdraft: Cell<(Owner, isize)>,
 }
 
 thread_local! {
-    static LOCAL: Local = const { Local { owner: Cell::new(NOBODY), pending_bytes: Cell::new(0) } };
+    static LOCAL: Local = const {
+        Local { owner: Cell::new(NOBODY), pending_bytes: Cell::new(0), overdraft: Cell::new((NOBODY, 0)) }
+    };
 }
 
 /// The account that this thread works for.
@@ -81,12 +88,26 @@ pub(super) fn count_locally(owner: Owner, bytes: isize) -> bool {
     })
 }
 
-/// Adds this thread's own count to the shared counters.
-pub(super) fn settle() {
+/// Adds this thread's own count to the shared counters, and returns it.
+pub(super) fn settle() -> isize {
     let (owner, bytes) = LOCAL.with(|local| (local.owner.get(), local.pending_bytes.take()));
     if bytes != 0 {
         count(owner, bytes);
     }
+    bytes
+}
+
+/// Takes `bytes` from this thread's overdraft, if `owner` is cancelled and enough is left.
+pub(super) fn overdraw(owner: Owner, bytes: isize) -> bool {
+    if slot(owner).is_none_or(|slot| slot.exceeded.load(Relaxed) == 0) {
+        return false;
+    }
+    LOCAL.with(|local| {
+        let (debtor, earlier_bytes) = local.overdraft.get();
+        let total_bytes = bytes.saturating_add(if debtor == owner { earlier_bytes } else { 0 });
+        local.overdraft.set((owner, total_bytes));
+        total_bytes <= OVERDRAFT_BYTES
+    })
 }
 
 /// Counts a change in the shared counters, and returns the new total.
@@ -198,6 +219,16 @@ mod tests {
 
     fn bytes(account: &Account) -> isize {
         slot(account.0).unwrap().bytes.load(Relaxed)
+    }
+
+    #[test]
+    fn only_a_cancelled_query_may_overdraw_and_each_of_its_threads_only_once() {
+        let account = Account::default();
+        let owner = account.0;
+        assert!(!overdraw(owner, 1));
+        limits::give_up(slot(owner).unwrap());
+        assert!(overdraw(owner, OVERDRAFT_BYTES) && !overdraw(owner, 1));
+        assert!(std::thread::spawn(move || overdraw(owner, 1)).join().unwrap());
     }
 
     #[test]

@@ -7,7 +7,6 @@
 use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::ptr::null_mut;
 use std::sync::OnceLock;
@@ -261,7 +260,8 @@ fn map_file(size: usize) -> *mut u8 {
     block
 }
 
-/// Repeats `attempt` until it succeeds, which may be never.
+/// Repeats `attempt` until it succeeds, or until `server::watchdog` has the process replaced. The caller may be anywhere,
+/// even inside Tokio's scheduler, so this uses only atomics and system calls.
 #[cold]
 fn wait_for(owner: Owner, attempt: &dyn Fn() -> *mut u8) -> *mut u8 {
     let retry = |pauses_max: usize| {
@@ -275,21 +275,36 @@ fn wait_for(owner: Owner, attempt: &dyn Fn() -> *mut u8) -> *mut u8 {
     let mut block = retry(PAUSES_MAX);
     let Some(slot) = accounts::slot(owner).filter(|_| block.is_null()) else { return block };
     limits::give_up(slot);
-    slot.stalled.fetch_add(1, Relaxed);
-    // The thread's other tasks move to another thread. That allocates, which must not wait in turn.
-    accounts::switch_to(NOBODY);
-    let hand_over = || tokio::task::block_in_place(|| block = retry(usize::MAX));
-    if catch_unwind(AssertUnwindSafe(hand_over)).is_err() && block.is_null() {
+    // Now that the query is cancelled, the thread has its overdraft.
+    block = attempt();
+    if block.is_null() {
+        slot.stalled.fetch_add(1, Relaxed);
         block = retry(usize::MAX);
+        slot.stalled.fetch_sub(1, Relaxed);
     }
-    accounts::switch_to(owner);
-    slot.stalled.fetch_sub(1, Relaxed);
     block
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_stalled_allocation_leaves_the_runtime_alone() {
+        static THREADS: AtomicUsize = AtomicUsize::new(0);
+        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        runtime.worker_threads(1).thread_name_fn(|| THREADS.fetch_add(1, Relaxed).to_string());
+        let runtime = runtime.build().unwrap();
+        let task = runtime.spawn(async {
+            let account = accounts::Account::default();
+            let attempt =
+                || if account.is_stalled() { std::ptr::dangling_mut() } else { null_mut() };
+            assert!(!wait_for(account.0, &attempt).is_null());
+            assert!(account.check().is_err() && !account.is_stalled());
+        });
+        runtime.block_on(task).unwrap();
+        assert_eq!(THREADS.load(Relaxed), 1);
+    }
 
     #[test]
     fn the_option_of_mimalloc_has_its_known_number() {

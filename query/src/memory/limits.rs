@@ -25,6 +25,8 @@ const STALL_PERCENT: isize = 93;
 
 /// What the system lets the process allocate.
 static CAPACITY_BYTES: AtomicIsize = AtomicIsize::new(isize::MAX);
+/// The size of the column cache, which shrinks as queries grow and so is no reason to cancel one.
+static CACHED_BYTES: AtomicIsize = AtomicIsize::new(0);
 static ONE_QUERY: Setting = Setting::new("query.query_memory_bytes");
 static ALL_QUERIES: Setting = Setting::new("query.memory_bytes");
 
@@ -86,6 +88,19 @@ pub fn is_low(bytes: isize) -> bool {
     bytes > share(CEILING_PERCENT) / 4
 }
 
+/// Records a change in the size of the column cache.
+pub fn count_cached(bytes: isize) {
+    CACHED_BYTES.fetch_add(bytes, Relaxed);
+}
+
+/// How large the column cache may be now. It leaves room for everything else to double. A query is cancelled at half of
+/// the ceiling, so with a third it fits even before the cache has shrunk.
+pub fn cache_room_bytes() -> usize {
+    let ceiling = share(CEILING_PERCENT);
+    let other_bytes = (accounts::total_bytes() - CACHED_BYTES.load(Relaxed)).max(0);
+    (ceiling - other_bytes.saturating_mul(2)).clamp(0, ceiling / 3).cast_unsigned()
+}
+
 fn share(percent: isize) -> isize {
     CAPACITY_BYTES.load(Relaxed) / 100 * percent
 }
@@ -129,7 +144,7 @@ pub(super) fn admit(owner: Owner, bytes: isize) -> Room {
         accounts::count(owner, bytes);
         return Room::Memory;
     }
-    accounts::settle();
+    let pending_bytes = accounts::settle();
     enforce(owner, bytes);
     let held_bytes = accounts::slot(owner).map_or(0, |slot| slot.bytes.load(Relaxed));
     let is_large = bytes >= BATCH_BYTES;
@@ -146,6 +161,11 @@ pub(super) fn admit(owner: Owner, bytes: isize) -> Room {
     }
     if is_large && accounts::total_bytes() <= share(STALL_PERCENT) {
         Room::File
+    } else if accounts::total_bytes() <= share(100)
+        && accounts::overdraw(owner, bytes.saturating_add(pending_bytes.max(0)))
+    {
+        accounts::count(owner, bytes);
+        Room::Memory
     } else {
         Room::None
     }
@@ -178,7 +198,8 @@ pub(super) fn enforce(owner: Owner, wanted_bytes: isize) {
         }
     }
     let Some((slot, bytes)) = largest else { return };
-    let unowned_bytes = (total_before.min(accounts::total_bytes()) - owned_bytes).max(0);
+    let unowned_bytes = total_before.min(accounts::total_bytes()) - owned_bytes;
+    let unowned_bytes = (unowned_bytes - CACHED_BYTES.load(Relaxed)).max(0);
     if running_bytes > ALL_QUERIES.real_bytes() {
         mark(slot, Limit::AllQueries);
     } else if running_bytes.saturating_add(unowned_bytes).saturating_add(bytes) > ceiling {

@@ -36,6 +36,11 @@ pub fn unowned<F: Future>(work: F) -> impl Future<Output = F::Output> {
     Account(NOBODY).scope(work)
 }
 
+/// [`unowned`] for a closure. Its allocations never wait, so it may hold a lock that all queries share.
+pub fn for_cache<T>(work: impl FnOnce() -> T) -> T {
+    Account(NOBODY).enter(work)
+}
+
 type Erased = Box<dyn Any + Send>;
 
 struct Inheritance;

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use nilas_base::MIB;
-use nilas_service::memory::{group_limit_bytes, meminfo_bytes};
+use nilas_service::memory::meminfo_bytes;
 use tokio::runtime::Builder;
 
-use super::{accounts, allocator};
+use super::{accounts, allocator, cgroup};
 
 /// The stack of a thread that runs queries. Plans are trees that are walked recursively, and `sql` limits their depth.
 /// Only pages in use take memory, but all of them count towards `RLIMIT_DATA` and `RLIMIT_AS`.
@@ -56,9 +56,10 @@ pub(super) fn tightest_limit() -> Limit {
     let stacks_bytes = STACKS.load(Relaxed) * STACK_BYTES as u64;
     let mapped_bytes = own("VmSize:").saturating_sub(own("VmData:"));
     let free_bytes = meminfo_bytes(&read("/proc/meminfo"), "MemAvailable:");
+    let group_bytes = cgroup::share_bytes(Path::new("/"), resident_bytes);
     let all = [
         ("the machine's available memory", free_bytes.map(|it| it + resident_bytes), wasted_bytes),
-        ("the memory limit of its cgroup", group_limit_bytes(Path::new("/")), wasted_bytes),
+        ("its share of the memory limit of its cgroup", group_bytes, wasted_bytes),
         (DATA_LIMIT, soft_limit(&limits, "Max data size"), stacks_bytes),
         (ADDRESS_LIMIT, soft_limit(&limits, "Max address space"), stacks_bytes + mapped_bytes),
     ];

@@ -35,9 +35,15 @@ const SPARE_THREADS: usize = 64;
 /// How long a stopped query has to report the error itself, in its own protocol.
 pub(super) const GRACE: Duration = Duration::from_millis(250);
 
-/// The runtime on which queries are planned and executed.
+/// The threads that execute the tasks of queries.
+pub(super) fn worker_count() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// The runtime on which queries are planned and executed. It has one more worker, which `watchdog` holds in reserve.
 pub(super) fn worker_runtime() -> std::io::Result<Runtime> {
     memory::count_stacks(&mut Builder::new_multi_thread())
+        .worker_threads(worker_count() + 1)
         .thread_name("query")
         .thread_stack_size(memory::STACK_BYTES)
         .max_blocking_threads(REQUESTS_MAX + SPARE_THREADS)
