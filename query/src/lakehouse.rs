@@ -5,6 +5,7 @@ mod bucket;
 mod cache;
 mod catalog;
 mod change;
+mod column_cache;
 mod creation;
 mod derived;
 mod footer;
@@ -35,6 +36,7 @@ use nilas_service::settings::Prefetch;
 pub use bucket::Bucket;
 pub use cache::CacheStatistics;
 pub use change::{CommitOutcome, NamespaceChange};
+pub(crate) use column_cache::{ChunkKey, ColumnCache, FileIdentity, Fill};
 pub use creation::LAST_ADDED;
 pub use derived::digest;
 pub use listing::{RelationKind, unless_hidden, unless_unreadable};
@@ -202,15 +204,21 @@ impl Lakehouse {
         self.hints.heat(&String::from_utf8(parameters).ok()?).await
     }
 
-    /// The counters of the caches `table`, `manifest`, `footer`, `file` and `search`.
+    /// Frees the cached columns that have expired, or whose memory the queries need.
+    pub(crate) fn trim_column_cache(&self) {
+        self.files.columns.trim(crate::memory::cache_room_bytes());
+    }
+
+    /// The counters of the caches `table`, `manifest`, `footer`, `file`, `search` and `column`.
     pub fn cache_statistics(&self) -> Vec<CacheStatistics> {
-        let FileCaches { manifests, footers, files, derived } = &*self.files;
+        let FileCaches { manifests, footers, files, derived, columns } = &*self.files;
         vec![
             self.tables.statistics(),
             manifests.statistics(),
             footers.statistics(),
             files.statistics(),
             derived.statistics(),
+            columns.statistics(),
         ]
     }
 

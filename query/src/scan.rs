@@ -1,7 +1,8 @@
 //! Reads one snapshot of an Iceberg table as a DataFusion table.
 //! `plan` selects the files and their deletes, `source` hands them to DataFusion's file scan, and
-//! `opener` reads each with the Parquet source, in the table's schema and without deleted rows.
+//! `opener` reads each from Parquet or the column cache, in the table's schema and without deleted rows.
 
+mod chunks;
 mod conversion;
 mod delete_index;
 mod deleted_rows;
@@ -16,6 +17,8 @@ mod lineage;
 mod mapping;
 mod metadata_tables;
 mod opener;
+mod packed;
+mod packed_rows;
 mod plan;
 mod position_deletes;
 mod predicate;
@@ -23,10 +26,12 @@ mod pruning;
 mod reads;
 mod reused_names;
 mod row_filter;
+mod row_groups;
 mod schema;
 mod source;
 mod statistics;
 mod storage;
+mod time_ranges;
 mod truth_table;
 mod version;
 

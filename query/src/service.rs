@@ -102,6 +102,7 @@ impl Service {
             if !queries.is_empty() {
                 crate::memory::refresh();
             }
+            self.lakehouse.trim_column_cache();
             for query in queries {
                 if let Err(reason) = query.control.account.check() {
                     query.control.stop(reason);

@@ -13,6 +13,7 @@ use nilas_config::Config;
 use tokio::task::JoinError;
 
 use super::TableName;
+use super::column_cache::ColumnCache;
 use super::derived::DerivedCache;
 use crate::error::{ErrorKind, QueryError, Result};
 
@@ -24,7 +25,7 @@ pub(super) const ENTRY_OVERHEAD_BYTES: usize = 256;
 /// A cache's counters since the start, and its present size.
 #[derive(Clone, Copy, Debug)]
 pub struct CacheStatistics {
-    /// `table`, `manifest`, `footer`, `file` or `search`.
+    /// `table`, `manifest`, `footer`, `file`, `search` or `column`.
     pub name: &'static str,
     /// Lookups that made no request.
     pub hits: u64,
@@ -43,7 +44,7 @@ pub(super) struct Counters {
     pub(super) hits: AtomicU64,
     pub(super) misses: AtomicU64,
     pub(super) revalidations: AtomicU64,
-    evictions: AtomicU64,
+    pub(super) evictions: AtomicU64,
 }
 
 impl Counters {
@@ -128,13 +129,17 @@ pub(super) struct FileCaches {
     pub(super) footers: FileCache,
     pub(super) files: FileCache,
     pub(super) derived: DerivedCache,
+    pub(super) columns: Arc<ColumnCache>,
 }
 
 impl FileCaches {
     pub(super) fn new(config: &Config) -> FileCaches {
+        let columns =
+            Arc::new(ColumnCache::new(config.column_cache_bytes(), config.tables.heat.half_life));
         let (derived, config) = (DerivedCache::new(config.search.cache_bytes), &config.query);
         FileCaches {
             derived,
+            columns,
             manifests: FileCache::new("manifest", config.manifest_cache_bytes, None),
             footers: FileCache::new("footer", config.footer_cache_bytes, None),
             files: FileCache::new("file", config.file_cache_bytes, Some(FILE_TTL)),

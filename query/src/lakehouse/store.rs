@@ -85,6 +85,10 @@ impl TableStore {
         Ok(path)
     }
 
+    pub(super) fn has_vended_key(&self, path: &Path) -> bool {
+        !self.select(path).is_ok_and(|(index, ..)| self.keys[index].scope.is_some())
+    }
+
     /// A whole file, or exactly the range.
     pub(super) async fn read(&self, path: &Path, range: Option<Range<u64>>) -> Result<Bytes> {
         let Some(range) = range else { return Ok(self.get(path).await?.bytes().await?) };

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use datafusion::parquet::file::metadata::ParquetMetaData;
 use futures::FutureExt;
 use iceberg::spec::{
-    FormatVersion, Manifest, ManifestFile, Snapshot, SnapshotReference, TableMetadataRef,
+    FormatVersion, Manifest, ManifestEntry, ManifestFile, Snapshot, SnapshotReference,
+    TableMetadataRef,
 };
 use nilas_base::Secret;
 use object_store::ObjectStore;
@@ -18,6 +19,7 @@ use object_store::path::Path;
 use roaring::RoaringTreemap;
 
 use super::cache::{Content, FileCaches, FileKey};
+use super::column_cache::{ColumnCache, FileIdentity};
 use super::derived::DerivedCache;
 use super::manifest::ManifestList;
 use super::metadata::ParsedMetadata;
@@ -132,6 +134,27 @@ impl Table {
 
     pub(super) fn derived_cache(&self) -> &DerivedCache {
         &self.files.caches.derived
+    }
+
+    pub(crate) fn column_cache(&self) -> &Arc<ColumnCache> {
+        &self.files.caches.columns
+    }
+
+    /// A data file's name in the column cache, unless that is off. Fails unless the caller may read the file.
+    pub(crate) fn file_identity(&self, entry: &ManifestEntry) -> Result<Option<Arc<FileIdentity>>> {
+        if !self.column_cache().is_enabled() {
+            return Ok(None);
+        }
+        let path = self.files.store.permitted_path(entry.file_path())?;
+        Ok(Some(Arc::new(FileIdentity {
+            footer: self.files.key(&path, Content::Footer { length: entry.file_size_in_bytes() }),
+            added_by: (entry.snapshot_id(), entry.sequence_number()),
+        })))
+    }
+
+    /// Whether the caller reads a file with credentials from a catalog, which only the node can check.
+    pub(crate) fn has_vended_key(&self, path: &Path) -> bool {
+        self.files.store.has_vended_key(path)
     }
 
     /// The sequence number of the next snapshot.

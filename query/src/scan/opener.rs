@@ -1,57 +1,59 @@
-//! Reads one data file, or a byte range of it, with a Parquet source of its own.
-//! The scan's columns and predicate are rewritten to the file's schema, so that the source prunes row
-//! groups and pages as usual. Deleted rows are removed before the projection is computed.
+//! Reads one data file, or a byte range of it, row group by row group.
+//! The scan's columns and predicate are rewritten to the file's schema. Deleted rows, and those that
+//! the row filter drops, are removed before the columns are unpacked and the projection is computed.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
 
 use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
-use datafusion::arrow::compute::filter_record_batch;
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::datasource::listing::PartitionedFile;
-use datafusion::datasource::physical_plan::parquet::ParquetRowSelection;
-use datafusion::datasource::physical_plan::{
-    FileOpenFuture, FileOpener, FileScanConfigBuilder, FileSource, FileStream, FileStreamBuilder,
-    ParquetSource,
-};
-use datafusion::datasource::table_schema::TableSchema;
+use datafusion::datasource::physical_plan::parquet::{ParquetAccessPlan, RowGroupAccessPlanFilter};
+use datafusion::datasource::physical_plan::{FileOpenFuture, FileOpener};
 use datafusion::error::Result;
-use datafusion::execution::object_store::ObjectStoreUrl;
-use datafusion::parquet::arrow::RowNumber;
-use datafusion::parquet::arrow::arrow_reader::{RowSelection, RowSelector};
-use datafusion::parquet::file::metadata::ParquetMetaData;
+use datafusion::parquet::arrow::arrow_reader::{
+    ArrowReaderMetadata, ArrowReaderOptions, RowSelection,
+};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{Column, DynamicFilterTracking, lit};
-use datafusion::physical_expr::projection::{ProjectionExpr, ProjectionExprs, Projector};
+use datafusion::physical_expr::projection::Projector;
 use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
 use datafusion::physical_optimizer::pruning::FilePruner;
-use datafusion::physical_plan::metrics::{Count, ExecutionPlanMetricsSet, MetricValue};
+use datafusion::physical_plan::metrics::Count;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 
+use super::chunks::{FileColumns, GroupRows};
 use super::deletes::{Deletes, PendingDeletes};
 use super::mapping::FileMapping;
+use super::packed::PACKED_ROWS_MAX;
+use super::packed_rows::{PackedExpr, PackedRows};
 use super::plan::{LiveFile, damaged};
 use super::row_filter::RowFilter;
+use super::row_groups::Pruner;
 use super::source::IcebergSource;
 use super::storage::DataReader;
-use super::{lineage, statistics};
+use super::{POSITION_COLUMN, lineage, statistics, unused_name};
 
 /// What a `PartitionedFile` of the scan carries, in an `Arc`.
 pub(super) struct ScannedFile {
     pub data: LiveFile,
     pub deletes: PendingDeletes,
+    /// Whether its byte ranges stand for shares of its rows, and not for whole row groups. That spreads a cached file
+    /// evenly over the cores. The first range to be opened decides for all, so each row is read exactly once.
+    pub is_divided: OnceLock<bool>,
 }
 
 /// Opens the files of one partition.
 #[derive(Clone)]
 pub(super) struct Opener {
     source: Arc<IcebergSource>,
-    store_url: ObjectStoreUrl,
     /// The indexes of the scan's columns that the projection uses.
     needed: Arc<[usize]>,
     needed_schema: SchemaRef,
     projector: Projector,
+    row_filter: RowFilter,
 }
 
 impl FileOpener for Opener {
@@ -61,7 +63,7 @@ impl FileOpener for Opener {
 }
 
 impl Opener {
-    pub fn new(source: IcebergSource, store_url: ObjectStoreUrl) -> Result<Self> {
+    pub fn new(source: IcebergSource) -> Result<Self> {
         let needed = source.projection.column_indices();
         let needed_schema = Arc::new(source.columns.table_schema().project(&needed)?);
         let projection = source.projection.clone();
@@ -69,15 +71,18 @@ impl Opener {
             projection.try_map_exprs(|expr| reassign_expr_columns(expr, &needed_schema))?;
         let projector = projection.make_projector(&needed_schema)?;
         Ok(Self {
+            row_filter: RowFilter::new(source.predicate.as_ref(), &needed_schema)?,
             source: Arc::new(source),
-            store_url,
             needed: needed.into(),
             needed_schema,
             projector,
         })
     }
 
-    async fn read(self, part: PartitionedFile) -> Result<BoxStream<'static, Result<RecordBatch>>> {
+    async fn read(
+        mut self,
+        part: PartitionedFile,
+    ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
         let Some(file) = part.extension::<Arc<ScannedFile>>().cloned() else {
             return datafusion::common::internal_err!("{} is not a file of the scan", part.path());
         };
@@ -95,16 +100,52 @@ impl Opener {
             return Err(damaged(entry.file_path(), reason).into());
         }
         let deletes = file.deletes.load(&file.data).await?;
-        let parquet = self.parquet_source(&file, &deletes, &footer, &part)?;
-        let metrics =
-            PruningMetrics { file: parquet.metrics().clone(), scan: self.source.metrics.clone() };
-        let mut row_filter =
-            RowFilter::new(self.source.predicate.as_ref(), &self.needed_schema, rows as usize)?;
-        let batches = self.decode(parquet, part, rows as usize)?;
-        let batches = batches.map(move |batch| {
-            let _until_dropped = &metrics;
-            let rows = self.live_rows(&batch?, (!file.deletes.is_empty()).then_some(&deletes))?;
-            self.projector.project_batch(&row_filter.apply(rows)?)
+        let mapping = storage.mapping(&file.data, &footer)?;
+        let layout = self.layout(&file, &deletes, &mapping)?;
+        let options = ArrowReaderOptions::new().with_schema(mapping.schema.clone());
+        let mut columns = FileColumns {
+            reader: DataReader {
+                storage: storage.clone(),
+                path: part.path().clone(),
+                footer: footer.clone(),
+            },
+            metadata: ArrowReaderMetadata::try_new(footer, options)?,
+            roots: layout.roots,
+            has_positions: layout.has_positions,
+            batch_rows: self.source.batch_size.clamp(1, PACKED_ROWS_MAX),
+            cached_as: storage.table.file_identity(entry)?.filter(|_| self.source.uses_cache),
+            is_divided: false,
+            needs_authorisation: storage.table.has_vended_key(part.path()),
+        };
+        let mut groups = 0..columns.metadata.metadata().num_row_groups();
+        columns.is_divided = part.range() != (0, part.object_meta.size)
+            && *file.is_divided.get_or_init(|| groups.all(|group| columns.is_cached(group)));
+        let mut plan = self.assigned_rows(&part, &columns)?;
+        if plan.row_group_index_iter().next().is_none() {
+            return Ok(stream::empty().boxed());
+        }
+        let mut pruner = None;
+        if let Some(predicate) = &self.source.predicate {
+            let (predicate, metrics) = (self.rewrite(predicate, &mapping)?, &self.source.metrics);
+            let new = Pruner::new(predicate, &columns.metadata, part.path().as_ref(), metrics)?;
+            plan = pruner.insert(new).prune(plan);
+        }
+        self.row_filter.prepare(rows as usize);
+        let deletes = (!file.deletes.is_empty()).then_some(deletes);
+        let outputs = layout.outputs;
+        let open = OpenFile {
+            opener: self,
+            columns,
+            outputs,
+            deletes,
+            plan,
+            pruner,
+            group: None,
+            _file: file.clone(),
+        };
+        let batches = stream::try_unfold(Box::new(open), |mut open| async move {
+            let batch = open.next().await;
+            batch.map(|batch| batch.map(|batch| (batch, open)))
         });
         Ok(batches.boxed())
     }
@@ -124,32 +165,25 @@ impl Opener {
             .map_or(Ok(false), |mut pruner| pruner.should_prune())
     }
 
-    /// A source that yields the needed columns, and then those that `deletes` needs.
-    fn parquet_source(
+    fn layout(
         &self,
         file: &ScannedFile,
         deletes: &Deletes,
-        footer: &Arc<ParquetMetaData>,
-        part: &PartitionedFile,
-    ) -> Result<Arc<dyn FileSource>> {
-        let source = &self.source;
-        let mapping = source.storage.mapping(&file.data, footer)?;
-        let row_number = row_number_field(&mapping.schema);
-        let position: Arc<dyn PhysicalExpr> =
-            Arc::new(Column::new(row_number.name(), mapping.schema.fields().len()));
-        let mut needs_position = deletes.needs_positions();
+        mapping: &FileMapping<'_>,
+    ) -> Result<Layout> {
+        let (source, mut fields) = (&self.source, mapping.schema.fields().to_vec());
+        let (name, position_index) = (unused_name(&fields, POSITION_COLUMN), fields.len());
+        let position: Arc<dyn PhysicalExpr> = Arc::new(Column::new(&name, position_index));
+        fields.push(Arc::new(Field::new(name, DataType::Int64, false)));
         let mut columns = Vec::new();
         for &index in self.needed.iter() {
             columns.push(match source.fields.get(index) {
                 Some(field) => mapping.expression(field)?,
                 None if index == source.fields.len() => lit(file.data.entry.file_path()),
-                None => {
-                    needs_position = true;
-                    match (index - source.fields.len()).checked_sub(2) {
-                        Some(index) => lineage::expression(index, &file.data, &mapping, &position)?,
-                        None => position.clone(),
-                    }
-                }
+                None => match (index - source.fields.len()).checked_sub(2) {
+                    Some(index) => lineage::expression(index, &file.data, mapping, &position)?,
+                    None => position.clone(),
+                },
             });
         }
         for field in file.deletes.key_fields() {
@@ -157,31 +191,17 @@ impl Opener {
         }
         columns.extend(deletes.needs_positions().then_some(position));
 
-        let virtual_columns = Vec::from_iter(needs_position.then_some(row_number));
-        let schema =
-            TableSchema::builder(mapping.schema.clone()).with_virtual_columns(virtual_columns);
-        let reader = DataReader {
-            storage: source.storage.clone(),
-            path: part.path().clone(),
-            footer: footer.clone(),
-        };
-        let mut parquet =
-            ParquetSource::new(schema.build()).with_parquet_file_reader_factory(Arc::new(reader));
-        if let Some(predicate) = &source.predicate {
-            let is_float = |column: &Column| {
-                source.columns.table_schema().field(column.index()).data_type().is_floating()
-            };
-            parquet = parquet
-                .with_predicate(self.rewrite(predicate, &mapping)?)
-                // A Bloom filter tells -0 from 0, which SQL does not.
-                .with_bloom_filter_on_read(!collect_columns(predicate).iter().any(is_float));
-        }
-        let columns = columns.into_iter().enumerate();
-        let columns = columns.map(|(index, expr)| ProjectionExpr::new(expr, index.to_string()));
-        match parquet.try_pushdown_projection(&ProjectionExprs::new(columns))? {
-            Some(projected) => Ok(projected.with_batch_size(source.batch_size)),
-            None => datafusion::common::internal_err!("the Parquet source refused a projection"),
-        }
+        let used = columns.iter().flat_map(collect_columns).map(|column| column.index());
+        let mut roots = Vec::from_iter(used.collect::<BTreeSet<_>>());
+        let schema = Schema::new(fields).project(&roots)?;
+        let outputs = columns.into_iter().map(|expr| {
+            let place = |column: &Column| roots.partition_point(|&root| root < column.index());
+            let inputs = collect_columns(&expr).iter().map(place).collect();
+            PackedExpr::new(expr, &schema, inputs)
+        });
+        let outputs = outputs.collect::<Result<_>>()?;
+        let has_positions = roots.pop_if(|last| *last == position_index).is_some();
+        Ok(Layout { roots, has_positions, outputs })
     }
 
     fn rewrite(
@@ -199,77 +219,113 @@ impl Opener {
         rewritten.data()
     }
 
-    fn decode(
+    /// The rows of the file that `part` stands for.
+    fn assigned_rows(
         &self,
-        parquet: Arc<dyn FileSource>,
-        part: PartitionedFile,
-        rows: usize,
-    ) -> Result<FileStream> {
-        let mut part = part.with_arrow_schema(parquet.table_schema().file_schema().clone());
-        // The last range of a file takes all remaining row groups, because the manifest's size may be too small.
-        let stated_bytes = part.object_meta.size as i64;
-        if let Some(range) = part.range.as_mut().filter(|range| range.end >= stated_bytes) {
-            range.end = i64::MAX;
+        part: &PartitionedFile,
+        columns: &FileColumns,
+    ) -> Result<ParquetAccessPlan> {
+        let footer = columns.metadata.metadata();
+        let (groups, rows) = (footer.row_groups(), footer.file_metadata().num_rows() as usize);
+        let stated_bytes = part.object_meta.size;
+        let mut wanted = self.source.first_position.min(rows)..rows;
+        if columns.is_divided {
+            let row_at = |byte: u64| {
+                (u128::from(byte.min(stated_bytes)) * rows as u128 / u128::from(stated_bytes))
+                    as usize
+            };
+            wanted = row_at(part.range().0)..row_at(part.range().1);
         }
-        let skipped = self.source.first_position.min(rows);
-        if let Some(positions) = &self.source.positions {
+        let plan = if let Some(positions) = &self.source.positions {
             let ranges = positions.iter().map(|&at| at as usize..at as usize + 1);
             let ranges = ranges.take_while(|range| range.end <= rows);
             let selection = RowSelection::from_consecutive_ranges(ranges, rows);
-            part = part.with_extension(ParquetRowSelection::new(selection));
-        } else if skipped > 0 {
-            let selectors = vec![RowSelector::skip(skipped), RowSelector::select(rows - skipped)];
-            part = part.with_extension(ParquetRowSelection::new(RowSelection::from(selectors)));
-        }
-        let config = FileScanConfigBuilder::new(self.store_url.clone(), parquet.clone());
-        let config = config.with_file(part).build();
-        FileStreamBuilder::new(&config)
-            .with_partition(0)
-            .with_morselizer(parquet.create_morselizer(
-                self.source.storage.table.store(),
-                &config,
-                0,
-            )?)
-            .with_metrics(parquet.metrics())
-            .build()
-    }
-
-    fn live_rows(&self, batch: &RecordBatch, deletes: Option<&Deletes>) -> Result<RecordBatch> {
-        let (needed, for_deletes) = batch.columns().split_at(self.needed.len());
-        let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-        let mut rows = RecordBatch::try_new_with_options(
-            self.needed_schema.clone(),
-            needed.to_vec(),
-            &options,
-        )?;
-        if let Some(deletes) = deletes {
-            rows = filter_record_batch(&rows, &deletes.surviving(for_deletes, batch.num_rows())?)?;
-        }
-        Ok(rows)
-    }
-}
-
-/// Parquet's virtual column of row positions, under a name that the file does not use.
-fn row_number_field(schema: &Schema) -> Field {
-    let mut name = String::from("row_number");
-    while schema.fields().find(&name).is_some() {
-        name.push('_');
-    }
-    Field::new(name, DataType::Int64, false).with_extension_type(RowNumber)
-}
-
-/// Adds what the Parquet source of a file has pruned to `EXPLAIN ANALYZE`, once the file is done.
-struct PruningMetrics {
-    file: ExecutionPlanMetricsSet,
-    scan: ExecutionPlanMetricsSet,
-}
-
-impl Drop for PruningMetrics {
-    fn drop(&mut self) {
-        for metric in self.file.clone_inner().iter() {
-            if matches!(metric.value(), MetricValue::PruningMetrics { .. }) {
-                self.scan.register(metric.clone());
+            ParquetAccessPlan::try_new_from_overall_row_selection(selection, groups)?
+        } else if wanted.len() < rows {
+            let selection = RowSelection::from_consecutive_ranges(std::iter::once(wanted), rows);
+            ParquetAccessPlan::try_new_from_overall_row_selection(selection, groups)?
+        } else {
+            ParquetAccessPlan::new_all(groups.len())
+        };
+        let mut plan = RowGroupAccessPlanFilter::new(plan);
+        if let Some(mut range) = part.range.clone().filter(|_| !columns.is_divided) {
+            // The last range of a file takes all remaining row groups, because the manifest's size may be too small.
+            if range.end >= stated_bytes as i64 {
+                range.end = i64::MAX;
             }
+            plan.prune_by_range(groups, &range, Default::default());
         }
+        Ok(plan.build())
+    }
+}
+
+/// How the scan's columns are computed from those of one file. See [`FileColumns`] and [`OpenFile`].
+struct Layout {
+    roots: Vec<usize>,
+    has_positions: bool,
+    outputs: Vec<PackedExpr>,
+}
+
+struct OpenFile {
+    opener: Opener,
+    columns: FileColumns,
+    /// The needed columns, and then those that `deletes` needs.
+    outputs: Vec<PackedExpr>,
+    deletes: Option<Deletes>,
+    /// The row groups after `group`.
+    plan: ParquetAccessPlan,
+    pruner: Option<Pruner>,
+    group: Option<GroupRows>,
+    /// Keeps the delete files loaded that it shares with other files.
+    _file: Arc<ScannedFile>,
+}
+
+impl OpenFile {
+    async fn next(&mut self) -> Result<Option<RecordBatch>> {
+        loop {
+            if let Some(group) = &mut self.group
+                && let Some(rows) = group.next(&self.columns).await?
+            {
+                match self.project(rows)? {
+                    Some(batch) => return Ok(Some(batch)),
+                    // Cached rows never wait for I/O, so nothing else would let the thread go.
+                    None => tokio::task::consume_budget().await,
+                }
+                continue;
+            }
+            self.group = None;
+            if let Some(pruner) = &mut self.pruner {
+                pruner.update(&mut self.plan);
+            }
+            let Some(group) = self.plan.row_group_index_iter().next() else { return Ok(None) };
+            let access = self.plan.inner()[group].clone();
+            self.plan.skip(group);
+            if let Some(pruner) = &mut self.pruner
+                && !self.columns.is_cached(group)
+                && !pruner.passes_bloom_filters(&self.columns.reader, group).await
+            {
+                continue;
+            }
+            self.group = Some(self.columns.open(group, &access).await?);
+        }
+    }
+
+    /// `None` if no row is left.
+    fn project(&mut self, mut rows: PackedRows) -> Result<Option<RecordBatch>> {
+        let Opener { needed_schema, row_filter, projector, .. } = &mut self.opener;
+        let columns = self.outputs.iter().map(|output| output.evaluate(&mut rows));
+        rows.columns = columns.collect::<Result<_>>()?;
+        let for_deletes = rows.unpack_from(needed_schema.fields().len())?;
+        if let Some(deletes) = &self.deletes {
+            rows.retain(&deletes.surviving(&for_deletes, rows.count)?)?;
+        }
+        row_filter.apply(&mut rows)?;
+        if rows.count == 0 {
+            return Ok(None);
+        }
+        let options = RecordBatchOptions::new().with_row_count(Some(rows.count));
+        let columns = rows.unpack_from(0)?;
+        let batch = RecordBatch::try_new_with_options(needed_schema.clone(), columns, &options)?;
+        projector.project_batch(&batch).map(Some)
     }
 }

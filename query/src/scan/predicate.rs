@@ -10,6 +10,7 @@ use datafusion::logical_expr::{BinaryExpr, Expr, Like, Operator};
 use iceberg::spec::{NestedField, PrimitiveLiteral, PrimitiveType, Schema, Type};
 
 use super::schema::arrow_type;
+use super::time_ranges::{DerivedTime, nanoseconds};
 
 /// Longer `IN` lists cost more to test against each file than they save.
 const LIST_VALUES_MAX: usize = 1024;
@@ -207,9 +208,22 @@ fn test(field: &NestedField, test: Test) -> Option<Predicate> {
 }
 
 fn comparison(left: &Expr, operator: Operator, right: &Expr, schema: &Schema) -> Option<Predicate> {
-    let (field, Expr::Literal(scalar, _)) = (field(left, schema)?, right) else { return None };
-    let value = Value::of_scalar(scalar, &arrow_type(&field.field_type).ok()?)?;
-    let range = |from, to| test(field, Test::Range(from, to));
+    let Expr::Literal(scalar, _) = right else { return None };
+    if let Some(field) = field(left, schema) {
+        let value = Value::of_scalar(scalar, &arrow_type(&field.field_type).ok()?)?;
+        return ranges(operator, value, |from, to| test(field, Test::Range(from, to)));
+    }
+    let time = DerivedTime::of(left, schema)?;
+    let value = Value::Integer(nanoseconds(scalar)?);
+    ranges(operator, value, |from, to| test(time.field, time.source_range(from, to)))
+}
+
+/// A comparison with `value`, in terms of inclusive ranges.
+fn ranges(
+    operator: Operator,
+    value: Value<'static>,
+    range: impl Fn(Option<Value<'static>>, Option<Value<'static>>) -> Option<Predicate>,
+) -> Option<Predicate> {
     match operator {
         Operator::Eq => range(Some(value.clone()), Some(value)),
         Operator::Lt => range(None, Some(value.step(-1))),
@@ -238,7 +252,7 @@ fn prefix(like: &Like, schema: &Schema) -> Option<Predicate> {
 }
 
 /// The column or struct member whose unchanged value `expr` is.
-fn field<'a>(expr: &Expr, schema: &'a Schema) -> Option<&'a NestedField> {
+pub(super) fn field<'a>(expr: &Expr, schema: &'a Schema) -> Option<&'a NestedField> {
     match expr {
         Expr::Column(column) => schema.as_struct().field_by_name(&column.name).map(AsRef::as_ref),
         Expr::Cast(cast) => field(&cast.expr, schema).filter(|field| {

@@ -2,7 +2,7 @@
 //! ones by byte range, and pushes down projections, filters and the dynamic filters of joins.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use datafusion::catalog::Session;
 use datafusion::common::ScalarValue;
@@ -63,8 +63,8 @@ pub(super) fn execution_plan(
         let mut file = PartitionedFile::new("", task.data.entry.file_size_in_bytes().max(1));
         file.object_meta.location = scan.table.path(task.data.entry.file_path())?;
         let group = index % groups.len();
-        groups[group]
-            .push(file.with_extension(Arc::new(ScannedFile { data: task.data.clone(), deletes })));
+        let scanned = ScannedFile { data: task.data.clone(), deletes, is_divided: OnceLock::new() };
+        groups[group].push(file.with_extension(Arc::new(scanned)));
     }
 
     let fields = scan.schema.as_struct().fields();
@@ -77,6 +77,7 @@ pub(super) fn execution_plan(
         predicate: None,
         first_position: position.map_or(0, |column| first_position(column.name(), filters)),
         positions: scan.positions.clone(),
+        uses_cache: scan.files.is_none() && scan.positions.is_none() && !scan.has_row_ids(),
         batch_size: state.config().batch_size(),
         metrics: ExecutionPlanMetricsSet::new(),
     };
@@ -120,6 +121,8 @@ pub(super) struct IcebergSource {
     pub first_position: usize,
     /// If set, exactly the rows at these ascending positions are read.
     pub positions: Option<Arc<[u32]>>,
+    /// Compaction, paging, index builds and the search for rows to change bypass the column cache.
+    pub uses_cache: bool,
     pub batch_size: usize,
     pub metrics: ExecutionPlanMetricsSet,
 }
@@ -153,10 +156,10 @@ impl FileSource for IcebergSource {
     fn create_file_opener(
         &self,
         _: Arc<dyn ObjectStore>,
-        config: &FileScanConfig,
+        _: &FileScanConfig,
         _: usize,
     ) -> Result<Arc<dyn FileOpener>> {
-        Ok(Arc::new(Opener::new(self.clone(), config.object_store_url.clone())?))
+        Ok(Arc::new(Opener::new(self.clone())?))
     }
 
     fn table_schema(&self) -> &TableSchema {

@@ -1,7 +1,6 @@
 //! A scan's access to the files of its table. It refuses formats that are not supported, and counts
 //! what it reads as the query's progress.
 
-use std::fmt;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -9,8 +8,6 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use datafusion::arrow::array::ArrayRef;
 use datafusion::arrow::array::RecordBatchReader;
-use datafusion::datasource::listing::PartitionedFile;
-use datafusion::datasource::physical_plan::ParquetFileReaderFactory;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryPool, MemoryReservation};
 use datafusion::parquet::arrow::ProjectionMask;
@@ -21,7 +18,6 @@ use datafusion::parquet::arrow::async_reader::AsyncFileReader;
 use datafusion::parquet::errors::{ParquetError, Result as ParquetResult};
 use datafusion::parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
 use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
-use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use iceberg::spec::{DataContentType, DataFileFormat, MappedField, NestedFieldRef};
@@ -161,24 +157,6 @@ pub(super) struct DataReader {
     pub storage: Arc<Storage>,
     pub path: Path,
     pub footer: Arc<ParquetMetaData>,
-}
-
-impl fmt::Debug for DataReader {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "DataReader({})", self.path)
-    }
-}
-
-impl ParquetFileReaderFactory for DataReader {
-    fn create_reader(
-        &self,
-        _: usize,
-        _: PartitionedFile,
-        _: Option<usize>,
-        _: &ExecutionPlanMetricsSet,
-    ) -> Result<Box<dyn AsyncFileReader + Send>> {
-        Ok(Box::new(self.clone()))
-    }
 }
 
 impl AsyncFileReader for DataReader {

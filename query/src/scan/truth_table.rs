@@ -6,7 +6,7 @@ use std::sync::Arc;
 use datafusion::arrow::array::{AsArray, Int64Array, RecordBatch};
 use datafusion::arrow::buffer::BooleanBuffer;
 use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, Int64Type, Schema};
+use datafusion::arrow::datatypes::{DataType, Int32Type, Int64Type, Schema};
 use datafusion::common::ScalarValue;
 use datafusion::error::Result;
 use datafusion::logical_expr::Operator;
@@ -15,6 +15,8 @@ use datafusion::physical_expr::expressions::{
 };
 use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
 use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
+
+use super::packed::test_each;
 
 /// A larger table would not stay in the processor's cache.
 const VALUES_MAX: usize = 1 << 18;
@@ -49,16 +51,19 @@ impl TruthTable {
 
     /// The rows that pass. A null fails the comparison with the bounds.
     pub fn evaluate(&self, rows: &RecordBatch) -> Result<BooleanBuffer> {
-        let column = cast(rows.column(self.column), &DataType::Int64)?;
-        let outside = self.passes.len() as u64 - 1;
-        let bit = |value: &i64| {
-            let index = value.wrapping_sub(self.first).cast_unsigned().min(outside);
-            u64::from(self.passes[index as usize])
+        let column = rows.column(self.column);
+        let (first, table) = (self.first, &self.passes[..]);
+        let outside = table.len() as u64 - 1;
+        let test = move |value: i64| {
+            table[value.wrapping_sub(first).cast_unsigned().min(outside) as usize]
         };
-        let words = column.as_primitive::<Int64Type>().values().chunks(64).map(|values| {
-            values.iter().rev().fold(0_u64, |word, value| word * 2 + bit(value)).to_le()
-        });
-        let passes = BooleanBuffer::new(words.collect::<Vec<u64>>().into(), 0, column.len());
+        let passes = match column.as_primitive_opt::<Int32Type>() {
+            Some(values) => test_each(values.values(), |value: i32| test(value.into())),
+            None => test_each(
+                cast(column, &DataType::Int64)?.as_primitive::<Int64Type>().values(),
+                test,
+            ),
+        };
         Ok(match column.nulls() {
             Some(valid) => &passes & valid.inner(),
             None => passes,

@@ -128,6 +128,7 @@ listen = "127.0.0.1:{sql_port}"
 table_ttl = "0s"
 memory_bytes = {all_queries}
 query_memory_bytes = {one_query}
+column_cache_bytes = {columns}
 manifest_cache_bytes = {small}
 footer_cache_bytes = {small}
 
@@ -152,9 +153,10 @@ write_allocate = "all"
 "#,
         admin_port = port + ADMIN_OFFSET,
         sql_port = port + SQL_OFFSET,
-        all_queries = percent(40),
+        all_queries = percent(36),
         one_query = percent(30),
-        data = percent(25),
+        columns = percent(10),
+        data = percent(19),
         search = percent(12),
         medium = percent(5),
         small = percent(2),

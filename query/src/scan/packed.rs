@@ -1,0 +1,242 @@
+//! One batch of one column, in the form that the column cache holds. Arrow takes 16 bytes for each decimal and string,
+//! so integers, dates and decimals are stored as narrow offsets from their minimum, and repeated strings as codes.
+//! Rows can be selected in that form, so only those that pass a scan's filters are widened. The bytes of strings, and
+//! all other types, are shared with the query without a copy.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{
+    Array, ArrayRef, ArrowNativeTypeOp, ArrowNumericType, ArrowPrimitiveType, AsArray,
+    PrimitiveArray, StringViewArray, UInt8Array, UInt16Array, UInt32Array,
+};
+use datafusion::arrow::buffer::{BooleanBuffer, Buffer, NullBuffer};
+use datafusion::arrow::compute::{FilterPredicate, max, min, take};
+use datafusion::arrow::datatypes::{
+    ArrowNativeType, DataType, Date32Type, Decimal128Type, Int32Type, Int64Type, TimeUnit,
+    TimestampMicrosecondType, UInt8Type, UInt16Type, UInt32Type,
+};
+use datafusion::error::Result;
+use nilas_base::HashMap;
+
+/// Codes have at most 16 bits.
+pub(super) const PACKED_ROWS_MAX: usize = 1 << 16;
+/// The reference counts and headers that Arrow does not report.
+const OVERHEAD_BYTES: usize = 256;
+/// Stands for null among string views. No string is this long.
+const NULL_VIEW: u128 = u128::MAX;
+
+type Widen = Arc<dyn Fn(&dyn Array) -> ArrayRef + Send + Sync>;
+
+/// What the elements of [`Packed::array`] are.
+#[derive(Clone)]
+enum Encoding {
+    Values,
+    Offsets(Widen),
+    /// Indexes into these values, one of which may be null.
+    Codes(ArrayRef),
+}
+
+/// Clones share their memory.
+#[derive(Clone)]
+pub(super) struct Packed {
+    /// One element for each row.
+    array: ArrayRef,
+    encoding: Encoding,
+}
+
+impl Packed {
+    /// The values as they are.
+    pub fn plain(array: ArrayRef) -> Self {
+        Self { array, encoding: Encoding::Values }
+    }
+
+    /// A compact copy. It shares no buffer with `array`, whose buffers are charged to a query and may be whole pages.
+    pub fn copy_of(array: &dyn Array) -> Result<Self> {
+        assert!(array.len() <= PACKED_ROWS_MAX);
+        let narrowed = match array.data_type() {
+            DataType::Utf8View => return pack_strings(array.as_string_view()),
+            DataType::Int32 => narrow::<Int32Type>(array),
+            DataType::Int64 => narrow::<Int64Type>(array),
+            DataType::Date32 => narrow::<Date32Type>(array),
+            DataType::Decimal128(..) => narrow::<Decimal128Type>(array),
+            DataType::Timestamp(TimeUnit::Microsecond, _) => {
+                narrow::<TimestampMicrosecondType>(array)
+            }
+            _ => None,
+        };
+        if let Some(narrowed) = narrowed {
+            return Ok(narrowed);
+        }
+        let mut copy = take(array, &UInt32Array::from_iter_values(0..array.len() as u32), None)?;
+        copy.shrink_to_fit();
+        Ok(Self::plain(copy))
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        let dictionary_bytes = match &self.encoding {
+            Encoding::Codes(values) => values.get_array_memory_size(),
+            _ => 0,
+        };
+        OVERHEAD_BYTES + self.array.get_array_memory_size() + dictionary_bytes
+    }
+
+    pub fn slice(&self, offset: usize, rows: usize) -> Self {
+        if rows == self.array.len() {
+            return self.clone();
+        }
+        Self { array: self.array.slice(offset, rows), encoding: self.encoding.clone() }
+    }
+
+    pub fn retain(&mut self, rows: &FilterPredicate) -> Result<()> {
+        self.array = rows.filter(&self.array)?;
+        Ok(())
+    }
+
+    /// The values, which are kept for the next call.
+    pub fn unpack(&mut self) -> Result<ArrayRef> {
+        match &self.encoding {
+            Encoding::Values => {}
+            Encoding::Offsets(widen) => *self = Self::plain(widen(&self.array)),
+            Encoding::Codes(values) => *self = Self::plain(take(values, &self.array, None)?),
+        }
+        Ok(self.array.clone())
+    }
+
+    /// The rows whose value passes `test`, if there are so few distinct values that it pays to test each only once.
+    pub fn test_distinct(
+        &self,
+        test: impl FnOnce(ArrayRef) -> Result<BooleanBuffer>,
+    ) -> Result<Option<BooleanBuffer>> {
+        let (Encoding::Codes(values), Some(codes)) =
+            (&self.encoding, self.array.as_primitive_opt::<UInt8Type>())
+        else {
+            return Ok(None);
+        };
+        let mut passes = [false; 256];
+        test(values.clone())?.set_indices().for_each(|code| passes[code] = true);
+        Ok(Some(test_each(codes.values(), |code: u8| passes[usize::from(code)])))
+    }
+}
+
+/// One bit for each value, computed without a branch.
+pub(super) fn test_each<T: Copy>(values: &[T], test: impl Fn(T) -> bool) -> BooleanBuffer {
+    let byte =
+        |values: &[T]| values.iter().rev().fold(0_u8, |byte, &it| byte * 2 + u8::from(test(it)));
+    // With a fixed length, the compiler unrolls the loop.
+    let (eights, rest) = values.as_chunks::<8>();
+    let mut bytes = Vec::with_capacity(eights.len() + 1);
+    bytes.extend(eights.iter().map(|eight| byte(eight)));
+    bytes.push(byte(rest));
+    BooleanBuffer::new(Buffer::from_slice_ref(&bytes), 0, values.len())
+}
+
+/// `None` if the values are too far apart for a narrower type.
+fn narrow<T: ArrowNumericType>(array: &dyn Array) -> Option<Packed> {
+    let array = array.as_primitive::<T>();
+    let least = min(array).unwrap_or_default();
+    let span = max(array).unwrap_or_default().sub_checked(least).ok()?.to_usize()?;
+    match span {
+        0..=0xff => Some(offsets::<T, UInt8Type>(array, least, span)),
+        0x100..=0xffff => Some(offsets::<T, UInt16Type>(array, least, span)),
+        0x1_0000..=0xffff_ffff if size_of::<T::Native>() > size_of::<u32>() => {
+            Some(offsets::<T, UInt32Type>(array, least, span))
+        }
+        _ => None,
+    }
+}
+
+fn offsets<T: ArrowPrimitiveType, Narrow: ArrowPrimitiveType>(
+    array: &PrimitiveArray<T>,
+    least: T::Native,
+    span: usize,
+) -> Packed {
+    // The slot of a null can hold any number.
+    let offset = |value: &T::Native| {
+        Narrow::Native::usize_as(value.sub_wrapping(least).as_usize().min(span))
+    };
+    let offsets: Vec<Narrow::Native> = array.values().iter().map(offset).collect();
+    let nulls = array.nulls().filter(|nulls| nulls.null_count() > 0).map(|nulls| {
+        let bits = Buffer::from_slice_ref(nulls.inner().sliced().as_slice());
+        NullBuffer::new(BooleanBuffer::new(bits, 0, nulls.len()))
+    });
+    let data_type = array.data_type().clone();
+    let widen = move |offsets: &dyn Array| -> ArrayRef {
+        let value =
+            move |it: Narrow::Native| least.add_wrapping(T::Native::usize_as(it.as_usize()));
+        let values = offsets.as_primitive::<Narrow>().unary::<_, T>(value);
+        Arc::new(values.with_data_type(data_type.clone()))
+    };
+    Packed {
+        array: Arc::new(PrimitiveArray::<Narrow>::new(offsets.into(), nulls)),
+        encoding: Encoding::Offsets(Arc::new(widen)),
+    }
+}
+
+/// Compares views, not bytes. That finds all repeats among short strings and among those from a Parquet dictionary.
+fn pack_strings(strings: &StringViewArray) -> Result<Packed> {
+    let mut known = HashMap::<u128, u16>::default();
+    let mut first_rows = Vec::new();
+    let codes = strings.views().iter().enumerate().map(|(row, &view)| {
+        *known.entry(if strings.is_null(row) { NULL_VIEW } else { view }).or_insert_with(|| {
+            first_rows.push(row as u32);
+            (first_rows.len() - 1) as u16
+        })
+    });
+    let codes: Vec<u16> = codes.collect();
+    let values = take(strings, &UInt32Array::from(first_rows), None)?;
+    let values: ArrayRef = Arc::new(values.as_string_view().gc());
+    let array: ArrayRef = match values.len() {
+        distinct if distinct == strings.len() => return Ok(Packed::plain(values)),
+        0..=256 => Arc::new(UInt8Array::from_iter_values(codes.iter().map(|&code| code as u8))),
+        _ => Arc::new(UInt16Array::from(codes)),
+    };
+    Ok(Packed { array, encoding: Encoding::Codes(values) })
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::arrow::array::{BooleanArray, Int64Array};
+    use datafusion::arrow::compute::{FilterBuilder, cast, is_null};
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn selected_rows_unpack_to_their_values(
+            rows in vec((proptest::option::weighted(0.9, any::<i64>()), any::<bool>()), 1..400),
+            shift in 0..64_u32,
+            base in prop::sample::select(vec![0, -1000, i64::from(i32::MAX), i64::MAX]),
+            data_type in prop::sample::select(vec![
+                DataType::Int32,
+                DataType::Int64,
+                DataType::Float64,
+                DataType::Decimal128(30, 1),
+                DataType::Timestamp(TimeUnit::Microsecond, None),
+                DataType::Utf8View,
+            ]),
+        ) {
+            let numbers: Int64Array =
+                rows.iter().map(|row| row.0.map(|it| base.saturating_add(it >> shift))).collect();
+            let values = cast(&numbers, &data_type).unwrap();
+            let kept = BooleanArray::from(rows[1..].iter().map(|row| row.1).collect::<Vec<_>>());
+            let filter = FilterBuilder::new(&kept).build();
+            let expected = filter.filter(&values.slice(1, kept.len())).unwrap();
+            let mut packed = Packed::copy_of(&values).unwrap().slice(1, kept.len());
+            packed.retain(&filter).unwrap();
+            let nulls = |array: ArrayRef| is_null(&array).unwrap().values().clone();
+            if let Some(found) = packed.test_distinct(|array| Ok(nulls(array))).unwrap() {
+                prop_assert_eq!(found, nulls(expected.clone()));
+            }
+            prop_assert_eq!(packed.unpack().unwrap().to_data(), expected.to_data());
+        }
+    }
+
+    #[test]
+    fn a_copy_holds_a_repeated_string_once_and_nothing_else_of_its_page() {
+        let page = StringViewArray::from_iter_values(["a".repeat(10_000), "b".repeat(1 << 20)]);
+        let rows = take(&page, &UInt32Array::from(vec![0; 8192]), None).unwrap();
+        assert!((18_192..20_000).contains(&Packed::copy_of(&rows).unwrap().memory_bytes()));
+    }
+}
