@@ -77,12 +77,14 @@ def test_the_launcher_builds_only_the_binaries_that_are_not_named(tmp_path):
 @pytest.mark.long
 @pytest.mark.timeout(1800)
 def test_every_part_is_measured_and_recorded(tmp_path):
-    aims, figures, rows = measure(tmp_path, "--rounds=2", "--queries", "1", "13", "--peers", "duckdb", "duckdb-uncached")
+    aims, figures, rows = measure(tmp_path, "--rounds=2", "--queries", "1", "13", "--peers", "duckdb", "duckdb-uncached", "duckdb-native")
     assert aims == {
-        "tpcds/time-vs-duckdb": 0.8,
+        "tpcds-first/time-vs-column-off": 1,
+        "tpcds/time-vs-duckdb": 0.7,
         "tpcds/worst-query-vs-duckdb": 1.5,
         "tpcds/memory-vs-duckdb": 2,
-        "tpch/time-vs-duckdb": 0.8,
+        "tpch-first/time-vs-column-off": 1,
+        "tpch/time-vs-duckdb": 0.7,
         "tpch/worst-query-vs-duckdb": 1.5,
         "tpch/memory-vs-duckdb": 2,
         "point/time-vs-duckdb": 0.5,
@@ -92,7 +94,8 @@ def test_every_part_is_measured_and_recorded(tmp_path):
     }
     assert all(value > 0 for value in figures.values())
     assert {"short/time-vs-duckdb-uncached", "caches-short/table-off-vs-default", "caches-point/file-on-ms"} < set(figures)
-    assert {len(row["seconds_by_round"].split()) for row in rows} == {2}
+    assert {"tpch/time-vs-duckdb-native", "tpch-first/time-vs-duckdb"} < set(figures)
+    assert {len(row["seconds_by_round"].split()) for row in rows if not row["part"].endswith("-first")} == {2}
 
 
 @pytest.mark.long

@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import random
+import secrets
 from collections.abc import Iterator, Mapping, Sequence
 
 import duckdb
@@ -14,7 +15,7 @@ from .. import oracle, raw_commits, trino
 from . import lake, sides
 from .report import Report
 from .rounds import Case, Run, measure
-from .sides import DUCKDB, DUCKDB_UNCACHED, NILAS, TRINO, Side
+from .sides import DUCKDB, DUCKDB_NATIVE, DUCKDB_UNCACHED, NILAS, TRINO, Side
 from .stack import Stack
 
 SHORT_SCALE = 0.01
@@ -27,6 +28,8 @@ DELETE_KEY = ["l_orderkey", "l_linenumber"]
 SCAN = """SELECT count(*), sum(l_quantity), sum(l_extendedprice), sum(l_discount), sum(l_tax), max(l_shipdate), max(l_shipmode)
     FROM lineitem"""
 NO_MANIFESTS = {"query.manifest_cache_bytes": "0B"}
+NO_COLUMNS = {"query.column_cache_bytes": "0B"}
+COLUMN_OFF = "column-off"
 FILES = {"query.file_cache_bytes": "256MiB"}
 DEFAULT = "default"
 CACHE_SETTINGS: dict[str, Mapping[str, object]] = {
@@ -34,6 +37,7 @@ CACHE_SETTINGS: dict[str, Mapping[str, object]] = {
     "table-off": {"query.table_cache_entries": 0},
     "manifest-off": NO_MANIFESTS,
     "footer-off": {"query.footer_cache_bytes": "0B"},
+    COLUMN_OFF: NO_COLUMNS,
     "file-on": FILES,
     # The manifest cache hides the file cache, which holds the same files unparsed.
     "manifest-off-file-on": NO_MANIFESTS | FILES,
@@ -41,20 +45,33 @@ CACHE_SETTINGS: dict[str, Mapping[str, object]] = {
 
 
 def tpch(stack: Stack, report: Report) -> None:
-    _benchmark(stack, report, "tpch", stack.tpch(stack.options.scale))
+    compare(stack, report, "tpch", stack.tpch(stack.options.scale), _texts(stack, "tpch"))
 
 
 def tpcds(stack: Stack, report: Report) -> None:
-    _benchmark(stack, report, "tpcds", stack.tpcds)
+    compare(stack, report, "tpcds", stack.tpcds, _texts(stack, "tpcds"))
 
 
-def _benchmark(stack: Stack, report: Report, part: str, namespace: str) -> None:
-    with engines(stack, [DUCKDB, DUCKDB_UNCACHED]) as running:
-        times = measure(part, _cases(stack, running, namespace, part), stack.options.rounds)
-        peaks = {name: side.peak_bytes() for name, side in running.items()}
-    report.add_times(part, times, {DUCKDB: 0.8})
+def compare(
+    stack: Stack, report: Report, part: str, namespace: str, texts: Mapping[str, str], *, aims: tuple[float, float] = (0.7, 1.5)
+) -> None:
+    """Times the first pass of new processes on a warm node, and then warm passes. `aims` bound the total and the worst query."""
+
+    def cases(running: Mapping[str, Side]) -> dict[str, Case]:
+        return {name: Case(_runs(running, text, namespace)) for name, text in texts.items()}
+
+    stack.warm_node(namespace)
+    with engines(stack, [DUCKDB, DUCKDB_UNCACHED, DUCKDB_NATIVE]) as running:
+        with stack.query_process(NO_COLUMNS) as uncached:
+            new = {name: side for name, side in running.items() if name in (NILAS, DUCKDB)}
+            first = measure(f"{part}-first", cases({**new, COLUMN_OFF: sides.Nilas(uncached)}), rounds=1, warm_up=0)
+        times = measure(part, cases(running), stack.options.rounds)
+        # The peak of DuckDB on its own tables is that of copying them.
+        peaks = {name: side.peak_bytes() for name, side in running.items() if name != DUCKDB_NATIVE}
+    report.add_times(f"{part}-first", first, {COLUMN_OFF: 1})
+    report.add_times(part, times, {DUCKDB: aims[0]})
     if DUCKDB in times.sides:
-        report.add(f"{part}/worst-query-vs-{DUCKDB}", times.worst_ratio(NILAS, DUCKDB), 1.5)
+        report.add(f"{part}/worst-query-vs-{DUCKDB}", times.worst_ratio(NILAS, DUCKDB), aims[1])
     for name, peak in peaks.items():
         report.add(f"{part}/{name}-peak-MiB", peak / (1 << 20))
         if name != NILAS:
@@ -88,7 +105,8 @@ def deletes(stack: Stack, report: Report) -> None:
         for side, join in {"with": f"ANTI JOIN deleted USING ({', '.join(DELETE_KEY)})", "without": ""}.items():
             connection.execute(f"CREATE OR REPLACE VIEW lineitem AS FROM written {join}")
             expected[side] = oracle.rows_of(connection.execute(SCAN).to_arrow_table())
-    with stack.query_process() as process:
+    # The target compares with a scan of Parquet.
+    with stack.query_process(NO_COLUMNS) as process:
         runs = {side: functools.partial(sides.Nilas(process).run, SCAN, each) for side, each in namespaces.items()}
         times = measure("deletes", {"scan": Case(runs, expected)}, stack.options.rounds)
     report.add_times("deletes", times, {"without": 3})
@@ -127,15 +145,20 @@ def engines(stack: Stack, peers: Sequence[str]) -> Iterator[dict[str, Side]]:
                 servers = trino.Trino(stack.folder / "trino", trino.seaweed_catalog(seaweed, node), full_speed=True)
                 running[name] = sides.Trino(processes.enter_context(servers))
             else:
-                running[name] = processes.enter_context(sides.duckdb(seaweed, node, caches_files=name == DUCKDB))
+                database = stack.folder / f"{secrets.token_hex(4)}.duckdb" if name == DUCKDB_NATIVE else None
+                running[name] = processes.enter_context(sides.duckdb(seaweed, node, caches_files=name == DUCKDB, database=database))
         yield running
 
 
-def _cases(stack: Stack, running: Mapping[str, Side], namespace: str, benchmark: str = "tpch") -> dict[str, Case]:
-    texts = {number: text for number, text in lake.queries(benchmark).items() if number in stack.options.queries}
+def _cases(stack: Stack, running: Mapping[str, Side], namespace: str) -> dict[str, Case]:
+    return {name: Case(_runs(running, text, namespace)) for name, text in _texts(stack, "tpch").items()}
+
+
+def _texts(stack: Stack, benchmark: str) -> dict[str, str]:
+    texts = {f"q{number:02}": text for number, text in lake.queries(benchmark).items() if number in stack.options.queries}
     if not texts:
         raise ValueError(f"--queries selects no query of {benchmark}; leave out its parts with --only")
-    return {f"q{number:02}": Case(_runs(running, text, namespace)) for number, text in texts.items()}
+    return texts
 
 
 def _point_cases(stack: Stack, running: Mapping[str, Side]) -> dict[str, Case]:

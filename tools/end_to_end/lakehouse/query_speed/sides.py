@@ -1,6 +1,7 @@
 """The engines. Each runs a statement and returns its rows, with the seconds until the client had all of them."""
 
 import contextlib
+import pathlib
 import pickle
 import subprocess
 import sys
@@ -23,10 +24,12 @@ from .worker import memory_bytes
 NILAS = "nilas"
 # With all its caches. A warm query reads nothing from the node.
 DUCKDB = "duckdb"
-# Without its cache of file contents, so that it reads from the node as `nilas-query` does.
+# Without its cache of file contents, so that it reads from the node every time.
 DUCKDB_UNCACHED = "duckdb-uncached"
+# On copies of the tables in its own format, which shows what Iceberg and Parquet cost.
+DUCKDB_NATIVE = "duckdb-native"
 TRINO = "trino"
-PEERS = (DUCKDB, DUCKDB_UNCACHED, TRINO)
+PEERS = (DUCKDB, DUCKDB_UNCACHED, DUCKDB_NATIVE, TRINO)
 
 Timed = tuple[float, Sequence[Row]]
 
@@ -81,11 +84,12 @@ class DuckDB:
 
 
 @contextlib.contextmanager
-def duckdb(seaweed: Seaweed, node: Endpoint, *, caches_files: bool) -> Iterator[DuckDB]:
+def duckdb(seaweed: Seaweed, node: Endpoint, *, caches_files: bool, database: pathlib.Path | None = None) -> Iterator[DuckDB]:
+    """With a `database`, it copies each namespace into that file before the first statement."""
     catalog = types.SimpleNamespace(catalog_url=seaweed.catalog_url, endpoint=seaweed.endpoint)
     command, pipe = [sys.executable, "-m", "lakehouse.query_speed.worker"], subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, cwd=engine.FOLDER, env=quiet_environment()) as process:
-        yield DuckDB(process, {"catalog": catalog, "node": node, "caches_files": caches_files})
+        yield DuckDB(process, {"catalog": catalog, "node": node, "caches_files": caches_files, "database": database})
 
 
 class Trino:

@@ -7,7 +7,7 @@ import secrets
 from collections.abc import Sequence
 from typing import Any, Self
 
-from .. import tables
+from .. import handmade, tables
 from ..node import Node
 from ..query import QUERY, QueryProcess, Settings, catalog_item
 from ..seaweed import Seaweed
@@ -70,6 +70,14 @@ class Stack:
         namespace = self.namespace("point")
         lake.load_events(self.catalog, f"{namespace}.events", lake.manifest_count(self.options.scale))
         return namespace
+
+    def warm_node(self, namespace: str) -> None:
+        """Reads all data files through the node, so that the first engine to run does not pay for the misses."""
+        s3 = self.node.endpoint.boto3()
+        for identifier in self.catalog.list_tables(namespace):
+            for task in self.catalog.load_table(identifier).scan().plan_files():
+                bucket, key = handmade.place(task.file.file_path)
+                s3.get_object(Bucket=bucket, Key=key)["Body"].read()
 
     def query_process(self, keys: Settings | None = None) -> QueryProcess:
         """A new `nilas-query` on the node, with default settings except for `keys`."""

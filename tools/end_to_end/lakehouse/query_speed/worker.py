@@ -16,6 +16,8 @@ from .. import engine
 
 # As long as `query.table_ttl` by default.
 ATTACH_OPTIONS = ["MAX_TABLE_STALENESS '30 seconds'"]
+# The defaults of `query.memory_bytes` and `query.column_cache_bytes` together.
+MEMORY_LIMIT = "3GiB"
 
 
 def cores() -> int:
@@ -40,12 +42,24 @@ def _send(message: Any) -> None:
     sys.stdout.buffer.flush()
 
 
+def _copy(connection: Any, namespace: str, database: pathlib.Path) -> None:
+    """Copies the tables of the selected namespace into `database`, and selects the copies."""
+    names = connection.execute("SHOW TABLES").fetchall()
+    connection.execute(f"ATTACH IF NOT EXISTS '{database}' AS own")
+    connection.execute(f"CREATE SCHEMA IF NOT EXISTS own.{namespace}")
+    for (name,) in names:
+        connection.execute(f'CREATE TABLE IF NOT EXISTS own.{namespace}."{name}" AS FROM lake.{namespace}."{name}"')
+    connection.execute("CHECKPOINT own")
+    connection.execute(f"USE own.{namespace}")
+
+
 def main() -> None:
     job = _receive()
     interpreter_bytes = memory_bytes(os.getpid(), "VmRSS")
     connection = engine.attach_duckdb(job["catalog"], job["node"], ATTACH_OPTIONS)
     settings = {
         "threads": cores(),
+        "memory_limit": MEMORY_LIMIT,
         # As in `nilas-query`, so that the results are equal.
         "integer_division": True,
         "enable_progress_bar": False,
@@ -62,6 +76,8 @@ def main() -> None:
     for text, namespace in iter(_receive, None):
         if namespace != selected:
             connection.execute(f"USE lake.{namespace}")
+            if job["database"]:
+                _copy(connection, namespace, job["database"])
             selected = namespace
         began = time.perf_counter()
         rows = connection.execute(text).to_arrow_table()
