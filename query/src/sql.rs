@@ -1,7 +1,7 @@
 //! Runs one SQL statement. DataFusion plans and executes queries; this module resolves their tables, refuses
 //! what DataFusion would ignore, and turns each write into one query whose rows go to `write`.
 //! A statement passes through `tokens`, `parse` and `rewrite` (text to syntax tree), `names`, `spelling` and
-//! `planner` (to a logical plan), then `lateral`, `subqueries`, `conversions`, `duplicates`, `comparisons`,
+//! `planner` (to a logical plan), then `decorrelate`, `conversions`, `duplicates`, `comparisons`,
 //! `overflow`, `frames`, `optimize` and `run` (to rows).
 
 mod alter;
@@ -21,6 +21,7 @@ mod create;
 mod create_as;
 mod day_counts;
 mod decimals;
+mod decorrelate;
 mod duplicates;
 mod expressions;
 mod files;
@@ -40,7 +41,6 @@ mod json;
 mod kernel;
 mod labels;
 mod large_values;
-mod lateral;
 mod materialized;
 mod names;
 mod nans;

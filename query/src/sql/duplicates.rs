@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{Column, NullEquality, not_impl_err};
+use datafusion::common::{Column, NullEquality};
 use datafusion::error::Result;
 use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::{
@@ -45,11 +45,6 @@ fn number_copies(
     keys: Vec<Expr>,
     name: &str,
 ) -> Result<(Arc<LogicalPlan>, Expr)> {
-    if !rows.all_out_ref_exprs().is_empty() {
-        return not_impl_err!(
-            "INTERSECT ALL and EXCEPT ALL are not supported in a correlated subquery; use a join"
-        );
-    }
     let number = row_number().partition_by(keys).build()?.alias(name);
     let numbered = LogicalPlanBuilder::new_from_arc(rows).window([number])?.build()?;
     Ok((Arc::new(numbered), Expr::Column(Column::new_unqualified(name))))

@@ -19,8 +19,8 @@ use futures::{FutureExt, StreamExt, stream};
 use super::optimize::{self, Optimized, Reuse};
 use super::planner::plan_error;
 use super::{
-    checked_calls, comparisons, conversions, duplicates, frames, large_values, lateral, overflow,
-    subqueries,
+    checked_calls, comparisons, conversions, decorrelate, duplicates, frames, large_values,
+    overflow,
 };
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::service::limit_batches;
@@ -39,8 +39,7 @@ const RELEASE_PAUSES_MAX: usize = 400;
 /// The plan with its final types.
 pub fn analyze(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
     let options = state.config_options();
-    lateral::apply(plan)
-        .and_then(subqueries::apply)
+    decorrelate::apply(plan)
         .and_then(conversions::apply)
         .and_then(|plan| state.analyzer().execute_and_check(plan, options, |_, _| {}))
         .and_then(duplicates::apply)

@@ -1,48 +1,24 @@
-//! A join with the `UNNEST` of a column. DataFusion plans it as a correlated subquery over one empty row, which it
-//! cannot run. This pass, which comes first, puts the join's left side in the place of that row.
+//! A join with the `UNNEST` of a column. DataFusion plans it as a lateral subquery over one empty row. Putting the
+//! join's left side in the place of that row needs no domain, so the rows stream and no list is hashed.
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
-use datafusion::common::{Column, DFSchema, NullHandling, not_impl_err};
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{Column, DFSchema, NullHandling};
 use datafusion::error::Result;
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{
     Expr, Filter, Join, JoinType, LogicalPlan, LogicalPlanBuilder, Projection, lit,
 };
 
-/// Rewrites a plan and its subqueries.
-pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let rewritten = plan.transform_up_with_subqueries(|plan| {
-        let unnested = match &plan {
-            LogicalPlan::Join(join) if is_lateral(&join.right) => unnest_join(join)?,
-            _ => None,
-        };
-        Ok(unnested.map_or(Transformed::no(plan), Transformed::yes))
-    })?;
-    rewritten.data.apply_with_subqueries(|plan| match plan {
-        LogicalPlan::Unnest(unnest) if unnest.input.contains_outer_reference() => not_impl_err!(
-            "UNNEST of another table's column is not supported here; \
-             write FROM t CROSS JOIN UNNEST(t.list), or LEFT JOIN UNNEST(t.list) ON true"
-        ),
-        _ => Ok(TreeNodeRecursion::Continue),
-    })?;
-    Ok(rewritten.data)
-}
-
-fn is_lateral(plan: &LogicalPlan) -> bool {
-    match plan {
-        LogicalPlan::SubqueryAlias(alias) => is_lateral(&alias.input),
-        other => matches!(other, LogicalPlan::Subquery(_)),
-    }
-}
+use crate::sql::subqueries::has_subquery;
 
 fn has_unnest(plan: &LogicalPlan) -> Result<bool> {
     plan.exists(|node| Ok(matches!(node, LogicalPlan::Unnest(_))))
 }
 
 /// `None` if the join has another form.
-fn unnest_join(join: &Join) -> Result<Option<LogicalPlan>> {
+pub fn unnest_join(join: &Join) -> Result<Option<LogicalPlan>> {
     let keys = join.on.iter().map(|(left, right)| left.clone().eq(right.clone()));
     let condition = conjunction(keys.chain(join.filter.clone())).filter(|it| *it != lit(true));
     let is_outer = match join.join_type {
@@ -50,7 +26,7 @@ fn unnest_join(join: &Join) -> Result<Option<LogicalPlan>> {
         JoinType::Left if condition.is_none() => true,
         _ => return Ok(None),
     };
-    if !has_unnest(&join.right)? {
+    if !has_unnest(&join.right)? || has_subquery(&join.right, &|_| true)? {
         return Ok(None);
     }
     let Some(rows) = (Left { plan: &join.left, is_outer }).put_under(&join.right)? else {

@@ -1,0 +1,145 @@
+//! Constructors of plan nodes. Unlike DataFusion's builder, they resolve no names and add no grouping keys, so a node
+//! has exactly the columns that it is given.
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{DFSchema, NullEquality, Spans};
+use datafusion::error::Result;
+use datafusion::functions_window::expr_fn::row_number;
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::{
+    Aggregate, Expr, Filter, Join, JoinConstraint, JoinType, LogicalPlan, Projection, SortExpr,
+    Subquery, Union, Window,
+};
+
+pub fn columns(schema: &DFSchema) -> Vec<Expr> {
+    schema.columns().into_iter().map(Expr::Column).collect()
+}
+
+pub fn column(plan: &LogicalPlan, position: usize) -> Expr {
+    Expr::Column(plan.schema().qualified_field(position).into())
+}
+
+pub fn last_column(plan: &LogicalPlan) -> Expr {
+    column(plan, plan.schema().fields().len() - 1)
+}
+
+/// Whether `schema` has all columns that `expr` reads outside its subqueries.
+pub fn provides(schema: &DFSchema, expr: &Expr) -> bool {
+    expr.column_refs().into_iter().all(|column| schema.has_column(column))
+}
+
+pub fn project(input: LogicalPlan, exprs: impl IntoIterator<Item = Expr>) -> Result<LogicalPlan> {
+    Projection::try_new(exprs.into_iter().collect(), Arc::new(input)).map(LogicalPlan::Projection)
+}
+
+pub fn extend(input: LogicalPlan, added: impl IntoIterator<Item = Expr>) -> Result<LogicalPlan> {
+    let own = columns(input.schema());
+    project(input, own.into_iter().chain(added))
+}
+
+/// `exprs`, of which the first get the names of `schema`.
+pub fn named(mut exprs: Vec<Expr>, schema: &DFSchema) -> Vec<Expr> {
+    for (expr, name) in exprs.iter_mut().zip(schema.columns()) {
+        if expr.try_as_col() != Some(&name) {
+            *expr = std::mem::take(expr).unalias().alias_qualified(name.relation, name.name);
+        }
+    }
+    exprs
+}
+
+pub fn rename(input: LogicalPlan, schema: &DFSchema) -> Result<LogicalPlan> {
+    let exprs = named(columns(input.schema()), schema);
+    project(input, exprs)
+}
+
+/// Names the columns by their positions.
+pub fn prefix(input: LogicalPlan, prefix: &str) -> Result<LogicalPlan> {
+    let exprs = columns(input.schema()).into_iter().enumerate();
+    project(input, exprs.map(|(position, column)| column.alias(format!("{prefix}_{position}"))))
+}
+
+pub fn filter(input: LogicalPlan, condition: Option<Expr>) -> Result<LogicalPlan> {
+    match condition {
+        Some(condition) => Filter::try_new(condition, Arc::new(input)).map(LogicalPlan::Filter),
+        None => Ok(input),
+    }
+}
+
+pub fn aggregate(input: LogicalPlan, keys: Vec<Expr>, calls: Vec<Expr>) -> Result<LogicalPlan> {
+    Aggregate::try_new(Arc::new(input), keys, calls).map(LogicalPlan::Aggregate)
+}
+
+pub fn join(
+    left: LogicalPlan,
+    kind: JoinType,
+    right: LogicalPlan,
+    condition: Option<Expr>,
+) -> Result<LogicalPlan> {
+    let (left, right, nulls) = (Arc::new(left), Arc::new(right), NullEquality::NullEqualsNothing);
+    Join::try_new(left, right, Vec::new(), condition, kind, JoinConstraint::On, nulls, false)
+        .map(LogicalPlan::Join)
+}
+
+/// `UNION ALL`, with columns that are named after `name`.
+pub fn union(inputs: Vec<LogicalPlan>, name: &str) -> Result<LogicalPlan> {
+    let inputs = inputs.into_iter().map(|input| prefix(input, name).map(Arc::new));
+    let inputs: Vec<_> = inputs.collect::<Result<_>>()?;
+    if let [only] = &inputs[..] {
+        return Ok(LogicalPlan::clone(only));
+    }
+    Union::try_new_with_loose_types(inputs).map(LogicalPlan::Union)
+}
+
+/// Adds `row_number() OVER (PARTITION BY keys ORDER BY order) AS name`.
+pub fn number(
+    input: LogicalPlan,
+    keys: Vec<Expr>,
+    order: Vec<SortExpr>,
+    name: &str,
+) -> Result<LogicalPlan> {
+    let mut number = row_number();
+    if let Expr::WindowFunction(call) = &mut number {
+        call.params.partition_by = keys;
+        call.params.order_by = order;
+    }
+    Window::try_new(vec![number.alias(name)], Arc::new(input)).map(LogicalPlan::Window)
+}
+
+/// As the input of a join, this node makes `plan` lateral.
+pub fn subquery(plan: LogicalPlan) -> LogicalPlan {
+    let outer_ref_columns = plan.all_out_ref_exprs();
+    let subquery = Arc::new(plan);
+    LogicalPlan::Subquery(Subquery { subquery, outer_ref_columns, spans: Spans::new() })
+}
+
+/// Replaces the only input of a node, and leaves its schema as it was.
+pub fn with_input(node: LogicalPlan, input: LogicalPlan) -> Result<LogicalPlan> {
+    Ok(node.map_children(|_| Ok(Transformed::yes(input.clone())))?.data)
+}
+
+/// The expressions of a node, with the keys of grouping sets one by one.
+pub fn expressions(node: &LogicalPlan) -> Vec<Expr> {
+    use datafusion::logical_expr::GroupingSet::{Cube, GroupingSets, Rollup};
+    let parts = node.expressions().into_iter().flat_map(|expr| match expr {
+        Expr::GroupingSet(Rollup(keys) | Cube(keys)) => keys,
+        Expr::GroupingSet(GroupingSets(sets)) => sets.concat(),
+        other => vec![other],
+    });
+    parts.collect()
+}
+
+/// Replaces what [`expressions`] lists, and keeps the names of the node's columns.
+pub fn with_expressions(node: LogicalPlan, exprs: Vec<Expr>) -> Result<LogicalPlan> {
+    let (names, mut exprs) = (NamePreserver::new(&node), exprs.into_iter());
+    let mut replace = |old: Expr| {
+        let name = names.save(&old);
+        Ok(Transformed::yes(name.restore(exprs.next().unwrap_or(old))))
+    };
+    let replaced = node.map_expressions(|expr| match expr {
+        Expr::GroupingSet(_) => expr.map_children(&mut replace),
+        _ => replace(expr),
+    })?;
+    Ok(replaced.data)
+}
