@@ -74,6 +74,7 @@ SAME_AS_DUCKDB = {
         "SELECT count(*) FROM (VALUES ('inf'::DOUBLE), ('-inf'::DOUBLE)) v (x) HAVING sum(x) > 0 AND avg(x) > 0",
     ],
     "unnest": [
+        "SELECT id, EXISTS (SELECT 1 FROM UNNEST(tags)) FROM t",
         "SELECT id, tag FROM t CROSS JOIN UNNEST(tags) AS u(tag)",
         "SELECT * FROM t, UNNEST(t.tags) AS u(tags) WHERE id > 1 OR u.tags = 2",
         "SELECT id, tag, n FROM t LEFT JOIN UNNEST(tags) WITH ORDINALITY u(tag, n) ON true",
@@ -184,7 +185,6 @@ REFUSED = {
     "regexp_extract(doc, '(')": "regexp_extract",
     "max_by(id, seen) OVER ()": "first_value",
     "list_sort([INTERVAL '1 day', INTERVAL '36 hours'])": "epoch",
-    "EXISTS (SELECT 1 FROM UNNEST(tags))": "CROSS JOIN UNNEST",
 }
 
 

@@ -155,7 +155,7 @@ fn positions_of_keys(items: &[SelectItem]) -> Option<Vec<ast::Expr>> {
     Some(keys).filter(|keys| !keys.is_empty())
 }
 
-fn is_aggregate(name: &str) -> bool {
+pub fn is_aggregate(name: &str) -> bool {
     static NAMES: LazyLock<HashSet<String>> = LazyLock::new(|| {
         let mut names: HashSet<String> = AGGREGATES.map(str::to_owned).into_iter().collect();
         for function in SessionStateDefaults::default_aggregate_functions() {

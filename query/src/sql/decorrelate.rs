@@ -19,9 +19,11 @@ mod equivalents;
 mod joins;
 mod lists;
 mod outer;
+mod outer_aggregates;
 mod scope;
 mod simple;
 mod storage;
+mod syntax;
 mod values;
 
 use std::cell::Cell;
@@ -33,8 +35,11 @@ use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{Distinct, Filter, LogicalPlan};
 use nilas_base::HashSet;
 
+pub use self::build::subquery as lateral;
 use self::outer::Outer;
+pub use self::outer_aggregates::OUTER_AGGREGATE;
 use self::simple::Place;
+pub use self::syntax::prepare;
 use super::subqueries::has_node;
 use crate::memory;
 
@@ -43,6 +48,7 @@ pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
     if !has_subqueries(&plan)? {
         return Ok(plan);
     }
+    let plan = plan.transform_up_with_subqueries(outer_aggregates::resolve)?.data;
     let plan = plan.transform_up_with_subqueries(scope::expose_to_sort)?.data;
     Rewriter { names_made: Cell::new(0), used_names: storage::used_names(&plan)? }.plan(plan)
 }

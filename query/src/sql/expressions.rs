@@ -16,6 +16,7 @@ use datafusion::sql::sqlparser::ast::{self, BinaryOperator, ExactNumberInfo, Tim
 
 use super::collisions::{self, Calls, INPUT, NUMBERED};
 use super::conversions::{type_of, unify, unify_operands, unify_with_elements};
+use super::decorrelate::OUTER_AGGREGATE;
 use super::functions::Function;
 use super::planner::Parameters;
 use super::rewrite::{CASE, PARAMETER};
@@ -25,7 +26,7 @@ use super::{calendar, call_clauses, day_counts, nested, shorthands, temporal};
 /// Significant bits of a `REAL`.
 const REAL_BITS: u64 = 24;
 /// The functions that `rewrite` puts into a statement, and that are planned here.
-pub const MARKERS: [&str; 4] = [PARAMETER, CASE, INPUT, NUMBERED.name];
+pub const MARKERS: [&str; 5] = [OUTER_AGGREGATE.name, PARAMETER, CASE, INPUT, NUMBERED.name];
 
 /// A guard for `array_has_any`, in which DataFusion gives false for a null and an empty list.
 fn are_present(left: &Expr, right: &Expr) -> Expr {
@@ -135,6 +136,7 @@ impl ExprPlanner for Expressions {
                 unify_operands(planned(call), schema)?.data
             }
             (INPUT, [name]) => collisions::input_column(std::mem::take(name), schema),
+            (name, [_, ..]) if name == OUTER_AGGREGATE.name => OUTER_AGGREGATE.call(call.args),
             (name, [_, _]) if name == NUMBERED.name => NUMBERED.call(call.args),
             (name, args) if shorthands::contains(name) => shorthands::expand(name, args, schema)?,
             ("array_has", [list, value]) => {

@@ -48,6 +48,14 @@ impl RelationPlanner for Relations {
             let plan = using::merge_keys(context.plan(relation)?, false)?;
             return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, None))));
         }
+        // DataFusion does not mark a table as lateral if only its subqueries read the tables before it.
+        if let TableFactor::Derived { lateral, alias, .. } = &mut relation
+            && std::mem::take(lateral)
+        {
+            let alias = alias.take();
+            let plan = super::decorrelate::lateral(context.plan(relation)?);
+            return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias))));
+        }
         if let TableFactor::UNNEST { array_exprs, .. } = &mut relation {
             unnest_names::resolve(array_exprs, context);
         }

@@ -24,6 +24,7 @@ pub const CASE: &str = "$case";
 
 /// Checks and rewrites a statement or a part of one.
 pub fn apply(node: &mut impl VisitMut) -> Result<()> {
+    super::decorrelate::prepare(node)?;
     walk::edit(node, &mut Rewriter)
 }
 

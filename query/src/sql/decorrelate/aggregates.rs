@@ -23,15 +23,15 @@ pub fn name_of(call: &Expr) -> &str {
     }
 }
 
-/// In SQL, an aggregate that reads only outer columns belongs to the outer query. DataFusion plans it in the subquery.
+/// An aggregate of only outer columns belongs to the outer query. This refuses those that `syntax` could not move there.
 pub fn check_level(node: &LogicalPlan) -> Result<()> {
     let LogicalPlan::Aggregate(aggregate) = node else { return Ok(()) };
     let is_outer =
         |it: &Expr| it.contains_outer() && !it.any_column_refs() && !scope::has_subquery(it);
     if aggregate.aggr_expr.iter().any(is_outer) {
         return not_impl_err!(
-            "an aggregate of only the outer query's columns is not supported in this subquery; \
-             compute the aggregate in a subquery in FROM"
+            "an aggregate in a subquery reads only columns of the outer query; \
+             name their table, as in max(t.x), or compute the aggregate outside the subquery"
         );
     }
     Ok(())

@@ -109,9 +109,12 @@ pub fn number(
 
 /// As the input of a join, this node makes `plan` lateral.
 pub fn subquery(plan: LogicalPlan) -> LogicalPlan {
+    LogicalPlan::Subquery(subquery_of(plan))
+}
+
+pub fn subquery_of(plan: LogicalPlan) -> Subquery {
     let outer_ref_columns = plan.all_out_ref_exprs();
-    let subquery = Arc::new(plan);
-    LogicalPlan::Subquery(Subquery { subquery, outer_ref_columns, spans: Spans::new() })
+    Subquery { subquery: Arc::new(plan), outer_ref_columns, spans: Spans::new() }
 }
 
 /// Replaces the only input of a node, and leaves its schema as it was.

@@ -22,6 +22,16 @@ pub fn subquery_of(expr: &Expr) -> Option<&Subquery> {
     }
 }
 
+pub fn subquery_of_mut(expr: &mut Expr) -> Option<&mut Subquery> {
+    match expr {
+        Expr::ScalarSubquery(subquery) => Some(subquery),
+        Expr::Exists(exists) => Some(&mut exists.subquery),
+        Expr::InSubquery(among) => Some(&mut among.subquery),
+        Expr::SetComparison(comparison) => Some(&mut comparison.subquery),
+        _ => None,
+    }
+}
+
 pub fn has_subquery(expr: &Expr) -> bool {
     matches!(expr.exists(|expr| Ok(subquery_of(expr).is_some())), Ok(true))
 }
