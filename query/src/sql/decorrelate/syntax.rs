@@ -4,8 +4,8 @@
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, Query, Select, SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor,
-    TableFunctionArgs, TableWithJoins, Value, VisitMut, VisitorMut,
+    AccessExpr, Expr, Ident, Query, Select, SelectItem, SetExpr, TableAlias, TableAliasColumnDef,
+    TableFactor, TableFunctionArgs, TableWithJoins, Value, VisitMut, VisitorMut,
 };
 
 use super::outer_aggregates::OUTER_AGGREGATE;
@@ -189,16 +189,19 @@ impl VisitorMut for Levels {
             return ControlFlow::Continue(());
         }
         match &*expr {
+            // In `schema.table.column`, the schema can have the name of an outer table.
             Expr::CompoundIdentifier(parts)
                 if parts.len() > 2
                     && self.level_of(expr) < Some(self.outer.len())
-                    // A schema can have the name of an outer table.
                     && !self.own.tables.contains(&parts[parts.len() - 2].value.to_lowercase()) =>
             {
-                let member =
-                    |of, name: &Ident| call("get_field", vec![of, text(name.value.clone())]);
-                *expr =
-                    parts[2..].iter().fold(Expr::CompoundIdentifier(parts[..2].to_vec()), member);
+                let column = Box::new(Expr::CompoundIdentifier(parts[..2].to_vec()));
+                let members = parts[2..].iter().cloned().map(Expr::Identifier);
+                let access_chain = members.map(AccessExpr::Dot).collect();
+                *expr = Expr::CompoundFieldAccess {
+                    root: Box::new(Expr::Nested(column)),
+                    access_chain,
+                };
             }
             Expr::Array(list) if self.nearest_level(expr).is_some() => {
                 *expr = call("make_array", list.elem.clone());
