@@ -1,4 +1,4 @@
-//! Reads CSV, JSON and Parquet files, from an upload or a bucket, into a table in one commit or as a table of SQL.
+//! Reads CSV, JSON, Parquet and Excel files, from an upload or a bucket, into a table in one commit or as a table of SQL.
 //! Text is read twice, in parallel blocks: a survey finds the types and spellings of the whole file, and a second
 //! pass converts it. Whatever has two readings is refused.
 //! An `input` is one file. `source` has all files surveyed by their format, and `table` offers the result to SQL.
@@ -23,6 +23,7 @@ mod spool;
 mod table;
 pub(crate) mod transaction;
 mod upload;
+mod workbook;
 
 use std::sync::Arc;
 
@@ -79,6 +80,8 @@ pub struct Detected {
     compression: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     encoding: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sheet: Option<String>,
     #[serde(flatten)]
     csv: Option<csv::Detected>,
     /// What the user should check in any file: skipped lines, renamed columns, and why a column stayed text.

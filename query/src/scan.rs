@@ -33,6 +33,7 @@ mod statistics;
 mod storage;
 mod time_ranges;
 mod truth_table;
+mod variant;
 mod version;
 
 use std::fmt;

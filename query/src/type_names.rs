@@ -1,7 +1,12 @@
 //! The SQL names of Arrow's types.
 //! `DESCRIBE` and the columns of a JSON result show the same ones.
 
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::datatypes::{DataType, Field};
+
+/// Stands in for Iceberg's `variant` in a table's columns. No value of it is read or written.
+pub fn variant_type() -> DataType {
+    DataType::Struct(vec![Field::new("$variant", DataType::Binary, true)].into())
+}
 
 /// A column's type as SQL spells it, the same for all of Arrow's encodings of it.
 pub fn type_name(kind: &DataType) -> String {
@@ -24,6 +29,7 @@ pub fn type_name(kind: &DataType) -> String {
         DataType::Timestamp(_, None) => "timestamp",
         DataType::Timestamp(_, Some(_)) => "timestamp with time zone",
         DataType::Duration(_) | DataType::Interval(_) => "interval",
+        DataType::Struct(_) if *kind == variant_type() => "variant",
         _ => return composite_type_name(kind),
     };
     name.to_owned()

@@ -96,7 +96,7 @@ enum Command {
     /// Run SQL on Iceberg tables, or open a prompt
     #[command(after_help = examples(&["sql", "sql --schema sales --format csv < report.sql > report.csv"]))]
     Sql(SqlArguments),
-    /// Append CSV, JSON or Parquet files to an Iceberg table
+    /// Append CSV, JSON, Parquet or Excel files to an Iceberg table
     #[command(after_help = examples(&["ingest --create sales.orders orders.csv", "ingest sales.orders 's3://lake/exports/*.parquet'", "ingest sales.orders - --format jsonl --idempotency-key day-42 < orders.jsonl"]))]
     Ingest(IngestArguments),
     #[command(flatten)]

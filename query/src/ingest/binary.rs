@@ -20,8 +20,6 @@ const AS_UTF_8: &str = "save it as UTF-8";
 
 /// The first bytes of files that are often sent by mistake, what they are, and what to do about them.
 const FOREIGN: &[(&[u8], &str, &str)] = &[
-    (b"PK\x03\x04", "a ZIP archive or an Excel workbook", "unpack it, or save the sheet as CSV"),
-    (b"\xd0\xcf\x11\xe0", "an Excel workbook", "save the sheet as CSV"),
     (b"\x28\xb5\x2f\xfd", "compressed with zstd", UNPACK),
     (b"\xfd7zXZ\0", "compressed with xz", UNPACK),
     (b"BZh91AY", "compressed with bzip2", UNPACK),

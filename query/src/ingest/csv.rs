@@ -36,10 +36,12 @@ const COLUMN_BYTES: usize = 200;
 /// How a CSV file was read.
 #[derive(Clone, Serialize)]
 pub struct Detected {
-    delimiter: char,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delimiter: Option<char>,
     header: bool,
     header_line: Option<u64>,
-    decimal: char,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decimal: Option<char>,
     empty_rows: u64,
 }
 
@@ -113,8 +115,10 @@ pub(super) async fn survey(
 async fn survey_file(input: Input, context: Arc<Context>) -> Result<File> {
     let Context { options, table, names } = &*context;
     let Text { file, mut detected } = input.text(options).await?;
-    if detected.format != Format::Csv {
-        return Err(invalid("the file is JSON, unlike the first one; narrow the glob"));
+    let is_csv = !options.is_sheet();
+    if is_csv && detected.format != Format::Csv {
+        let kind = if detected.format == Format::Xlsx { "an Excel workbook" } else { "JSON" };
+        return Err(invalid(format!("the file is {kind}, unlike the first one; narrow the glob")));
     }
     let notes = &mut detected.notes;
     let SurveyedFile { reader, starts, mut survey } =
@@ -128,14 +132,14 @@ async fn survey_file(input: Input, context: Arc<Context>) -> Result<File> {
         ));
     }
     if survey.rows > 1 {
-        survey.strays.report(notes)?;
+        survey.strays.report(options, notes)?;
     }
     let (mappings, mark) = columns::map(layout, &survey.profiles, options, table.as_ref(), notes)?;
     detected.csv = Some(Detected {
-        delimiter: layout.dialect.delimiter.into(),
+        delimiter: is_csv.then_some(char::from(layout.dialect.delimiter)),
         header: layout.header_line.is_some(),
         header_line: layout.header_line,
-        decimal: mark.character(),
+        decimal: is_csv.then_some(mark.character()),
         empty_rows: survey.empty_rows,
     });
     let profiles = mappings.iter().map(|mapping| {

@@ -55,7 +55,7 @@ impl Moment {
 pub struct DateFormat {
     items: Vec<Item<'static>>,
     /// Whether ISO dates can be accepted beside it, because it cannot mean something else by them.
-    allows_iso: bool,
+    pub allows_iso: bool,
 }
 
 impl DateFormat {

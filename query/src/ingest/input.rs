@@ -1,5 +1,5 @@
 //! One file to read: an upload in a temporary file, or an object in a bucket.
-//! Parquet is read by ranges where it is. Text is first copied, unpacked and converted to UTF-8.
+//! Parquet is read by ranges where it is. Text is first copied, unpacked and converted to UTF-8, and a workbook becomes text.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +13,7 @@ use object_store::ObjectMeta;
 use super::options::{Format, Options};
 use super::spool::{Spool, SpoolWriter};
 use super::upload::{blocking, gunzip, too_large};
-use super::{Detected, binary, empty_file, encoding, invalid, json};
+use super::{Detected, binary, empty_file, encoding, invalid, json, workbook};
 use crate::error::{QueryError, Result};
 use crate::lakehouse::Bucket;
 use crate::service::{Progress, Query};
@@ -149,6 +149,16 @@ impl Input {
             }));
         }
         let compression = is_gzipped.then_some("gzip");
+        if workbook::has_magic(&file.start()?) {
+            let (options, bytes_max) = (options.clone(), self.bytes_max);
+            let mut text =
+                blocking(move |stop| workbook::to_text(&file, &options, bytes_max, stop)).await?;
+            text.detected.compression = compression;
+            return Ok(text);
+        }
+        if options.format == Some(Format::Xlsx) {
+            return Err(invalid("the file is not an Excel workbook; read it as CSV or JSON"));
+        }
         let mut detected = Detected { compression, ..Detected::default() };
         let file = encoding::to_utf8(file, options, &mut detected).await?;
         if file.length - file.offset <= BLANK_BYTES_MAX

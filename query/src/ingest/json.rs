@@ -96,7 +96,7 @@ async fn survey_file(
     infers_types: bool,
 ) -> Result<SurveyedFile> {
     let Text { file, mut detected } = input.text(&options).await?;
-    if detected.format == Format::Csv {
+    if !matches!(detected.format, Format::Json | Format::Jsonl) {
         return Err(invalid("the file is not JSON, unlike the first one; narrow the glob"));
     }
     let (framing, file, first) = Framing::detect(file)?;
@@ -214,7 +214,9 @@ fn used_fields(keys: &Keys, table: &SchemaRef, noun: &'static str) -> Result<Fie
         let place = Place { noun, number: key.line };
         names.find(&key.name).map_err(|reason| place.column_error(1, &reason))
     });
-    let indexes: BTreeSet<usize> = indexes.collect::<Result<_>>()?;
+    let mut indexes: BTreeSet<usize> = indexes.collect::<Result<_>>()?;
+    // A column such as `E__2` takes the key `E` only beside the column `e`.
+    indexes.extend(keys.keys.iter().filter_map(|key| names.folded(&key.name)));
     Ok(indexes.into_iter().map(|index| built_field(table.field(index))).collect())
 }
 
@@ -260,7 +262,7 @@ mod tests {
         scalar.prop_recursive(3, 12, 3, |inner| {
             prop_oneof![
                 prop::collection::vec(inner.clone(), 0..3).prop_map(Value::from),
-                prop::collection::btree_map("[abc]", inner, 0..3).prop_map(|map| json!(map)),
+                prop::collection::btree_map("[abAB]", inner, 0..3).prop_map(|map| json!(map)),
             ]
         })
     }

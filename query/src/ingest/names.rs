@@ -15,6 +15,12 @@ pub fn fold(name: &str) -> String {
     name.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase()
 }
 
+/// The column for the `number`th of the JSON keys that differ only in letter case, counted from 1.
+/// It keeps the key's spelling, by which [`Names`] finds it for later files.
+pub fn twin_name(key: &str, number: usize) -> String {
+    format!("{key}__{number}")
+}
+
 /// Gives the columns of a file names that differ in more than letter case.
 pub struct Namer {
     /// All names in the file, folded, which no new name may take.
@@ -59,11 +65,14 @@ pub struct Names {
     exact: HashMap<String, usize>,
     /// `None` where several names fold to the same.
     folded: HashMap<String, Option<usize>>,
+    /// The columns with a [`twin_name`], by their key.
+    twins: HashMap<String, usize>,
 }
 
 impl Names {
     pub fn new(fields: &Fields) -> Self {
-        let (mut exact, mut folded) = (HashMap::default(), HashMap::default());
+        let mut exact: HashMap<String, usize> = HashMap::default();
+        let mut folded: HashMap<String, Option<usize>> = HashMap::default();
         for (index, field) in fields.iter().enumerate() {
             exact.insert(field.name().clone(), index);
             folded
@@ -71,7 +80,13 @@ impl Names {
                 .and_modify(|found| *found = None)
                 .or_insert(Some(index));
         }
-        Self { fields: fields.clone(), exact, folded }
+        let twins = fields.iter().enumerate().filter_map(|(index, field)| {
+            let (key, number) = field.name().rsplit_once("__")?;
+            let is_twin = number.parse::<usize>().is_ok() && folded.contains_key(&fold(key));
+            is_twin.then(|| (key.to_owned(), index))
+        });
+        let twins = twins.collect();
+        Self { fields: fields.clone(), exact, folded, twins }
     }
 
     /// The index of the column with exactly this name.
@@ -82,7 +97,13 @@ impl Names {
     /// The index of the column that `name` means.
     pub fn get(&self, name: &str) -> Option<usize> {
         let exact = self.exact.get(name).or_else(|| self.exact.get(name.trim()));
-        exact.copied().or_else(|| *self.folded.get(&fold(name))?)
+        let exact = exact.or_else(|| self.twins.get(name.trim()));
+        exact.copied().or_else(|| self.folded(name))
+    }
+
+    /// The index of the only column that has this name in any letter case.
+    pub fn folded(&self, name: &str) -> Option<usize> {
+        *self.folded.get(&fold(name))?
     }
 
     /// Like [`Self::get`], with the reason if there is no such column.

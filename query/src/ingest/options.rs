@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::date::DateFormat;
 use super::names::fold;
 use super::number::Mark;
+use super::workbook::Area;
 use super::{invalid, shown};
 use crate::error::{QueryError, Result};
 
@@ -39,6 +40,10 @@ pub struct Parameters {
     text: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     source: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sheet: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    range: Option<String>,
 }
 
 /// The kind of file.
@@ -51,6 +56,7 @@ pub enum Format {
     Json,
     Jsonl,
     Parquet,
+    Xlsx,
 }
 
 /// Where a CSV file has its column names.
@@ -77,6 +83,8 @@ pub enum Quote {
 pub enum Escape {
     Doubled,
     Backslash,
+    /// In the text of a workbook's sheet: a backslash, which also writes line breaks as `\n` and `\r`.
+    Sheet,
 }
 
 /// Validated options.
@@ -98,6 +106,9 @@ pub struct Options {
     pub(super) text: Vec<String>,
     /// The path or glob of files in a bucket.
     pub(super) source: Option<String>,
+    /// The name or number of a workbook's sheet.
+    pub(super) sheet: Option<String>,
+    pub(super) range: Option<Area>,
     /// The options as given, for the digest of the request.
     pub(super) given: String,
 }
@@ -125,6 +136,8 @@ impl Options {
             short_rows: parameters.short_rows.as_deref().map_or(Ok(false), short_rows)?,
             text: text.map(fold).collect(),
             source: parameters.source.clone(),
+            sheet: parameters.sheet.clone(),
+            range: parameters.range.as_deref().map(range).transpose()?,
             given: serde_json::json!(parameters).to_string(),
         };
         let quote = options.quote_character();
@@ -150,6 +163,11 @@ impl Options {
         }
     }
 
+    /// Whether these are the options for the text of a workbook's sheet.
+    pub(super) fn is_sheet(&self) -> bool {
+        self.escape == Some(Escape::Sheet)
+    }
+
     /// Whether the option `text` names this column.
     pub(super) fn keeps_text(&self, name: &str) -> bool {
         self.text.iter().any(|given| given == "*" || given == name)
@@ -158,24 +176,33 @@ impl Options {
     /// Refuses options that would have no effect on a file of this format.
     pub(super) fn check_format(&self, format: Format) -> Result<()> {
         let (is_csv, is_text) = (format == Format::Csv, format != Format::Parquet);
+        let is_workbook = format == Format::Xlsx;
+        let has_cells = is_csv || is_workbook;
         let misplaced = [
+            ("sheet", self.sheet.is_some() && !is_workbook),
+            ("range", self.range.is_some() && !is_workbook),
             ("delimiter", self.delimiter.is_some() && !is_csv),
-            ("header", self.header != Header::Detect && !is_csv),
-            ("null", self.null.is_some() && !is_csv),
+            ("header", self.header != Header::Detect && !has_cells),
+            ("null", self.null.is_some() && !has_cells),
             ("decimal", self.decimal.is_some() && !is_csv),
             ("quote", self.quote.is_some() && !is_csv),
             ("escape", self.escape.is_some() && !is_csv),
             ("comment", self.comment.is_some() && !is_csv),
             ("short_rows", self.short_rows && !is_csv),
-            ("text", !self.text.is_empty() && !is_csv),
-            ("encoding", self.encoding.is_some() && !is_text),
+            ("text", !self.text.is_empty() && !has_cells),
+            ("encoding", self.encoding.is_some() && (!is_text || is_workbook)),
             ("date_format", self.date_format.is_some() && !is_text),
         ];
         let Some((name, _)) = misplaced.iter().find(|(_, misplaced)| *misplaced) else {
             return Ok(());
         };
-        let format = if is_text { "JSON" } else { "Parquet" };
-        Err(invalid(format!("the option {name} does not apply to a {format} file; leave it out")))
+        let format = match format {
+            Format::Csv => "a CSV",
+            Format::Json | Format::Jsonl => "a JSON",
+            Format::Parquet => "a Parquet",
+            Format::Xlsx => "an Excel",
+        };
+        Err(invalid(format!("the option {name} does not apply to {format} file; leave it out")))
     }
 }
 
@@ -236,6 +263,10 @@ fn comment(text: &str) -> Result<u8> {
 
 fn short_rows(text: &str) -> Result<bool> {
     text.parse().map_err(|_| wrong("short_rows", text, "true or false"))
+}
+
+fn range(text: &str) -> Result<Area> {
+    Area::parse(text).ok_or_else(|| wrong("range", text, "cells such as B3:F200, or B3:F"))
 }
 
 fn wrong(option: &str, value: &str, expected: &str) -> QueryError {

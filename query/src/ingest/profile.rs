@@ -50,12 +50,14 @@ enum Kind {
     FineTime,
     /// A number with a currency, a percent sign or an accountant's minus.
     Amount,
+    /// A number that a workbook stores as text.
+    TextNumber,
     Word,
 }
 
-const KINDS: [Kind; 10] = {
+const KINDS: [Kind; 11] = {
     use Kind::*;
-    [Number, Boolean, Date, ZonedDate, Time, Identifier, ShortYear, FineTime, Amount, Word]
+    [Number, Boolean, Date, ZonedDate, Time, Identifier, ShortYear, FineTime, Amount, TextNumber, Word]
 };
 
 /// The range of a column's numbers under one decimal mark.
@@ -166,6 +168,21 @@ impl Profile {
             let kind = self.date(text, line, format).unwrap_or(Kind::Word);
             self.count(kind, text, line);
         }
+    }
+
+    /// Adds a workbook's text cell. It is like a JSON string, but people type numbers into such cells by mistake.
+    pub fn add_text_cell(&mut self, text: &str, line: u64, format: Option<&DateFormat>) {
+        if self.is_settled() {
+            return;
+        }
+        let is_number = |mark| Number::parse(text, mark).is_some();
+        let kind = match self.date(text, line, format) {
+            Some(kind) => kind,
+            None if !is_number(Mark::Point) && !is_number(Mark::Comma) => Kind::Word,
+            None if number::is_identifier(text) => Kind::Identifier,
+            None => Kind::TextNumber,
+        };
+        self.count(kind, text, line);
     }
 
     #[inline]

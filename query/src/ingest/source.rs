@@ -19,7 +19,7 @@ use super::input::Input;
 use super::options::{Format, Options};
 use super::upload::too_large;
 use super::{COLUMNS_MAX, Detected, EMPTY_FILE, NOTES_MAX};
-use super::{csv, folders, json, parquet, schema_of, spool};
+use super::{csv, folders, json, parquet, schema_of, spool, workbook};
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// Files that are surveyed at a time.
@@ -112,6 +112,10 @@ impl Source {
         options.check_format(format)?;
         let Surveyed { columns, parts, rows, mut detected } = match format {
             Format::Csv => csv::survey(inputs, options, goal, &memory).boxed().await?,
+            Format::Xlsx => {
+                let options = workbook::csv_options(options);
+                csv::survey(inputs, &options, goal, &memory).boxed().await?
+            }
             Format::Json | Format::Jsonl => json::survey(inputs, options, goal).boxed().await?,
             Format::Parquet => parquet::survey(inputs, goal, &memory).boxed().await?,
         };
@@ -222,7 +226,7 @@ fn check_text_sizes(inputs: &[Input]) -> Result<()> {
     }
     if inputs.len() > 1 && inputs.iter().map(Input::length).sum::<u64>() > TEXT_BYTES_MAX {
         return Err(ErrorKind::LimitExceeded.error(format!(
-            "the CSV or JSON files have more than {} together; read fewer at a time",
+            "the CSV, JSON or Excel files have more than {} together; read fewer at a time",
             size_text(TEXT_BYTES_MAX)
         )));
     }

@@ -62,10 +62,7 @@ pub fn arrow_type(field_type: &Type) -> Result<DataType> {
         Type::Map(map) => {
             DataType::Map(Arc::new(Field::new_struct("entries", entry_fields(map)?, false)), false)
         }
-        Type::Variant(_) => {
-            return Err(ErrorKind::Unsupported
-                .error("the column type variant is not supported; read this table with Spark"));
-        }
+        Type::Variant(_) => crate::type_names::variant_type(),
     })
 }
 

@@ -48,6 +48,7 @@ pub(super) fn execution_plan(
 ) -> Result<Arc<dyn ExecutionPlan>> {
     let all = || (0..scan.columns.fields().len()).collect();
     let projection: Vec<usize> = projection.map_or_else(all, <[usize]>::to_vec);
+    super::variant::refuse(scan, &projection)?;
     if tasks.is_empty() {
         return Ok(Arc::new(EmptyExec::new(Arc::new(scan.columns.project(&projection)?))));
     }

@@ -1,4 +1,4 @@
-//! The table functions `read_parquet`, `read_csv` and `read_json`, which read files in a bucket.
+//! The table functions `read_parquet`, `read_csv`, `read_json` and `read_xlsx`, which read files in a bucket.
 //! Their named arguments are the options of an upload. The files are surveyed before the statement is planned.
 
 use std::ops::ControlFlow;
@@ -21,15 +21,16 @@ use crate::lakehouse::TableName;
 use crate::service::Query;
 
 /// Each function with its format. The others are DuckDB's names.
-const FUNCTIONS: [(&str, &str); 6] = [
+const FUNCTIONS: [(&str, &str); 7] = [
     ("read_parquet", "parquet"),
     ("read_csv", "csv"),
     ("read_json", "json"),
+    ("read_xlsx", "xlsx"),
     ("read_csv_auto", "csv"),
     ("read_json_auto", "json"),
     ("read_ndjson", "json"),
 ];
-const OPTIONS: [&str; 11] = [
+const OPTIONS: [&str; 13] = [
     "comment",
     "date_format",
     "decimal",
@@ -39,6 +40,8 @@ const OPTIONS: [&str; 11] = [
     "header",
     "null",
     "quote",
+    "range",
+    "sheet",
     "short_rows",
     "text",
 ];

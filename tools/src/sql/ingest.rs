@@ -39,17 +39,23 @@ const PIPE_END_DELAY: Duration = Duration::from_millis(100);
 pub(crate) struct IngestArguments {
     /// [CATALOG.]NAMESPACE.TABLE
     table: String,
-    /// A CSV, JSON or Parquet file, plain or gzipped; - for standard input; or s3://BUCKET/GLOB
+    /// A CSV, JSON, Parquet or Excel file, plain or gzipped; - for standard input; or s3://BUCKET/GLOB
     file: PathBuf,
     /// Create the table if it is missing, with types inferred from the file
     #[arg(long)]
     create: bool,
     /// The file's format [default: detected]
-    #[arg(long, value_parser = ["csv", "json", "jsonl", "parquet"])]
+    #[arg(long, value_parser = ["csv", "json", "jsonl", "parquet", "xlsx"])]
     format: Option<String>,
     /// Repeating the command with the same key and file adds no rows
     #[arg(long, value_name = "KEY")]
     idempotency_key: Option<HeaderValue>,
+    /// The name or number of a workbook's sheet [default: the only one with values]
+    #[arg(long)]
+    sheet: Option<String>,
+    /// The cells of the sheet to read, such as B3:F200 or B3:F
+    #[arg(long, value_name = "CELLS")]
+    range: Option<String>,
     #[command(flatten)]
     csv: CsvArguments,
     #[command(flatten)]
@@ -179,6 +185,8 @@ impl IngestArguments {
         let options = [
             ("source", self.source()),
             ("format", self.format.as_deref()),
+            ("sheet", self.sheet.as_deref()),
+            ("range", self.range.as_deref()),
             ("delimiter", csv.delimiter.as_deref()),
             ("encoding", csv.encoding.as_deref()),
             ("header", csv.header.as_deref()),

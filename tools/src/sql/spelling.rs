@@ -2,7 +2,7 @@
 //! The server's advice names URL parameters, and the name of a table in a URL keeps its letter case.
 
 /// The options of an upload that have a flag of the same name.
-const OPTIONS: [&str; 13] = [
+const OPTIONS: [&str; 15] = [
     "comment",
     "create",
     "date_format",
@@ -14,6 +14,8 @@ const OPTIONS: [&str; 13] = [
     "header",
     "null",
     "quote",
+    "range",
+    "sheet",
     "short_rows",
     "text",
 ];

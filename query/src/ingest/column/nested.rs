@@ -1,6 +1,7 @@
 //! Adds JSON values to columns: objects to rows, structs and maps, and arrays to lists.
 //! Numbers are taken from their text, so a decimal never passes through a float.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Fields};
@@ -12,7 +13,7 @@ use super::{Column, Notation, width};
 use crate::error::QueryError;
 use crate::ingest::date::DateFormat;
 use crate::ingest::json::value::{Entries, Value};
-use crate::ingest::names::Names;
+use crate::ingest::names::{Names, fold, twin_name};
 use crate::ingest::shown;
 
 /// The values, nulls included, that a batch may still take. Nulls need memory but no text, so the
@@ -83,7 +84,7 @@ impl Record {
             };
             let column = &mut self.columns[index];
             let pushed = if column.nulls.len() > rows {
-                Err("the object has this key twice".to_owned())
+                Err(repeated(key, &entries[..position], column.name()))
             } else {
                 column.push_json(value, budget)
             };
@@ -96,6 +97,22 @@ impl Record {
         }
         Ok(())
     }
+}
+
+/// Why `key` cannot be stored, whose column one of the `earlier` keys of its object has taken.
+fn repeated(key: &str, earlier: &[(Cow<str>, &RawValue)], column: &str) -> String {
+    let keys = || earlier.iter().map(|(other, _)| other.trim());
+    let twins: Vec<&str> = keys().filter(|other| fold(other) == fold(key)).collect();
+    let Some(twin) = twins.first().filter(|_| !twins.contains(&key.trim())) else {
+        return "the object has this key twice".to_owned();
+    };
+    let unplaced = if key == column { *twin } else { key };
+    format!(
+        "the object also has the key {}, which differs only in letter case; add a column or field \
+         {} with ALTER TABLE",
+        shown(twin),
+        shown(&twin_name(unplaced, twins.len() + 1))
+    )
 }
 
 impl Column {

@@ -65,7 +65,9 @@ pub fn map(
                 shown(&name)
             ));
         }
-        let notation = Notation { mark: Some(mark), order, format: options.date_format.clone() };
+        // Nothing shows what the comma means in a workbook's text cell, so it is refused.
+        let mark = (!options.is_sheet()).then_some(mark);
+        let notation = Notation { mark, order, format: options.date_format.clone() };
         let name = target.map_or(name, |field| field.name().clone());
         mappings.push(Mapping { position, name, notation });
     }

@@ -104,6 +104,7 @@ impl BlockReader {
         let text = if is_text { &cell.text } else { trim(&cell.text) };
         let is_literal = is_text && cell.quoted && !self.layout.quotes_all;
         let is_null = match &self.options.null {
+            null if self.options.is_sheet() => text.is_empty() || null.as_deref() == Some(text),
             _ if is_literal => false,
             Some(null) => text == null || (text.is_empty() && !is_text),
             None => text.is_empty(),
@@ -131,14 +132,18 @@ impl BlockReader {
             }
             survey.strays.add(&cells, line);
             for (profile, cell) in survey.profiles.iter_mut().zip(&cells) {
-                if let Some(value) = self.value(cell, false) {
-                    profile.add(value, line, format);
+                match self.value(cell, false) {
+                    Some(value) if cell.quoted && self.options.is_sheet() => {
+                        profile.add_text_cell(value, line, format);
+                    }
+                    Some(value) => profile.add(value, line, format),
+                    None => {}
                 }
             }
             std::mem::swap(&mut cells, &mut last);
             (last_line, survey.rows) = (line, survey.rows + 1);
         }
-        survey.strays.end(&last, last_line);
+        survey.strays.end(&last, last_line, &self.options);
         Ok(Survey { empty_rows: rows.empty_rows, last_line, ..survey })
     }
 

@@ -207,7 +207,7 @@ impl Dialect {
                     (at, has_escapes) = (at + 2, true);
                 }
                 [first, ..] if first == quote => return Some((at, has_escapes)),
-                _ => at += 1,
+                _ => (at, has_escapes) = (at + 1, has_escapes || self.escape == Escape::Sheet),
             }
         }
     }
@@ -215,7 +215,7 @@ impl Dialect {
     fn escape_character(self, quote: u8) -> u8 {
         match self.escape {
             Escape::Doubled => quote,
-            Escape::Backslash => b'\\',
+            Escape::Backslash | Escape::Sheet => b'\\',
         }
     }
 
@@ -224,7 +224,11 @@ impl Dialect {
         let (quote, escape) = (char::from(quote), char::from(self.escape_character(quote)));
         let (mut plain, mut rest) = (String::with_capacity(text.len()), text);
         while let Some((before, after)) = rest.split_once(escape) {
-            let escaped = after.chars().next().filter(|next| [quote, escape].contains(next));
+            let escaped = match (after.chars().next(), self.escape) {
+                (Some('n'), Escape::Sheet) => Some('\n'),
+                (Some('r'), Escape::Sheet) => Some('\r'),
+                (next, _) => next.filter(|next| [quote, escape].contains(next)),
+            };
             plain.push_str(before);
             plain.push(escaped.unwrap_or(escape));
             rest = &after[usize::from(escaped.is_some())..];

@@ -5,6 +5,7 @@ use super::layout::{Layout, is_value};
 use super::rows::Cell;
 use crate::error::Result;
 use crate::ingest::names::fold;
+use crate::ingest::options::Options;
 use crate::ingest::{invalid, shown};
 
 /// How a row of sums is labelled.
@@ -45,10 +46,12 @@ impl Strays {
     }
 
     /// Examines the last row that was added.
-    pub fn end(&mut self, cells: &[Cell], line: u64) {
-        // Quotes mark the word as data.
+    pub fn end(&mut self, cells: &[Cell], line: u64, options: &Options) {
+        // Quotes mark the word as data. In a workbook, a range that names its last row does.
+        let has_last_row = options.range.as_ref().is_some_and(|area| *area.rows.end() < u32::MAX);
         let is_bare = |label: &&Cell| {
-            !label.quoted && TOTALS.contains(&fold(&label.text).trim_end_matches(':'))
+            let is_data = if options.is_sheet() { has_last_row } else { label.quoted };
+            !is_data && TOTALS.contains(&fold(&label.text).trim_end_matches(':'))
         };
         self.last = match (totals_label(cells).filter(is_bare), cells) {
             (Some(label), _) => Some((Ending::Totals, Row::new(line, label))),
@@ -68,7 +71,7 @@ impl Strays {
     }
 
     /// Fails for totals at the end, as loading them would double every later sum.
-    pub fn report(&self, notes: &mut Vec<String>) -> Result<()> {
+    pub fn report(&self, options: &Options, notes: &mut Vec<String>) -> Result<()> {
         let finding = |Row { line, label }: &Row, what: &str| {
             format!("line {line} starts with {label} and looks like {what}")
         };
@@ -77,7 +80,10 @@ impl Strays {
         match &self.last {
             Some((Ending::Totals, row)) => {
                 let finding = finding(row, "a row of totals");
-                let advice = "remove it, or put that word in quotes if it is data";
+                let advice = match options.is_sheet() {
+                    true => "name the cells to load with the option range, such as A1:F200",
+                    false => "remove it, or put that word in quotes if it is data",
+                };
                 return Err(invalid(format!("{finding}; {advice}")).at(row.line, 1));
             }
             Some((Ending::Footer, row)) => notes.push(loaded(row, "a footer")),

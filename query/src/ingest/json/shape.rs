@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, Fields};
-use nilas_base::HashMap;
+use nilas_base::{HashMap, HashSet};
 use serde_json::value::RawValue;
 
 use super::value::{Entries, Value};
 use crate::ingest::date::DateFormat;
-use crate::ingest::names::fold;
+use crate::ingest::names::{fold, twin_name};
 use crate::ingest::number::Mark;
 use crate::ingest::options::Format;
 use crate::ingest::profile::Profile;
@@ -33,6 +33,10 @@ pub struct Walk<'a> {
 pub struct Keys {
     pub keys: Vec<Key>,
     indexes: HashMap<String, usize>,
+    /// The folded names. They are fewer than the keys if some differ only in letter case.
+    folded: HashSet<String>,
+    /// Those of which one object has several spellings.
+    twins: HashSet<String>,
 }
 
 pub struct Key {
@@ -61,14 +65,17 @@ impl Keys {
                 self.keys[index].shape.add(value, walk, depth)?;
             }
         }
+        if walk.infers_types && self.folded.len() < self.keys.len() {
+            let mut seen = HashSet::default();
+            let folded = entries.iter().map(|(name, _)| fold(name));
+            self.twins.extend(folded.filter(|name| !seen.insert(name.clone())));
+        }
         Ok(())
     }
 
-    /// In a new table, keys that differ only in letter case share a column, since SQL could not
-    /// tell two such columns apart.
     fn index(&mut self, name: &str, walk: &mut Walk) -> Result<usize, String> {
         let next = self.keys.len();
-        let identity = if walk.infers_types { fold(name) } else { name.to_owned() };
+        let identity = if walk.infers_types { name.trim() } else { name }.to_owned();
         if walk.infers_types && identity.is_empty() {
             return Err("a key is empty, and a column needs a name".to_owned());
         }
@@ -81,6 +88,7 @@ impl Keys {
                      with a map or text column for objects whose keys vary"
                 ));
             }
+            self.folded.insert(fold(name));
             self.keys.push(Key { name: name.to_owned(), line: walk.line, shape: Shape::default() });
         }
         Ok(index)
@@ -88,6 +96,7 @@ impl Keys {
 
     /// Adds the keys of a later block.
     pub fn merge(&mut self, later: Self, walk: &mut Walk) -> Result<(), String> {
+        self.twins.extend(later.twins);
         for key in later.keys {
             walk.line = key.line;
             let index = self.index(&key.name, walk)?;
@@ -97,12 +106,37 @@ impl Keys {
     }
 
     /// The columns of a new table, or the fields of the struct at `path`.
-    pub fn infer(&self, path: &str, notes: &mut Vec<String>) -> Fields {
-        let field = |key: &Key| {
-            let name = key.name.trim();
-            Field::new(name, key.shape.infer(&format!("{path}{name}"), notes), true)
+    /// Other engines cannot tell columns apart by letter case. So keys that differ only in it share a column,
+    /// unless they meet in one object; then all but the first are renamed.
+    pub fn infer(self, path: &str, notes: &mut Vec<String>) -> Fields {
+        let mut columns: Vec<(String, Shape)> = Vec::new();
+        let mut indexes: HashMap<String, usize> = HashMap::default();
+        let mut spellings: HashMap<String, usize> = HashMap::default();
+        for key in self.keys {
+            let mut name = key.name.trim().to_owned();
+            let number = spellings.entry(fold(&name)).or_default();
+            *number += 1;
+            if *number > 1 && self.twins.contains(&fold(&name)) {
+                let written = shown(&format!("{path}{name}"));
+                name = twin_name(&name, *number);
+                notes.push(format!(
+                    "the key {written} differs from another only in letter case, and is read as {}",
+                    shown(&name)
+                ));
+            }
+            let index = *indexes.entry(fold(&name)).or_insert(columns.len());
+            if index == columns.len() {
+                columns.push((name, key.shape));
+                continue;
+            }
+            let mut walk = Walk { line: key.line, date_format: None, infers_types: true, keys: 0 };
+            columns[index].1.merge(key.shape, &mut walk).expect("the survey accepted these keys");
+        }
+        let field = |(name, shape): (String, Shape)| {
+            let data_type = shape.infer(&format!("{path}{name}"), notes);
+            Field::new(name, data_type, true)
         };
-        self.keys.iter().map(field).collect()
+        columns.into_iter().map(field).collect()
     }
 }
 
@@ -140,8 +174,8 @@ impl Shape {
         }
     }
 
-    fn infer(&self, path: &str, notes: &mut Vec<String>) -> DataType {
-        match (&self.object, &self.element) {
+    fn infer(self, path: &str, notes: &mut Vec<String>) -> DataType {
+        match (self.object, self.element) {
             (None, None) => self.scalars.infer(path, Mark::Point, Format::Jsonl, notes),
             (Some(object), None) if self.scalars.is_empty() && !object.keys.is_empty() => {
                 DataType::Struct(object.infer(&format!("{path}."), notes))

@@ -71,7 +71,7 @@ impl Profile {
             *kind != main
                 || matches!(
                     kind,
-                    Kind::Identifier | Kind::ShortYear | Kind::FineTime | Kind::Amount
+                    Kind::Identifier | Kind::ShortYear | Kind::FineTime | Kind::Amount | Kind::TextNumber
                 )
         });
         // Kinds that have an explanation of their own come last, and words after them.
@@ -157,6 +157,7 @@ fn misfit(kind: Kind, main: Kind, format: Format) -> &'static str {
             "is ambiguous, as its year has two digits; give the option date_format, such as %d/%m/%y"
         }
         (Kind::Amount, _) => "has a unit or a sign that is not part of a number",
+        (Kind::TextNumber, _) => "is stored as text or formatted as a code in the workbook",
         (Kind::FineTime, _) => "is more precise than a microsecond",
         (Kind::ZonedDate, Kind::Date) => "has a time zone, unlike other values",
         (Kind::Date, Kind::ZonedDate) => "has no time zone, unlike other values",

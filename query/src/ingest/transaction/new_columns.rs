@@ -31,7 +31,7 @@ pub(super) async fn add(
     files: &mut Files,
     reserved: &[&str],
 ) -> Result<()> {
-    for format in [Format::Parquet, Format::Jsonl, Format::Json, Format::Csv] {
+    for format in [Format::Parquet, Format::Jsonl, Format::Json, Format::Csv, Format::Xlsx] {
         let Some(source) = survey(files, format).boxed().await? else { continue };
         let known = arrow_schema(write::load(query, name).await?.metadata.current_schema())?;
         let mut changes = Vec::new();
