@@ -57,7 +57,10 @@ enum Kind {
 
 const KINDS: [Kind; 11] = {
     use Kind::*;
-    [Number, Boolean, Date, ZonedDate, Time, Identifier, ShortYear, FineTime, Amount, TextNumber, Word]
+    [
+        Number, Boolean, Date, ZonedDate, Time, Identifier, ShortYear, FineTime, Amount,
+        TextNumber, Word,
+    ]
 };
 
 /// The range of a column's numbers under one decimal mark.

@@ -87,7 +87,11 @@ fn choose_sheet(
         let index = wanted.parse::<usize>().ok().and_then(|number| number.checked_sub(1));
         let found = named.or_else(|| sheets.iter().filter(|sheet| is_visible(sheet)).nth(index?));
         return found.map(|sheet| sheet.name.clone()).ok_or_else(|| {
-            invalid(format!("the workbook has no sheet {}, only {}", shown(wanted), listed(&sheets)))
+            invalid(format!(
+                "the workbook has no sheet {}, only {}",
+                shown(wanted),
+                listed(&sheets)
+            ))
         });
     }
     let mut filled = Vec::new();

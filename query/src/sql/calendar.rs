@@ -1,6 +1,7 @@
 //! The date and time functions of other engines, planned as DataFusion's functions where it has them.
 //! Some of its own are replaced, because they compute in nanoseconds and so fail outside the years 1677 to 2262.
 
+mod age;
 mod bins;
 mod parsing;
 mod units;
@@ -8,7 +9,7 @@ mod units;
 use datafusion::arrow::datatypes::{DataType, IntervalMonthDayNano, TimeUnit};
 use datafusion::common::{DFSchema, ScalarValue, plan_datafusion_err, plan_err};
 use datafusion::error::Result;
-use datafusion::functions::expr_fn::{date_part, to_char, to_timestamp_micros};
+use datafusion::functions::expr_fn::{current_date, date_part, to_char, to_timestamp_micros};
 use datafusion::logical_expr::planner::RawScalarExpr;
 use datafusion::logical_expr::{Expr, cast, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
@@ -44,7 +45,9 @@ pub const PARTS: [(&str, &str); 20] = [
     ("epoch", "epoch"),
 ];
 /// The other functions that [`expand`] plans.
-pub const FUNCTIONS: [&str; 13] = [
+pub const FUNCTIONS: [&str; 15] = [
+    "age",
+    "date_format",
     "date",
     "date_add",
     "dateadd",
@@ -69,6 +72,16 @@ pub fn expand(name: &str, args: &[Expr], schema: &DFSchema) -> Result<Option<Exp
     let part = PARTS.iter().find(|(function, _)| *function == name);
     Ok(Some(match (name, args) {
         (_, [time]) if let Some((_, part)) = part => date_part(lit(*part), time.clone()),
+        ("age", [end, start]) => age::AGE.call([end, start].map(|it| microseconds(it, schema))),
+        ("age", [start]) => return expand(name, &[current_date(), start.clone()], schema),
+        // Spark's patterns look like PostgreSQL's, but `mm` and `HH` mean something else.
+        ("date_format", [time, pattern])
+            if constant(name, pattern).is_ok_and(|text| !text.contains('%'))
+                && !matches!(type_of(time, schema), DataType::Duration(_)) =>
+        {
+            return plan_err!("date_format takes a pattern such as '%Y-%m-%d %H:%M:%S'");
+        }
+        ("date_format", [time, pattern]) => formatted(time, pattern, schema),
         ("date", [time]) => date(time),
         ("date_add" | "dateadd" | "timestampadd", [unit, count, time]) => {
             add(Unit::named(constant(name, unit)?)?, whole(name, count, schema)?, time, schema)
@@ -123,6 +136,13 @@ fn constant<'a>(function: &str, text: &'a Expr) -> Result<&'a str> {
 /// DataFusion formats a timestamp with a zone in nanoseconds, so the zone is dropped unless this holds.
 fn shows_zone(pattern: &str) -> bool {
     pattern.contains(['z', 'Z', '+'])
+}
+
+/// A time as text, by a pattern with `%`.
+fn formatted(time: &Expr, pattern: &Expr, schema: &DFSchema) -> Expr {
+    let drops_zone = type_of(time, schema) == timestamptz()
+        && constant("", pattern).is_ok_and(|text| !shows_zone(text));
+    to_char(if drops_zone { cast(time.clone(), TIMESTAMP) } else { time.clone() }, pattern.clone())
 }
 
 fn whole(function: &str, count: &Expr, schema: &DFSchema) -> Result<Expr> {
@@ -201,12 +221,7 @@ pub fn widen(call: &RawScalarExpr, schema: &DFSchema) -> Option<Expr> {
                 origin.first().map_or_else(start_of_1970, |it| cast(it.clone(), TIMESTAMP));
             Some(BIN.call([timestamp(time)?, cast(stride.clone(), INTERVAL), origin]))
         }
-        ("to_char", [time, pattern])
-            if type_of(time, schema) == timestamptz()
-                && constant("", pattern).is_ok_and(|it| it.contains('%') && !shows_zone(it)) =>
-        {
-            Some(to_char(cast(time.clone(), TIMESTAMP), pattern.clone()))
-        }
+        ("to_char", [time, pattern]) => Some(formatted(time, pattern, schema)),
         ("to_timestamp", args) if is_parsed(args) => Some(parse(args)),
         ("to_timestamp", [time]) => Some(match type_of(time, schema) {
             number if number.is_numeric() => {

@@ -158,6 +158,8 @@ fn positions_of_keys(items: &[SelectItem]) -> Option<Vec<ast::Expr>> {
 pub fn is_aggregate(name: &str) -> bool {
     static NAMES: LazyLock<HashSet<String>> = LazyLock::new(|| {
         let mut names: HashSet<String> = AGGREGATES.map(str::to_owned).into_iter().collect();
+        let picked = super::ordered_sets::AGGREGATES.into_iter();
+        names.extend(picked.chain(super::json_building::AGGREGATES).map(str::to_owned));
         for function in SessionStateDefaults::default_aggregate_functions() {
             names.insert(function.name().to_owned());
             names.extend(function.aliases().iter().cloned());

@@ -21,7 +21,7 @@ use super::functions::Function;
 use super::planner::Parameters;
 use super::rewrite::{CASE, PARAMETER};
 use super::tokens::JSON_ARROW;
-use super::{calendar, call_clauses, day_counts, nested, shorthands, temporal};
+use super::{calendar, call_clauses, day_counts, nested, shorthands, templates, temporal};
 
 /// Significant bits of a `REAL`.
 const REAL_BITS: u64 = 24;
@@ -64,13 +64,6 @@ fn average_in_doubles(function: &str, args: &mut [Expr]) {
     if let ("avg", [value]) = (function, args) {
         *value = Function::Inexact.call(vec![std::mem::take(value)]);
     }
-}
-
-/// DataFusion would return a pattern such as `YYYY-MM` as it is. Durations have named formats.
-fn is_foreign_pattern(value: &Expr, pattern: &Expr, schema: &DFSchema) -> bool {
-    let text = pattern.as_literal().and_then(|pattern| pattern.try_as_str().flatten());
-    text.is_some_and(|text| !text.contains('%'))
-        && !matches!(value.get_type(schema), Ok(DataType::Duration(_)))
 }
 
 impl ExprPlanner for Expressions {
@@ -118,8 +111,10 @@ impl ExprPlanner for Expressions {
         mut call: RawScalarExpr,
         schema: &DFSchema,
     ) -> Result<PlannerResult<RawScalarExpr>> {
-        if let Some(widened) = calendar::widen(&call, schema) {
-            return Ok(PlannerResult::Planned(widened));
+        if let Some(of_times) =
+            templates::plan(&call, schema)?.or_else(|| calendar::widen(&call, schema))
+        {
+            return Ok(PlannerResult::Planned(of_times));
         }
         if let Some(on_lists) = nested::plan(&call, schema)? {
             return Ok(PlannerResult::Planned(on_lists));
@@ -161,11 +156,6 @@ impl ExprPlanner for Expressions {
                 let count = cast(std::mem::take(length), DataType::Int64);
                 *length = when(count.clone().lt(lit(0_i64)), lit(0_i64)).otherwise(count)?;
                 planned(call)
-            }
-            ("to_char", [value, pattern]) if is_foreign_pattern(value, pattern, schema) => {
-                return plan_err!(
-                    "to_char and date_format take a pattern such as '%Y-%m-%d %H:%M:%S'"
-                );
             }
             ("to_date", [value, ..]) if type_of(value, schema).is_numeric() => {
                 day_counts::CHECKED.wrap(value);

@@ -8,14 +8,26 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::calendar::WITH_UNIT;
-use super::{located, walk};
+use super::{json_building, located, ordered_sets, walk};
 use crate::error::{ErrorKind, Result};
 
 /// The aggregates that are restated.
 pub const AGGREGATES: [&str; 5] = ["count_if", "max_by", "min_by", "arg_max", "arg_min"];
 
-/// Other engines' names for DataFusion's functions.
-const SYNONYMS: [(&str, &str); 7] = [
+/// Other engines' names for DataFusion's functions and ours.
+const SYNONYMS: [(&str, &str); 19] = [
+    ("variance", "var_samp"),
+    ("json_build_object", "json_object"),
+    ("jsonb_build_object", "json_object"),
+    ("json_build_array", "json_array"),
+    ("jsonb_build_array", "json_array"),
+    ("jsonb_agg", "json_agg"),
+    ("json_group_array", "json_agg"),
+    ("jsonb_object_agg", "json_object_agg"),
+    ("json_group_object", "json_object_agg"),
+    ("to_jsonb", "to_json"),
+    ("row_to_json", "to_json"),
+    ("array_to_json", "to_json"),
     ("len", "length"),
     ("size", "length"),
     ("regexp_matches", "regexp_like"),
@@ -70,6 +82,12 @@ pub fn expression(expr: &mut Expr) -> Result<()> {
             } else if let Some(own) = synonym(&name) {
                 function.name = ObjectName::from(Ident::with_span(function.name.span(), own));
             }
+            let name = synonym(&name).unwrap_or(&name);
+            if matches!(name, "json_object" | "json_array") {
+                json_building::mark_arguments(function);
+            } else if let Some(replacement) = collected(name, function)? {
+                *expr = replacement;
+            }
         }
         Expr::Interval(interval)
             if interval.leading_field.is_some() && !is_literal(&interval.value) =>
@@ -81,12 +99,41 @@ pub fn expression(expr: &mut Expr) -> Result<()> {
         Expr::Cast {
             kind: CastKind::Cast | CastKind::DoubleColon,
             expr: value,
-            data_type: DataType::JSON,
+            data_type: DataType::JSON | DataType::JSONB,
             format: None,
         } => *expr = call("json", vec![std::mem::replace(&mut **value, Expr::value(Value::Null))]),
         _ => {}
     }
     Ok(())
+}
+
+/// The replacement for an aggregate that is a function of the list of its values.
+fn collected(name: &str, function: &mut Function) -> Result<Option<Expr>> {
+    let restated = if ordered_sets::AGGREGATES.contains(&name) {
+        ordered_sets::restate(name, function)
+    } else if json_building::AGGREGATES.contains(&name) {
+        json_building::restate(name, function)
+    } else {
+        return Ok(None);
+    };
+    restated.map(Some).map_err(|problem| {
+        located(ErrorKind::InvalidSql.error(format!("{name} {problem}")), function.name.span())
+    })
+}
+
+/// `array_agg(value)` with the clauses of another aggregate.
+pub fn as_array_agg(mut function: Function, value: Expr) -> Expr {
+    function.name = ObjectName::from(Ident::with_span(function.name.span(), "array_agg"));
+    if let FunctionArguments::List(list) = &mut function.args {
+        list.args = vec![FunctionArg::Unnamed(FunctionArgExpr::Expr(value))];
+    }
+    Expr::Function(function)
+}
+
+/// The arguments of a call, if all are expressions without names.
+pub fn arguments(function: &Function) -> Option<Vec<Expr>> {
+    let FunctionArguments::List(list) = &function.args else { return None };
+    list.args.iter().map(unnamed).collect()
 }
 
 fn is_literal(expr: &Expr) -> bool {

@@ -215,6 +215,7 @@ fn is_planned_as_another(function: &ObjectName) -> bool {
     let name = function.to_string().to_lowercase();
     shorthands::contains(&name)
         || restate::synonym(&name).is_some()
+        || super::ordered_sets::AGGREGATES.contains(&name.as_str())
         || matches!(name.as_str(), "any_value" | "to_timestamp" | "array_length" | "element_at")
 }
 

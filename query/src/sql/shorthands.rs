@@ -17,10 +17,13 @@ use sha1::{Digest, Sha1};
 use super::conversions::{type_of, unify_operands};
 use super::functions::Function;
 use super::kernel::{Kernel, LastParsed};
-use super::{calendar, json, nested};
+use super::{buckets, calendar, format, json, json_building, nested, ordered_sets};
 
 /// DataFusion has some of these hashes, but returns them as bytes.
-const FUNCTIONS: [&str; 15] = [
+const FUNCTIONS: [&str; 18] = [
+    ordered_sets::PICK,
+    "format",
+    "width_bucket",
     "if",
     "sign",
     "mod",
@@ -51,7 +54,12 @@ const SPLIT: Kernel = Kernel {
 /// The names of all shorthands.
 pub fn names() -> impl Iterator<Item = &'static str> {
     let parts = calendar::PARTS.into_iter().map(|(function, _)| function);
-    FUNCTIONS.into_iter().chain(parts).chain(calendar::FUNCTIONS).chain(json::FUNCTIONS)
+    FUNCTIONS
+        .into_iter()
+        .chain(parts)
+        .chain(calendar::FUNCTIONS)
+        .chain(json::FUNCTIONS)
+        .chain(json_building::FUNCTIONS)
 }
 
 pub fn contains(name: &str) -> bool {
@@ -62,12 +70,23 @@ pub fn contains(name: &str) -> bool {
 pub fn expand(name: &str, args: &[Expr], schema: &DFSchema) -> Result<Expr> {
     let hex = |bytes| encode(bytes, lit("hex"));
     let text = |value: &Expr| cast(value.clone(), DataType::Utf8View);
-    if !matches!(name, "if" | "json" | "to_json")
+    if json_building::FUNCTIONS.contains(&name) {
+        return json_building::expand(name, args, schema);
+    }
+    if !matches!(name, ordered_sets::PICK | "if" | "json" | "to_json")
         && args.iter().any(|arg| type_of(arg, schema).is_nested())
     {
         return nested::refuse(name);
     }
     Ok(match (name, args) {
+        (ordered_sets::PICK, _) => ordered_sets::expand(args, schema)?,
+        ("to_json", [value]) if json_building::is_document(value, schema) => {
+            expand("json", args, schema)?
+        }
+        ("format", [_, ..]) => format::FORMAT.call(args.iter().map(text).collect::<Vec<_>>()),
+        ("width_bucket", [value, first, last, count]) => {
+            buckets::expand([value, first, last], count, schema)?
+        }
         ("split" | "string_split", [value, separator]) => {
             SPLIT.call([text(value), text(separator)])
         }

@@ -45,7 +45,8 @@ pub fn struct_fields(fields: &[FieldRef], last_id: &mut i32) -> Result<Vec<Neste
 pub fn field_type(field: &Field, last_id: &mut i32) -> Result<Type> {
     use DataType::{FixedSizeList, LargeList, LargeListView, List, ListView};
     if *field.data_type() == crate::type_names::variant_type() {
-        let message = format!("the variant column \"{}\" cannot be written; use Spark", field.name());
+        let message =
+            format!("the variant column \"{}\" cannot be written; use Spark", field.name());
         return Err(ErrorKind::Unsupported.error(message));
     }
     let id = *last_id + 1;

@@ -71,7 +71,11 @@ impl Profile {
             *kind != main
                 || matches!(
                     kind,
-                    Kind::Identifier | Kind::ShortYear | Kind::FineTime | Kind::Amount | Kind::TextNumber
+                    Kind::Identifier
+                        | Kind::ShortYear
+                        | Kind::FineTime
+                        | Kind::Amount
+                        | Kind::TextNumber
                 )
         });
         // Kinds that have an explanation of their own come last, and words after them.

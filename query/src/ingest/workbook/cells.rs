@@ -157,7 +157,11 @@ fn number(mut value: f64) -> String {
 }
 
 /// A date, time or duration, to Excel's precision of a millisecond.
-fn moment(serial: &ExcelDateTime, format: &NumberFormat, is_1904: bool) -> Option<Written<'static>> {
+fn moment(
+    serial: &ExcelDateTime,
+    format: &NumberFormat,
+    is_1904: bool,
+) -> Option<Written<'static>> {
     let days = Some(serial.as_f64()).filter(|days| days.abs() < f64::from(i32::MAX))?;
     let milliseconds = (days * DAY_MILLISECONDS as f64).round() as i64;
     let day = milliseconds.div_euclid(DAY_MILLISECONDS);
