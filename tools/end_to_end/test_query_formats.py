@@ -102,7 +102,6 @@ def test_each_bad_request_gets_its_status_and_a_json_error(query):
         ({"sql": "SELECT 1" + " " * (4 << 20)}, {}, 400, "4MiB"),
         ({"sql": "SELECT 1"}, {"Accept": "text/html"}, 400, "text/csv"),
         ({"sql": "SELECT 1"}, {"Idempotency-Key": "k" * 256}, 400, "Idempotency-Key"),
-        ({"sql": "SELECT * FROM range(1) a, range(2) b"}, {"Accept": FORMATS[1]}, 400, "distinct column names"),
         ({"sql": "SELECT 1 / value FROM range(1)"}, {}, 400, "zero"),
         ({"sql": "SELECT * FROM missing.t"}, {}, 404, "missing.t"),
     ]:

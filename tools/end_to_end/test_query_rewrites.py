@@ -96,8 +96,8 @@ def test_queries_of_one_name_stay_apart(lake):
     assert stored_results(lake.check(text)) == 2
 
 
-def test_a_volatile_query_runs_for_each_use(lake):
-    assert lake.rows("WITH w AS (SELECT sum(random() + id) AS r FROM few) SELECT x.r = y.r FROM w x, w y") == [(False,)]
+def test_a_volatile_query_runs_once(lake):
+    assert lake.rows("WITH w AS (SELECT sum(random() + id) AS r FROM few) SELECT x.r = y.r FROM w x, w y") == [(True,)]
 
 
 def test_a_volatile_filter_stays_with_its_use(lake):

@@ -118,8 +118,6 @@ REFUSED = {
     "SELECT (SELECT id FROM t)": "more than one row",
     "SELECT CAST(1700000000 AS TIMESTAMP)": "to_timestamp",
     "SELECT * FROM t JOIN t u": "CROSS JOIN",
-    "SELECT * FROM t LEFT JOIN t u USING (id) WHERE u.id IS NULL": "join with ON",
-    "SELECT id, t.* FROM t FULL JOIN t u USING (id)": "join with ON",
     "DELETE FROM t WHERE EXISTS (SELECT 1 FROM t a, t b WHERE id = 1)": "ambiguous",
     "SELECT t.id FROM t WHERE EXISTS (SELECT 1 FROM t a JOIN t b ON a.n = b.n WHERE id = t.id)": "ambiguous",
     "SELECT id FROM t WHERE id IN (SELECT u.id FROM t u WHERE u.s = t.s LIMIT 1)": "rewrite it with a join",

@@ -38,9 +38,6 @@ pub fn window(call: &mut RawWindowExpr) -> Result<()> {
             "DISTINCT is not supported in {name}; use SELECT DISTINCT in a subquery"
         );
     }
-    if call.filter.is_some() && !is_aggregate {
-        return not_impl_err!("FILTER is not supported for {name} with OVER; use WHERE or CASE");
-    }
     if call.null_treatment.is_some() && !treats_nulls {
         return not_impl_err!(
             "IGNORE NULLS or RESPECT NULLS is not supported for {name}; leave it out"

@@ -1,0 +1,1 @@
+"""Runs a sample of the queries in SQLite's sqllogictest on Iceberg tables."""
