@@ -23,7 +23,8 @@ DAY_SECONDS = 86_400
 
 @pytest.fixture(scope="module")
 def lake(tmp_path_factory):
-    with Lake(tmp_path_factory.mktemp("expiry"), {"search.index_rows_min": 1}) as started:
+    # Cached columns would hide a data file that was deleted by mistake.
+    with Lake(tmp_path_factory.mktemp("expiry"), {"search.index_rows_min": 1, "query.column_cache_bytes": 0}) as started:
         started.s3, started.catalog = started.endpoint.boto3(), started.pyiceberg()
         yield started
 

@@ -204,7 +204,7 @@ def test_the_node_and_the_doctor_read_the_counters_over_tls(secure, tmp_path):
         return [(it["status"], it["message"]) for it in report["checks"] if it["check"] == "query"]
 
     before = counters()
-    assert before["caches"].keys() == {"table", "manifest", "footer", "file", "search"}
+    assert before["caches"].keys() == {"table", "manifest", "footer", "file", "search", "column"}
     nilas("sql", "SELECT 1", env=variables(secure))
     until("the query is counted", lambda: counters()["queries"] == before["queries"] + 1, 30)
     [(status, message)] = doctor()

@@ -108,6 +108,43 @@ def test_files_of_every_partition_spec_are_pruned_by_their_own_transforms(query)
     check(query, name, pyarrow.Table.from_pylist(rows), conditions)
 
 
+def test_filters_on_a_rounded_or_shifted_time_skip_the_other_days(query):
+    name = f"{query.namespace()}.t"
+    times = "SELECT n, TIMESTAMP '1969-12-29' + INTERVAL (n // 2 * 12) HOUR - INTERVAL (n % 2) MICROSECOND AS seen FROM range(2, 36) r(n)"
+    with duckdb.connect() as oracle:
+        rows = oracle.execute(f"SELECT *, seen::date AS d FROM ({times})").to_arrow_table()
+    listed = ", ".join("({n}, TIMESTAMP '{seen}', DATE '{d}')".format(**row) for row in rows.to_pylist())
+    query.sql(f"CREATE TABLE {name} PARTITIONED BY (day(seen)) AS SELECT * FROM (VALUES {listed}) v(n, seen, d)")
+    conditions = {
+        "CAST(seen AS DATE) = DATE '1970-01-03'": 1,
+        "date(seen) BETWEEN '1970-01-03' AND '1970-01-04'": 2,
+        "seen::date IN ('1969-12-31', '1970-01-05')": 3,
+        "DATE '1969-12-31' > seen::date": 2,
+        "seen::date <> '1970-01-03'": 8,
+        "seen > now() - INTERVAL '1 day'": 0,
+        "seen + INTERVAL '36 hours' >= TIMESTAMP '1970-01-07'": 2,
+        "seen - INTERVAL '1 month' <= TIMESTAMP '1969-11-30'": 3,
+        "date_trunc('week', seen)::date = '1969-12-29'": 8,
+        "((seen AT TIME ZONE 'UTC') AT TIME ZONE 'Asia/Tokyo')::date = '1970-01-03'": 5,
+        "d > TIMESTAMP '1970-01-04 10:00:00'": 2,
+        "date_trunc('month', d) = '1969-12-01'": 3,
+    }
+    check(query, name, rows, conditions)
+
+
+def test_a_bloom_filter_skips_a_row_group_whose_bounds_match(query, tmp_path):
+    name, table = create(query, n=pyarrow.int64(), padding=pyarrow.string())
+    path, location = tmp_path / "rows.parquet", f"{table.location()}/data/bloom.parquet"
+    with duckdb.connect() as writer:
+        writer.execute(f"COPY (SELECT i % 2 * 10 AS n, md5(i::text) AS padding FROM range(2000) r(i)) TO '{path}'")
+    with table.io.new_output(location).create() as output:
+        output.write(path.read_bytes())
+    table.add_files([location])
+    absent, present = (query.result(f"SELECT padding FROM {name} WHERE n = {n}") for n in (5, 10))
+    assert (len(absent["rows"]), len(present["rows"])) == (0, 1000)
+    assert 0 < absent["statistics"]["bytes_read"] < 1000
+
+
 def test_a_point_query_loads_only_the_manifests_of_its_partition(query):
     name, table = create(query, n=pyarrow.int64())
     table.update_spec().add_identity("n").commit()

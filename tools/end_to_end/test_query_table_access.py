@@ -109,7 +109,8 @@ def test_files_are_read_with_each_callers_own_vended_credentials(process, script
         monkeypatch.setattr(scripted, "lend", lambda *_: [{"prefix": table.location, "config": config}])
 
     vend(origin.secret_key)
-    assert values(process, "vended", credential="alice") == [1]
+    # The third query finds the column cached.
+    assert [values(process, "vended", credential="alice") for _ in range(3)] == [[1]] * 3
     vend("a-wrong-secret")
     error = refusal(values, process, "vended", credential="bob")
     assert error.status == 403

@@ -4,7 +4,8 @@
 //! - It displaces only chunks that have not been used since that read, nor more often. A repeated scan of more than fits
 //!   therefore keeps hitting the part that it has, where LRU would never hit.
 //! - A fill takes its room batch by batch, so unfinished chunks count towards the limit.
-//! - Chunks expire, although files are immutable. The node sees no hit, and would take the hottest columns for cold.
+//! - The node sees no hit, and would take the hottest columns for cold. So chunks expire, although files are immutable,
+//!   and a shrinking share of each chunk's lookups miss on purpose.
 
 #[cfg(test)]
 mod tests;
@@ -24,8 +25,10 @@ use crate::memory;
 
 /// How often a chunk in constant use is read from the node in each `heat.half_life`.
 const READS_PER_HALF_LIFE: u32 = 6;
+/// This lookup of a chunk goes to the node, and so does each one whose number is a higher power of two.
+const FIRST_FORWARDED_USE: u64 = 64;
 /// After so many reads, a chunk can displace one that is no longer used, however popular that was.
-const USES_MAX: f32 = 4.0;
+const USES_MAX: u64 = 4;
 /// Uncached chunks in each of the two generations of the history, which takes 2.5 MiB for each.
 const HISTORY_CHUNKS_MAX: usize = 50_000;
 
@@ -50,7 +53,7 @@ struct Entry {
     value: Arc<dyn Any + Send + Sync>,
     bytes: usize,
     filled: Monotonic,
-    uses: f32,
+    uses: u64,
     last_use: u64,
 }
 
@@ -128,7 +131,10 @@ impl ColumnCache {
             state.tick += 1;
             let key = state.by_last_use.remove(&entry.last_use).expect("each entry is listed");
             state.by_last_use.insert(state.tick, key);
-            (entry.last_use, entry.uses) = (state.tick, USES_MAX.min(entry.uses + 1.0));
+            (entry.last_use, entry.uses) = (state.tick, entry.uses + 1);
+            if entry.uses >= FIRST_FORWARDED_USE && entry.uses.is_power_of_two() {
+                return None;
+            }
             entry.value.clone().downcast().ok()
         })
     }
@@ -148,7 +154,7 @@ impl ColumnCache {
     pub fn begin_fill(self: &Arc<Self>, key: ChunkKey) -> Option<Fill> {
         let history = self.locked(|state| {
             let history = *state.history(&key);
-            if history.reads < 1.0 || history.is_claimed {
+            if history.reads < 1.0 || history.is_claimed || state.entries.contains_key(&key) {
                 return None;
             }
             state.victims(history.bytes, self.limit_bytes(), history)?;
@@ -208,7 +214,7 @@ impl State {
         while others_bytes > others_bytes_max {
             let (_, key) = unused.next()?;
             let entry = &self.entries[key];
-            if entry.uses > candidate.reads {
+            if entry.uses.min(USES_MAX) as f32 > candidate.reads {
                 return None;
             }
             others_bytes -= entry.bytes;
@@ -264,7 +270,7 @@ impl Fill {
             state.tick += 1;
             let (bytes, filled) = (std::mem::take(&mut self.bytes), self.cache.clock.now());
             let entry =
-                Entry { value: Arc::new(value), bytes, filled, uses: 1.0, last_use: state.tick };
+                Entry { value: Arc::new(value), bytes, filled, uses: 1, last_use: state.tick };
             state.by_last_use.insert(state.tick, self.key.clone());
             state.entries.insert(self.key.clone(), entry);
             memory::count_cached(bytes.cast_signed());

@@ -69,6 +69,13 @@ fn an_abandoned_fill_returns_its_room_and_is_not_repeated() {
 }
 
 #[test]
+fn the_node_sees_more_reads_of_a_chunk_that_is_used_more() {
+    let cache = cache(Duration::MAX);
+    let misses: Vec<usize> = (0..300).filter(|_| scan(&cache, 0..1) == 0).collect();
+    assert_eq!((misses, cache.statistics().evictions), (vec![0, 1, 64, 128, 256], 0));
+}
+
+#[test]
 fn expired_chunks_are_read_again_or_freed() {
     let cache = cache(Duration::ZERO);
     assert_eq!([(); 3].map(|()| scan(&cache, 0..2)), [0; 3]);
