@@ -2,7 +2,9 @@
 //! so a number keeps all its digits. Names and results follow DuckDB, or else the engine that has the function.
 
 mod path;
+mod scan;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
@@ -46,7 +48,7 @@ const EXTRACT_STRING: Kernel =
 const GET_OBJECT: Kernel =
     text_kernel("get_json_object", |args| texts(args, Malformed::IsNull, unquoted));
 const EXTRACT_SCALAR: Kernel = text_kernel("json_extract_scalar", |args| {
-    texts(args, Malformed::IsNull, |value| match value.get().starts_with(['[', '{']) {
+    texts(args, Malformed::IsNull, |value| match value.starts_with(['[', '{']) {
         true => Ok(None),
         false => unquoted(value),
     })
@@ -116,49 +118,59 @@ fn malformed(error: serde_json::Error) -> DataFusionError {
 }
 
 /// Applies `read` to the value at the path `args[1]` of each document in `args[0]`.
-fn at_paths<T>(
-    args: &[ArrayRef],
+fn at_paths<'a, T>(
+    args: &'a [ArrayRef],
     on_malformed: Malformed,
-    read: impl Fn(&RawValue) -> serde_json::Result<Option<T>>,
+    read: impl Fn(&'a str) -> serde_json::Result<Option<T>>,
 ) -> Result<Vec<Option<T>>> {
     let mut last_path = LastParsed::new();
     let rows = args[0].as_string_view().iter().zip(args[1].as_string_view());
-    let values = rows.map(|row| {
-        let (Some(document), Some(path)) = row else { return Ok(None) };
-        let path = last_path.get(path, Path::parse)?;
-        let found = serde_json::from_str(document).and_then(|document| path.find(document));
+    let mut values = Vec::with_capacity(args[0].len());
+    for row in rows {
+        let (Some(document), Some(path)) = row else {
+            values.push(None);
+            continue;
+        };
+        let found = last_path.get(path, Path::parse)?.find(document);
         match found.and_then(|value| value.map_or(Ok(None), &read)) {
-            Err(_) if on_malformed == Malformed::IsNull => Ok(None),
-            value => value.map_err(malformed),
+            Err(error) if on_malformed == Malformed::Fails => return Err(malformed(error)),
+            value => values.push(value.unwrap_or(None)),
         }
-    });
-    values.collect()
+    }
+    Ok(values)
 }
 
 fn texts(
     args: &[ArrayRef],
     on_malformed: Malformed,
-    read: fn(&RawValue) -> serde_json::Result<Option<String>>,
+    read: impl Fn(&str) -> serde_json::Result<Option<Cow<'_, str>>>,
 ) -> Result<ArrayRef> {
-    Ok(Arc::new(StringArray::from(at_paths(args, on_malformed, read)?)))
+    Ok(Arc::new(StringArray::from_iter(at_paths(args, on_malformed, read)?)))
 }
 
 /// The text without the spaces between its tokens.
-fn compact(value: &RawValue) -> String {
+fn compact(value: &str) -> Cow<'_, str> {
+    if !value.starts_with(['[', '{']) || value.bytes().all(|byte| byte > b' ') {
+        return Cow::Borrowed(value);
+    }
     let (mut is_in_string, mut is_escaped) = (false, false);
     let is_kept = |character: &char| {
         is_in_string ^= *character == '"' && !is_escaped;
         is_escaped = *character == '\\' && !is_escaped;
         is_in_string || !character.is_ascii_whitespace()
     };
-    value.get().chars().filter(is_kept).collect()
+    value.chars().filter(is_kept).collect()
 }
 
-fn unquoted(value: &RawValue) -> serde_json::Result<Option<String>> {
-    match value.get().starts_with(['"', 'n']) {
-        true => serde_json::from_str(value.get()),
-        false => Ok(Some(compact(value))),
-    }
+fn unquoted(value: &str) -> serde_json::Result<Option<Cow<'_, str>>> {
+    Ok(match value.as_bytes() {
+        b"null" => None,
+        [b'"', text @ .., _] if !text.contains(&b'\\') => {
+            Some(Cow::Borrowed(&value[1..=text.len()]))
+        }
+        [b'"', ..] => Some(Cow::Owned(serde_json::from_str::<String>(value)?)),
+        _ => Some(compact(value)),
+    })
 }
 
 fn is_valid(args: &[ArrayRef]) -> Result<ArrayRef> {
@@ -173,7 +185,7 @@ fn array_length(args: &[ArrayRef]) -> Result<ArrayRef> {
 }
 
 fn keys(args: &[ArrayRef]) -> Result<ArrayRef> {
-    let names = |value: &RawValue| {
+    let names = |value: &str| {
         Ok(Some(members(value)?.into_iter().map(|(name, _)| Some(name)).collect::<Vec<_>>()))
     };
     let mut lists = ListBuilder::new(StringBuilder::new());
@@ -184,7 +196,8 @@ fn keys(args: &[ArrayRef]) -> Result<ArrayRef> {
 fn element_lists(texts: &ArrayRef, on_malformed: Malformed) -> Result<ArrayRef> {
     let parse = |text: &str| -> serde_json::Result<Option<Vec<Option<String>>>> {
         let elements: Option<Vec<&RawValue>> = serde_json::from_str(text)?;
-        elements.map(|elements| elements.into_iter().map(unquoted).collect()).transpose()
+        let owned = |value: &RawValue| unquoted(value.get()).map(|text| text.map(Cow::into_owned));
+        elements.map(|elements| elements.into_iter().map(owned).collect()).transpose()
     };
     let mut lists = ListBuilder::new(StringBuilder::new());
     for text in texts.as_string_view() {

@@ -9,8 +9,10 @@ use serde::Deserializer;
 use serde::de::{MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use super::scan;
+
 #[derive(Debug, PartialEq)]
-enum Step {
+pub enum Step {
     Key(String),
     /// A negative index counts from the end.
     Index(i64),
@@ -19,7 +21,7 @@ enum Step {
 }
 
 #[derive(Debug, PartialEq)]
-pub struct Path(Vec<Step>);
+pub struct Path(pub(super) Vec<Step>);
 
 impl Path {
     pub fn parse(text: &str) -> Result<Self> {
@@ -43,13 +45,17 @@ impl Path {
         Ok(Self(steps))
     }
 
-    /// Of members with the same key, the first counts.
-    pub fn find<'a>(&self, document: &'a RawValue) -> serde_json::Result<Option<&'a RawValue>> {
-        let mut value = document;
+    /// Fails if any part of the document is malformed. Of members with the same key, the first counts.
+    pub fn find<'a>(&self, document: &'a str) -> serde_json::Result<Option<&'a str>> {
+        scan::find(document, &self.0).or_else(|_| self.find_by_parsing(document))
+    }
+
+    pub(super) fn find_by_parsing<'a>(&self, text: &'a str) -> serde_json::Result<Option<&'a str>> {
+        let mut value = serde_json::from_str::<&RawValue>(text)?.get();
         for step in &self.0 {
             let found = match step {
                 Step::Index(index) => element(value, *index)?,
-                Step::Either(part) if value.get().starts_with('[') => match part.parse::<u32>() {
+                Step::Either(part) if value.starts_with('[') => match part.parse::<u32>() {
                     Ok(index) => element(value, index.into())?,
                     Err(_) => None,
                 },
@@ -58,7 +64,7 @@ impl Path {
                 }
             };
             let Some(found) = found else { return Ok(None) };
-            value = found;
+            value = found.get();
         }
         Ok(Some(value))
     }
@@ -82,23 +88,23 @@ fn first_step(text: &str) -> Option<(Step, &str)> {
     (!matches!(key, "" | "*" | "**")).then(|| (Step::Key(key.to_owned()), rest))
 }
 
-fn element(value: &RawValue, index: i64) -> serde_json::Result<Option<&RawValue>> {
+fn element(value: &str, index: i64) -> serde_json::Result<Option<&RawValue>> {
     let elements = elements(value)?;
     let position = if index < 0 { index + elements.len() as i64 } else { index };
     Ok(usize::try_from(position).ok().and_then(|position| elements.get(position).copied()))
 }
 
 /// The elements of an array. Other values have none.
-pub fn elements(value: &RawValue) -> serde_json::Result<Vec<&RawValue>> {
-    if value.get().starts_with('[') { serde_json::from_str(value.get()) } else { Ok(Vec::new()) }
+pub fn elements(value: &str) -> serde_json::Result<Vec<&RawValue>> {
+    if value.starts_with('[') { serde_json::from_str(value) } else { Ok(Vec::new()) }
 }
 
 /// The members of an object, in their order. Other values have none.
-pub fn members(value: &RawValue) -> serde_json::Result<Vec<(String, &RawValue)>> {
-    if !value.get().starts_with('{') {
+pub fn members(value: &str) -> serde_json::Result<Vec<(String, &RawValue)>> {
+    if !value.starts_with('{') {
         return Ok(Vec::new());
     }
-    serde_json::Deserializer::from_str(value.get()).deserialize_map(Members)
+    serde_json::Deserializer::from_str(value).deserialize_map(Members)
 }
 
 struct Members;
@@ -124,7 +130,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_text_is_refused_or_can_be_followed(text in r#"[$/]?[a.\[\]"'#*~01é-]{0,12}"#) {
-            let document = serde_json::from_str(r#"{"a": [1, {"é": 2}], "0": {}}"#).unwrap();
+            let document = r#"{"a": [1, {"é": 2}], "0": {}}"#;
             if let Ok(path) = Path::parse(&text) {
                 path.find(document).unwrap();
             }
@@ -133,7 +139,7 @@ mod tests {
         #[test]
         fn each_spelling_finds_the_value(key in "[a-zé][a-z0-9 é]{0,5}", before in 0_usize..3) {
             let text = format!(r#"{{"{key}": [{}1.10]}}"#, "0, ".repeat(before));
-            let document = serde_json::from_str(&text).unwrap();
+            let document = text.as_str();
             for path in [
                 format!("$.{key}[{before}]"),
                 format!("$.\"{key}\"[#-1]"),
@@ -141,7 +147,7 @@ mod tests {
                 format!("/{key}/{before}"),
             ] {
                 let found = Path::parse(&path).unwrap().find(document).unwrap();
-                prop_assert_eq!(found.map(RawValue::get), Some("1.10"));
+                prop_assert_eq!(found, Some("1.10"));
             }
         }
     }
