@@ -1,6 +1,6 @@
 //! SQL on Iceberg tables, read and written through a Nilas node.
 //! Each module imports only from those listed after it: `server`, `relocate`; `http`, `flight`, `vectors`; `ingest`, `rows`;
-//! `sql`; `graph`; `search`; `write`; `scan`; `service`; `lakehouse`; `memory`; `error`.
+//! `sql`; `graph`; `search`; `write`; `scan`; `service`; `operators`; `lakehouse`; `memory`; `error`.
 //! Free async functions are `pub(crate)`: the compiler generates the code of `pub` ones even if no test calls them.
 
 mod error;
@@ -10,6 +10,7 @@ mod http;
 mod ingest;
 mod lakehouse;
 mod memory;
+mod operators;
 mod relocate;
 mod rows;
 mod scan;

@@ -24,6 +24,7 @@ use super::memory::QueryPool;
 use super::spill::{SpillDirectory, fit_to_memory};
 use crate::error::{ErrorKind, Result};
 use crate::memory;
+use crate::operators::physical_rules;
 
 /// Spill files in one merge. Without a limit, the first partition to merge takes all the memory.
 const MERGED_FILES_MAX: usize = 16;
@@ -57,6 +58,7 @@ impl Sessions {
         let template = SessionStateBuilder::new_with_default_features()
             .with_config(settings(query_bytes_max.min(size(config.memory_bytes)))?)
             .with_optimizer_rules(growth::bounded(optimizer_rules()))
+            .with_physical_optimizer_rules(physical_rules())
             .with_runtime_env(RuntimeEnvBuilder::new().with_disk_manager_builder(disk).build_arc()?)
             // `sql` has its own registry, and every session would copy these. The optimiser needs the aggregates.
             .with_scalar_functions(Vec::new())

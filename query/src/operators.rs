@@ -1,0 +1,74 @@
+//! Our own operators, for the work at which DataFusion's are slow or cannot spill: windows and their sorts, grouping by
+//! text or several keys, and `DISTINCT` in aggregates. DataFusion still plans each query, and runs what these do not support.
+
+mod distinct;
+mod grouping;
+mod keys;
+mod replacement;
+mod sort;
+mod spill;
+mod window;
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::config::ConfigOptions;
+use datafusion::error::Result;
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
+use datafusion::physical_plan::ExecutionPlan;
+
+use self::replacement::replace;
+
+type Plan = Arc<dyn ExecutionPlan>;
+type Expression = Arc<dyn PhysicalExpr>;
+
+/// DataFusion's physical optimiser, with the rules that bring in these operators.
+pub fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
+    let mut rules = PhysicalOptimizer::new().rules;
+    let partitioning = rules.iter().position(|rule| rule.name() == "EnsureRequirements");
+    let partitioning = partitioning.expect("DataFusion has a rule that partitions and sorts");
+    let mark_distinct = Rule { name: "mark_distinct", rewrite: distinct::rewrite };
+    rules.insert(partitioning, Arc::new(mark_distinct));
+    rules.push(Arc::new(Rule { name: "replace_operators", rewrite: replace_operator }));
+    rules
+}
+
+fn replace_operator(node: Plan) -> Result<Transformed<Plan>> {
+    if grouping::supports(&node) {
+        return Ok(Transformed::yes(replace(node, "GroupingExec", grouping::execute)));
+    }
+    if window::expressions(&node).is_empty() {
+        return Ok(Transformed::no(node));
+    }
+    let sorted = node.map_children(|input| match sort::supports(&input) {
+        true => Ok(Transformed::yes(replace(input, "PackedSortExec", sort::execute))),
+        false => Ok(Transformed::no(input)),
+    })?;
+    if !window::supports(&sorted.data) {
+        return Ok(sorted);
+    }
+    Ok(Transformed::yes(replace(sorted.data, "BatchWindowExec", window::execute)))
+}
+
+/// Applies a function to each node, from the leaves up.
+#[derive(Debug)]
+struct Rule {
+    name: &'static str,
+    rewrite: fn(Plan) -> Result<Transformed<Plan>>,
+}
+
+impl PhysicalOptimizerRule for Rule {
+    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
+        Ok(plan.transform_up(self.rewrite)?.data)
+    }
+
+    fn name(&self) -> &str {
+        self.name
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
