@@ -27,6 +27,7 @@ SAME_AS_DUCKDB = {
         "SELECT n, s FROM t GROUP BY (n, s)",
         "SELECT count(*) FROM t WHERE id > 9 GROUP BY ()",
         f"SELECT n, sum(total) FROM (SELECT * FROM {TOTALS} UNION ALL SELECT 1, 'z', 9) GROUP BY n",
+        "SELECT DISTINCT CASE WHEN n <> coalesce(CAST(id AS INT), 2) THEN n ELSE 1 END FROM t",
         "SELECT DISTINCT ON (1) n FROM t",
     ],
     "calls": [
@@ -36,6 +37,7 @@ SAME_AS_DUCKDB = {
         "SELECT lag(id, NULL) OVER (ORDER BY id) FROM t",
     ],
     "with": [
+        "SELECT (WITH w AS (SELECT id + random() AS r) SELECT max(x.r - y.r) FROM w x, w y) FROM t",
         f"{DRAWN} {HALVES.format('w')}",
         f"{DRAWN}, z AS (SELECT * FROM w) {HALVES.format('z')}",
         f"{DRAWN} SELECT * FROM (WITH z AS MATERIALIZED (SELECT * FROM w) {HALVES.format('z')})",
@@ -93,7 +95,6 @@ REFUSED = {
     "SELECT * FROM t, LATERAL range(stop => 3, start => 1)": "named argument",
     "WITH w (k VARCHAR) AS (SELECT 1) SELECT * FROM w": "CAST",
     "WITH RECURSIVE w (k) AS (SELECT 1 UNION ALL SELECT k + 1 FROM w WHERE k < 9 LIMIT 2) SELECT * FROM w": "LIMIT",
-    "SELECT (WITH w AS (SELECT id + random() AS r) SELECT max(x.r - y.r) FROM w x, w y) FROM t": "computed once",
     "CREATE TABLE twice AS SELECT id, * FROM t": "two columns",
 }
 

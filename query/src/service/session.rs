@@ -117,6 +117,8 @@ fn settings(query_bytes_max: usize) -> Result<SessionConfig> {
     options.sql_parser.parse_float_as_decimal = true;
     options.sql_parser.collect_spans = true;
     let execution = &mut options.execution;
+    // The logical plan can prove that a `CASE` is never null where the physical one cannot, which this check rejects.
+    execution.skip_physical_aggregate_schema_check = true;
     // The same spelling as in the columns of `scan`, so that comparisons need no cast.
     execution.time_zone = Some("UTC".parse()?);
     Ok(fit_to_memory(config, query_bytes_max))

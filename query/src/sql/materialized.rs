@@ -9,6 +9,7 @@ use datafusion::logical_expr::{
 };
 
 /// One such result.
+#[derive(Debug)]
 pub struct Materialized {
     id: MaterializedCteId,
     name: String,

@@ -194,8 +194,8 @@ impl Planner {
         planner.bare_names = BareNames::of(node);
         with_queries::apply(node, planner.functions)?;
         selects::mark(node)?;
-        let parts = selects::Parts::default();
-        planner.relations = vec![Arc::new(Relations { providers, spellings, parts })];
+        let (parts, results) = (selects::Parts::default(), with_queries::Results::default());
+        planner.relations = vec![Arc::new(Relations { providers, spellings, parts, results })];
         Ok(planner)
     }
 

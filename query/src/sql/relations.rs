@@ -25,6 +25,7 @@ pub struct Relations {
     pub providers: Vec<(TableName, Arc<dyn TableProvider>)>,
     pub spellings: Spellings,
     pub parts: selects::Parts,
+    pub results: with_queries::Results,
 }
 
 impl RelationPlanner for Relations {
@@ -40,7 +41,7 @@ impl RelationPlanner for Relations {
             let plan = match self.parts.get(mark) {
                 Some(plan) => plan,
                 None if mark == selects::MARK => self.parts.plan(query, context)?,
-                None => with_queries::finish(context.plan(selects::subquery(query, None))?, mark)?,
+                None => self.results.plan(query, mark, context)?,
             };
             return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, None))));
         }

@@ -5,12 +5,12 @@
 //! A stored result has no order. The rows of a sorted query are therefore numbered, and each use sorts by that number.
 
 use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use datafusion::common::not_impl_err;
 use datafusion::error::Result as PlanResult;
 use datafusion::execution::SessionState;
 use datafusion::functions_window::expr_fn::row_number;
+use datafusion::logical_expr::planner::RelationPlannerContext;
 use datafusion::logical_expr::{
     ExprFunctionExt, Limit, LogicalPlan, LogicalPlanBuilder, Volatility, ident,
 };
@@ -19,15 +19,17 @@ use datafusion::sql::sqlparser::ast::{
     VisitMut, Visitor, VisitorMut,
 };
 
-use super::subqueries::has_node;
+use super::materialized::Materialized;
 use super::tokens::MATERIALIZED;
 use super::walk::{self, flow};
 use super::{located, parse, selects};
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// The marks of a query whose result is stored, without and with an order.
-pub const STORED: &str = "$stored";
-pub const SORTED: &str = "$sorted";
+const STORED: &str = "$stored";
+const SORTED: &str = "$sorted";
+/// The mark of a query whose `WITH` has such definitions.
+const OWNER: &str = "$with";
 const POSITION: &str = "$row_in_order";
 
 /// Rewrites each `WITH` in a statement whose names have been resolved.
@@ -110,6 +112,7 @@ impl VisitorMut for Rewriter<'_> {
         let Some(mut with) = query.with.take() else { return ControlFlow::Continue(()) };
         // The uses in the query and in later definitions. Those in a definition that runs repeatedly are listed twice.
         let mut readers = Contents::of(&*query);
+        let stored_before = self.stored;
         for mut cte in std::mem::take(&mut with.cte_tables).into_iter().rev() {
             let contents = Contents::of(&*cte.query);
             let is_recursive = with.recursive && contents.uses_of(&cte.alias.name) > 0;
@@ -122,17 +125,20 @@ impl VisitorMut for Rewriter<'_> {
             readers.uses.extend(contents.uses);
             if is_recursive {
                 flow(check_recursive(&cte))?;
+                cte.materialized = is_stored.then_some(CteAsMaterialized::Materialized);
             } else if is_stored {
                 flow(self.mark(&mut cte, &mut with.cte_tables))?;
             } else if with.recursive {
                 // DataFusion drops the clauses around a `UNION` here, although it is not recursive.
                 *cte.query = selects::query_of(SetExpr::Query(cte.query.clone()));
             }
-            cte.materialized = is_stored.then_some(CteAsMaterialized::Materialized);
             with.cte_tables.push(cte);
         }
         with.cte_tables.reverse();
         query.with = Some(with);
+        if self.stored > stored_before {
+            selects::wrap(query, OWNER);
+        }
         ControlFlow::Continue(())
     }
 }
@@ -140,11 +146,11 @@ impl VisitorMut for Rewriter<'_> {
 impl Rewriter<'_> {
     /// If `cte` is sorted, a definition that restores the order takes its name and joins the `later` ones.
     fn mark(&mut self, cte: &mut Cte, later: &mut Vec<Cte>) -> Result<()> {
+        self.stored += 1;
         if cte.query.order_by.is_none() {
             selects::wrap(&mut cte.query, STORED);
             return Ok(());
         }
-        self.stored += 1;
         let name = format!("stored_result__{}", self.stored);
         let text = format!(r#"SELECT * EXCLUDE ("{POSITION}") FROM {name} ORDER BY "{POSITION}""#);
         let (query, _) = parse::whole(&text, |parser| Ok(parser.parse_query()?))?;
@@ -171,17 +177,35 @@ fn check_recursive(cte: &Cte) -> Result<()> {
     Err(located(ErrorKind::Unsupported.error(message), cte.alias.name.span))
 }
 
-/// Completes the plan of a query that has the mark [`STORED`] or [`SORTED`].
-pub fn finish(plan: LogicalPlan, mark: &str) -> PlanResult<LogicalPlan> {
-    let is_volatile = |node: &LogicalPlan| node.expressions().iter().any(|it| it.is_volatile());
-    // DataFusion would not store it.
-    if !plan.all_out_ref_exprs().is_empty() && has_node(&plan, &is_volatile)? {
-        return not_impl_err!(
-            "a WITH query that calls a function such as random cannot be computed once if it has a \
-             lateral join or an outer query's column; call the function in another WITH query"
-        );
+/// The stored results of the queries that are being planned. DataFusion's own `AS MATERIALIZED` has no effect on a
+/// definition that has a lateral join or an outer query's column.
+#[derive(Debug, Default)]
+pub struct Results(Mutex<Vec<Materialized>>);
+
+impl Results {
+    fn pending(&self) -> MutexGuard<'_, Vec<Materialized>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    if mark == SORTED { numbered(plan) } else { Ok(plan) }
+
+    /// Plans a query that has one of this module's marks.
+    pub fn plan(
+        &self,
+        query: Query,
+        mark: &str,
+        context: &mut dyn RelationPlannerContext,
+    ) -> PlanResult<LogicalPlan> {
+        let outer_count = self.pending().len();
+        let plan = context.plan(selects::subquery(query, None))?;
+        if mark == OWNER {
+            let own = self.pending().split_off(outer_count);
+            return Ok(own.into_iter().rfold(plan, |plan, result| result.around(plan)));
+        }
+        let plan = if mark == SORTED { numbered(plan)? } else { plan };
+        let result = Materialized::new("WITH query".to_owned(), plan);
+        let scan = result.scan();
+        self.pending().push(result);
+        Ok(scan)
+    }
 }
 
 /// `plan` with the column [`POSITION`].
