@@ -20,7 +20,9 @@ COMMITS = 7
 
 @pytest.fixture(scope="module")
 def lake(tmp_path_factory):
-    with Workers(tmp_path_factory.mktemp("maintenance"), SETTINGS | {"platform.sandbox": "off"}, clients=[OUTSIDER]) as started:
+    # Cached columns would hide a data file that was deleted by mistake.
+    keys = SETTINGS | {"platform.sandbox": "off", "query.column_cache_bytes": 0}
+    with Workers(tmp_path_factory.mktemp("maintenance"), keys, clients=[OUTSIDER]) as started:
         yield started
 
 

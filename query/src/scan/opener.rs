@@ -54,6 +54,8 @@ pub(super) struct Opener {
     needed_schema: SchemaRef,
     projector: Projector,
     row_filter: RowFilter,
+    /// A file is not divided for a `LIMIT`, which would then return other rows once it is cached.
+    has_limit: bool,
 }
 
 impl FileOpener for Opener {
@@ -63,7 +65,7 @@ impl FileOpener for Opener {
 }
 
 impl Opener {
-    pub fn new(source: IcebergSource) -> Result<Self> {
+    pub fn new(source: IcebergSource, has_limit: bool) -> Result<Self> {
         let needed = source.projection.column_indices();
         let needed_schema = Arc::new(source.columns.table_schema().project(&needed)?);
         let projection = source.projection.clone();
@@ -76,6 +78,7 @@ impl Opener {
             needed: needed.into(),
             needed_schema,
             projector,
+            has_limit,
         })
     }
 
@@ -119,7 +122,9 @@ impl Opener {
         };
         let mut groups = 0..columns.metadata.metadata().num_row_groups();
         columns.is_divided = part.range() != (0, part.object_meta.size)
-            && *file.is_divided.get_or_init(|| groups.all(|group| columns.is_cached(group)));
+            && *file
+                .is_divided
+                .get_or_init(|| !self.has_limit && groups.all(|group| columns.is_cached(group)));
         let mut plan = self.assigned_rows(&part, &columns)?;
         if plan.row_group_index_iter().next().is_none() {
             return Ok(stream::empty().boxed());

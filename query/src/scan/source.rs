@@ -157,10 +157,10 @@ impl FileSource for IcebergSource {
     fn create_file_opener(
         &self,
         _: Arc<dyn ObjectStore>,
-        _: &FileScanConfig,
+        config: &FileScanConfig,
         _: usize,
     ) -> Result<Arc<dyn FileOpener>> {
-        Ok(Arc::new(Opener::new(self.clone())?))
+        Ok(Arc::new(Opener::new(self.clone(), config.limit.is_some())?))
     }
 
     fn table_schema(&self) -> &TableSchema {
