@@ -87,7 +87,7 @@ async fn run(task: Task, mut input: SendableRecordBatchStream, mut output: Outpu
 }
 
 /// Copies strings out of buffers that mostly hold others.
-fn compact(column: &ArrayRef) -> ArrayRef {
+pub fn compact(column: &ArrayRef) -> ArrayRef {
     let is_sparse = || column.get_buffer_memory_size() > expanded_bytes(column) / 4 * 5;
     match column.data_type() {
         DataType::Utf8View if is_sparse() => Arc::new(column.as_string_view().gc()),

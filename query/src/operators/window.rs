@@ -8,8 +8,8 @@ mod functions;
 
 use std::sync::{Arc, Mutex};
 
-use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::compute::concat_batches;
+use datafusion::arrow::array::{RecordBatch, UInt64Array};
+use datafusion::arrow::compute::{concat_batches, take_arrays};
 use datafusion::common::internal_datafusion_err;
 use datafusion::error::Result;
 use datafusion::execution::SendableRecordBatchStream;
@@ -25,6 +25,7 @@ use self::frames::{Partitions, equal_runs};
 use self::functions::Function;
 use super::Plan;
 use super::replacement::{Output, Task, replace};
+use super::sort::compact;
 use crate::memory::{self, expanded_bytes};
 
 /// The unfinished partitions of an operator may take the query's memory divided by this.
@@ -121,10 +122,16 @@ async fn emit(task: &Task, batches: Vec<RecordBatch>, output: &mut Output) -> Re
     }
     let results = task.timed(|| compute(task, batches))?;
     let rows = results.num_rows();
-    // Equal parts, since most results are just a few rows longer than a batch.
-    let part_rows = rows.div_ceil(rows.div_ceil(task.batch_rows()));
-    for start in (0..rows).step_by(part_rows) {
-        output.emit(results.slice(start, part_rows.min(rows - start))).await;
+    if rows <= 2 * task.batch_rows() {
+        output.emit(results).await;
+        return Ok(());
+    }
+    // Copies, since the next operator would be charged all rows for each slice of them.
+    for start in (0..rows).step_by(task.batch_rows()) {
+        let end = rows.min(start + task.batch_rows());
+        let indices = UInt64Array::from_iter_values(start as u64..end as u64);
+        let columns = take_arrays(results.columns(), &indices, None)?.iter().map(compact).collect();
+        output.emit(RecordBatch::try_new(results.schema(), columns)?).await;
     }
     Ok(())
 }
