@@ -62,7 +62,7 @@ def data_files(name: str, scale: float) -> list[pathlib.Path]:
     """A TPC-H table as Iceberg data files of up to a million rows, with the field IDs that a new table assigns."""
     with kept(f"{name}-{scale:g}") as (folder, is_new):
         if is_new:
-            _write_data_files(tables.generate(f"{scale:g}", GENERATED) / f"{name}.parquet", folder)
+            write_data_files(tables.generate(f"{scale:g}", GENERATED) / f"{name}.parquet", folder)
         return sorted(folder.glob("*.parquet"))
 
 
@@ -77,11 +77,11 @@ def tpcds_files(scale: float) -> dict[str, list[pathlib.Path]]:
                     exported = pathlib.Path(scratch) / "table.parquet"
                     connection.table(name).write_parquet(str(exported))
                     (folder / name).mkdir(exist_ok=True)
-                    _write_data_files(exported, folder / name)
+                    write_data_files(exported, folder / name)
         return {table.name: sorted(table.glob("*.parquet")) for table in folder.iterdir() if table.is_dir()}
 
 
-def _write_data_files(path: pathlib.Path, folder: pathlib.Path) -> None:
+def write_data_files(path: pathlib.Path, folder: pathlib.Path) -> None:
     source = pyarrow.parquet.ParquetFile(path)
     schema = pyarrow.schema(_field(each, number) for number, each in enumerate(source.schema_arrow, 1))
     for number, rows in enumerate(source.iter_batches(ROWS_A_FILE)):
