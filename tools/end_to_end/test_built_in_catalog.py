@@ -53,13 +53,13 @@ def token(lake, credential=None, **form):
 
 def test_every_listed_endpoint_exists_and_needs_credentials(lake):
     endpoints = succeeded(lake.platform.request("GET", "/catalog/v1/config?warehouse=any"))["endpoints"]
-    assert len(endpoints) == 16
+    assert len(endpoints) == 24
     for endpoint in [*endpoints, "GET /v1/config"]:
-        method, path = endpoint.replace("/{prefix}", "").format(namespace="none", table="none").split()
+        method, path = endpoint.replace("/{prefix}", "").format(namespace="none", table="none", view="none").split()
         assert b'"NotFoundException"' not in lake.platform.request(method, f"/catalog{path}").body, endpoint
         for credential in (None, "made-up", (ADMIN[0], "wrong")):
             assert lake.platform.request(method, f"/catalog{path}", credential=credential).status == 401
-    assert refusal(lake.platform.request("GET", "/catalog/v1/namespaces/a/views")).startswith("404 NotFoundException")
+    assert refusal(lake.platform.request("GET", "/catalog/v1/namespaces/a/functions")).startswith("404 NotFoundException")
 
 
 def test_a_token_can_be_exchanged_but_not_altered_or_kept(lake):

@@ -13,6 +13,7 @@ from pyiceberg.catalog.sql import SqlCatalog
 
 from lakehouse import cli, engine, spark
 from lakehouse.platform import ADMIN, Lake, file_io
+from lakehouse.query import QueryFailed
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.trino import Trino, seaweed_catalog
 
@@ -127,3 +128,30 @@ def test_trino_creates_changes_and_compacts_tables(lake, tmp_path):
         trino.sql("DROP TABLE trino.renamed")
         trino.sql("DROP SCHEMA trino")
     assert not lake.pyiceberg().namespace_exists("trino")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_spark_creates_lists_and_loads_views(lake):
+    for statement in ["SCHEMA viewed", "TABLE viewed.t AS SELECT 7 AS id", "VIEW viewed.ours AS SELECT CAST(id / 2 AS DOUBLE) AS half FROM t"]:
+        sql(lake, f"CREATE {statement}")
+    statements = [
+        "CREATE VIEW viewed.`a +b` (n COMMENT 'number') AS SELECT id FROM viewed.t",
+        *["CREATE OR REPLACE VIEW viewed.`a +b` AS SELECT id, array(id) AS ids FROM viewed.t"] * 2,
+        "ALTER VIEW viewed.`a +b` SET TBLPROPERTIES ('a' = 'b')",
+        "ALTER VIEW viewed.`a +b` RENAME TO viewed.theirs",
+        "CREATE VIEW viewed.gone AS SELECT 1 AS id",
+        "DROP VIEW viewed.gone",
+        "CREATE OR REPLACE TABLE viewed.copied AS SELECT * FROM viewed.theirs",
+        "SHOW VIEWS IN viewed",
+        "SELECT * FROM viewed.ours",
+    ]
+    properties = {"credential": ":".join(ADMIN), "io-impl": "org.apache.iceberg.aws.s3.S3FileIO"}
+    *_, listed, ours = spark.run(lake.catalog_url, properties, statements)
+    assert [it["viewName"] for it in listed] == ["ours", "theirs"]
+    assert sql(lake, "SELECT * FROM viewed.copied") == [[7, [7]]]
+    # The manual warns that Spark reads our text as its own.
+    assert (ours, sql(lake, "SELECT * FROM viewed.ours")) == ([{"half": 3.5}], [[3]])
+    assert [row[0] for row in sql(lake, "DESCRIBE viewed.theirs")] == ["id", "ids"]
+    with pytest.raises(QueryFailed, match="dialect spark"):
+        sql(lake, "SELECT * FROM viewed.theirs")

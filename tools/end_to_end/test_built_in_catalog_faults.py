@@ -265,7 +265,7 @@ def test_a_damaged_or_missing_state_is_never_replaced(lake, location):
         s3.delete_object(Bucket="lake", Key="nilas/_nilas/catalog.created")
     s3.put_object(**state, Body=older)
     assert re.match("503 .*lacks commits", refusal(space.create("u")))
-    for content, cause in [(good[:-9], "damaged"), (b"", "damaged"), (b'{"version": 2}', "upgrade"), (None, "is missing")]:
+    for content, cause in [(good[:-9], "damaged"), (b"", "damaged"), (b'{"version": 3}', "upgrade"), (None, "is missing")]:
         if content is None:
             s3.delete_object(**state)
         else:

@@ -45,7 +45,7 @@ def test_a_lost_state_is_restored_with_its_last_commit(lake):
         assert "Restored" in catalog_command(lake, "restore").stdout
         assert space.load("t")["metadata-location"] == last
     assert "intact" in catalog_command(lake, "restore").stdout
-    s3.put_object(**STATE, Body=b'{"version": 2}')
+    s3.put_object(**STATE, Body=b'{"version": 3}')
     assert "upgrade" in catalog_command(lake, "restore", status=1).stderr
 
 

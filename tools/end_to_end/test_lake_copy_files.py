@@ -1,4 +1,4 @@
-"""What `nilas lake` does with each kind of file, with faults and with wrong destinations. No server runs on these lakes."""
+"""What `nilas lake` does with each kind of file, with faults and with wrong destinations. No server runs meanwhile."""
 
 import gzip
 import hashlib
@@ -12,7 +12,7 @@ import fastavro
 import pyarrow.parquet
 import pytest
 
-from lakehouse import backup_buckets, handmade, table_reader
+from lakehouse import backup_buckets, handmade, platform, rest, table_reader, views
 from lakehouse.cli import NILAS, SECONDS_MAX, environment, nilas, nilas_json
 from lakehouse.client import until
 from lakehouse.process import Child
@@ -349,3 +349,22 @@ def test_a_copy_inherits_nothing_that_would_delete_files_of_the_original(lake):
     lake.run("copy", lake.root, lake.copy)
     assert "nilas.deletion-list.1" not in lake.check("t")["properties"]
     assert "dropped" not in json.loads(lake.get(f"{lake.copy}/_nilas/catalog.json"))
+
+
+@pytest.mark.parametrize("command", ["copy", "adopt"])
+def test_views_move_with_their_lake(lake, command, tmp_path):
+    with platform.Lake(tmp_path / "original", {"platform.location": lake.root}, origin=lake.origin) as original:
+        space = rest.Namespace(original.platform)
+        outside = views.creation("outside") | {"location": f"{lake.base}/elsewhere"}
+        created = {it["name"]: rest.succeeded(space.request("POST", "views", it)) for it in (views.creation("inside"), outside)}
+    if command == "adopt":
+        for name in lake.etags(lake.root):
+            lake.put(f"{lake.copy}/{name}", lake.get(f"{lake.root}/{name}"))
+    arguments = [command, lake.copy] if command == "adopt" else [command, lake.root, lake.copy]
+    lake.run(*arguments)
+    assert lake.run(*arguments)["files_written"] == 0
+    with platform.Lake(tmp_path / "copy", {"platform.location": lake.copy}, origin=lake.origin) as copy:
+        for name, before in created.items():
+            after = rest.succeeded(rest.Namespace(copy.platform, space.name).request("GET", f"views/{name}"))
+            assert after["metadata"]["versions"] == before["metadata"]["versions"]
+            assert json.dumps(after).count(f"{lake.copy}/") == json.dumps(after).count("://") == 2

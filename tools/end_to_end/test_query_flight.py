@@ -198,7 +198,7 @@ def test_listings_and_writes_follow_the_callers_key(limited):
         assert [schema for catalog in seen for schema in catalog["catalog_db_schemas"]] == []
         columns = reader.adbc_get_table_schema("parts", db_schema_filter=namespace)
         assert columns == pyarrow.schema([pyarrow.field("id", pyarrow.int64(), False), ("name", pyarrow.string())])
-        assert reader.adbc_get_table_types() == ["TABLE"]
+        assert reader.adbc_get_table_types() == ["TABLE", "VIEW"]
         assert reader.adbc_get_info()["vendor_name"] == "Nilas"
         for refused in [
             lambda: run(stranger, "SELECT * FROM orders"),

@@ -179,3 +179,13 @@ def test_a_redo_names_each_reader_after_its_writers(workers):
     for name, read in [("top", []), ("middle", ["steps.top"]), ("bottom", ["steps.top", "steps.middle"])]:
         workers.deploy_script(name, settings=f"{DAILY}grants.read = {read}\n" + output(f"steps.{name}") + MERGE)
     assert "follow: middle, bottom." in backfill(workers, "top", "--redo")
+
+
+def test_a_view_needs_a_grant_and_so_do_its_tables(workers):
+    for statement in ["SCHEMA viewed", "TABLE viewed.t AS SELECT 7 AS id", "VIEW viewed.v AS SELECT id FROM t"]:
+        workers.sql(f"CREATE {statement}")
+    code = python("print(ctx.sql('SELECT id FROM viewed.v')[0]['id'])")
+    assert run_once(workers, code, 'grants.read = ["viewed.v", "viewed.t"]').printed() == ["7"]
+    assert "do not cover the table" in str(run_once(workers, code, 'grants.read = ["viewed.v"]'))
+    with pytest.raises(QueryFailed, match="is a view"):
+        runs.deploy(workers, code, 'grants.write = ["viewed.v"]')

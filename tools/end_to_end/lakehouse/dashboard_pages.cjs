@@ -121,6 +121,16 @@ const sql = {
     await page.waitForSelector("#table-card", { state: "hidden" });
   },
 
+  async "shows a view with its definition"() {
+    await run("CREATE VIEW shop.answer AS SELECT 42 AS n", "green");
+    await choose("#tables", "shop.answer");
+    await sees("#columns", /nbigint/);
+    await sees("#definition", "SELECT 42 AS n");
+    assert.equal(await page.isVisible("#snapshots"), false);
+    await run("DROP VIEW shop.answer", "green");
+    await page.waitForSelector("#table-card", { state: "hidden" });
+  },
+
   async "shows values exactly, and NULL unlike any text"() {
     const numbers = "9223372036854775807, CAST('12345678901234567890.10' AS DECIMAL(38,2)), [9007199254740993]";
     const shown = await run(`SELECT ${numbers}, CAST(NULL AS BIGINT), 'NULL', '', ' a  b', repeat('x', 2001)`, "green");

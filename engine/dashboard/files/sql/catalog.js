@@ -1,4 +1,4 @@
-// The list of tables, and the columns, maintenance and snapshots of the selected one.
+// The list of tables and views, and the columns, definition, maintenance and snapshots of the selected one.
 
 import { find, messageOf, request } from "../session.js";
 import { NONE, bytes, clipped, count, counted, element, empty, show, table } from "../view.js";
@@ -7,12 +7,14 @@ import { cell, execute, notice, quotedName } from "./statement.js";
 /** @typedef {import("./result.js").Row} Row */
 
 const PREVIEW_ROWS = 100;
-const TABLES = `SELECT table_catalog, table_schema, table_name FROM information_schema.tables
+const TABLES = `SELECT table_catalog, table_schema, table_name, table_type FROM information_schema.tables
   WHERE strpos(lower(table_catalog || '.' || table_schema || '.' || table_name), lower($1)) > 0 ORDER BY 1, 2, 3`;
 const COLUMNS = `SELECT column_name, data_type, lower(is_nullable), coalesce(comment, '') FROM information_schema.columns
   WHERE table_catalog = $1 AND table_schema = $2 AND table_name = $3 ORDER BY ordinal_position`;
+const DEFINITION = `SELECT dialect, view_definition FROM information_schema.views
+  WHERE table_catalog = $1 AND table_schema = $2 AND table_name = $3`;
 
-/** The selected table's catalog, namespace and name as JSON, or empty. */
+/** The selected table's catalog, namespace, name and type as JSON, or empty. */
 let selected = "";
 // A newer request replaces the one in flight.
 let listing = new AbortController();
@@ -33,11 +35,12 @@ export async function listTables() {
   }
 }
 
-/** @param {Row} name */
-function listItem(name) {
-  const choice = JSON.stringify(name);
+/** @param {Row} row */
+function listItem(row) {
+  const choice = JSON.stringify(row);
+  const label = row.slice(0, 3).join(".") + (row[3] === "VIEW" ? " (view)" : "");
   const attributes = { type: "button", "data-choice": choice, "aria-pressed": choice === selected };
-  return element("li", {}, element("button", attributes, clipped(name.join("."))));
+  return element("li", {}, element("button", attributes, clipped(label)));
 }
 
 /** @param {string} choice */
@@ -48,6 +51,7 @@ export function selectTable(choice) {
   }
   find("table-card", HTMLElement).hidden = !choice;
   show("columns", "Loading…");
+  show("definition", "Loading…");
   show("maintenance", "Loading…");
   show("snapshots", "Loading…");
   describeTable();
@@ -57,10 +61,18 @@ export function describeTable() {
   describing.abort();
   describing = new AbortController();
   if (!selected) return;
-  const [catalog, namespace, name] = JSON.parse(selected);
+  const [catalog, namespace, name, type] = JSON.parse(selected);
+  for (const part of document.querySelectorAll("#table-card [data-type]")) {
+    part.toggleAttribute("hidden", part.getAttribute("data-type") !== type);
+  }
   show("table-name", `${catalog}.${namespace}.${name}`);
   fill("columns", COLUMNS, [catalog, namespace, name], (rows) =>
     table(["Name", "Type", "Nullable", "Comment"], rows.map((row) => row.map(cell)), "The columns cannot be read."));
+  if (type === "VIEW") {
+    fill("definition", DEFINITION, [catalog, namespace, name], (rows) =>
+      table(["Dialect", "Query"], rows.map((row) => row.map(cell)), "The view no longer exists."));
+    return;
+  }
   const snapshots = `SELECT snapshot_id, committed_at, operation, summary
     FROM ${quotedName([catalog, namespace, `${name}$snapshots`])} ORDER BY sequence_number DESC, committed_at DESC`;
   fill("snapshots", snapshots, [], (rows) =>
@@ -113,5 +125,5 @@ function snapshotRow([id, time, operation, summary]) {
  */
 export function previewStatement(snapshotId) {
   const version = snapshotId ? ` VERSION AS OF '${BigInt(snapshotId)}'` : "";
-  return `SELECT * FROM ${quotedName(JSON.parse(selected))}${version} LIMIT ${PREVIEW_ROWS}`;
+  return `SELECT * FROM ${quotedName(JSON.parse(selected).slice(0, 3))}${version} LIMIT ${PREVIEW_ROWS}`;
 }
