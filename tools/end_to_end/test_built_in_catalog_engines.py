@@ -15,7 +15,7 @@ from lakehouse import cli, engine, spark
 from lakehouse.platform import ADMIN, Lake, file_io
 from lakehouse.query import QueryFailed
 from lakehouse.seaweed import OBJECT_BUCKET
-from lakehouse.trino import Trino, seaweed_catalog
+from lakehouse.trino import Trino, TrinoFailed, seaweed_catalog
 
 SQL_WRITE_TESTS = ["alter", "changes", "commits", "maintenance", "random_writes"]
 
@@ -125,6 +125,14 @@ def test_trino_creates_changes_and_compacts_tables(lake, tmp_path):
             trino.sql(statement, "trino")
         assert trino.sql('SELECT count(*) FROM trino."renamed$files" WHERE content = 0') == [[1]]
         assert sql(lake, "SELECT sum(id), max(word) FROM trino.renamed") == [[9, "four"]]
+        # This version has no views on REST catalogs, so it must not be disturbed by ours, or replace one.
+        sql(lake, "CREATE VIEW trino.ours AS SELECT id FROM renamed")
+        assert trino.sql("SHOW TABLES FROM trino") == [["renamed"]]
+        with pytest.raises(TrinoFailed, match="createView is not supported"):
+            trino.sql("CREATE VIEW trino.theirs AS SELECT 1 AS id")
+        with pytest.raises(TrinoFailed, match="already exists"):
+            trino.sql("CREATE TABLE trino.ours AS SELECT 1 AS id")
+        sql(lake, "DROP VIEW trino.ours")
         trino.sql("DROP TABLE trino.renamed")
         trino.sql("DROP SCHEMA trino")
     assert not lake.pyiceberg().namespace_exists("trino")

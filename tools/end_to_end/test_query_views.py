@@ -8,7 +8,7 @@ from adbc_driver_flightsql import dbapi
 
 from lakehouse import views
 from lakehouse.platform import ADMIN, Lake
-from lakehouse.query import CatalogRelay, catalog_item
+from lakehouse.query import CatalogRelay
 from lakehouse.query_definitions import refusal
 from lakehouse.rest import Namespace, succeeded
 
@@ -170,23 +170,21 @@ def test_an_outside_catalog_is_asked_once_for_each_table(query):
             body = json.dumps(json.loads(body) | {"endpoints": []}).encode()
         return status, headers, body
 
-    with CatalogRelay(query.seaweed) as relay:
-        catalogs = [catalog_item(query.seaweed, url=relay.url)]
-        with query.start({"query.table_ttl": "0s"}, catalogs=catalogs) as process:
-            sql = functools.partial(process.sql, schema=process.namespace())
+    with CatalogRelay(query.seaweed) as relay, query.start({"query.table_ttl": "0s"}, catalog_url=relay.url) as process:
+        sql = functools.partial(process.sql, schema=process.namespace())
 
-            def requests(statement):
-                relay.seen.clear()
-                assert sql(statement) == [[1]]
-                return sorted("/".join(it.path.split("/")[-2:]) for it, _ in relay.seen if "/namespaces/" in it.path)
+        def requests(statement):
+            relay.seen.clear()
+            assert sql(statement) == [[1]]
+            return sorted("/".join(it.path.split("/")[-2:]) for it, _ in relay.seen if "/namespaces/" in it.path)
 
-            sql("CREATE TABLE t AS SELECT 1 AS id")
-            sql("CREATE VIEW v AS SELECT 'a' AS word")
-            sql("CREATE OR REPLACE VIEW v AS SELECT id FROM t")
-            assert requests("SELECT * FROM t") == ["tables/t"]
-            assert requests("SELECT count(*) FROM t, v a, v b") == ["tables/t", "tables/v", "views/v"]
-            sql("DROP VIEW v")
-            relay.intercept = without_endpoints
-            process.restart()
-            assert sql("SHOW VIEWS") == []
-            assert "no endpoints for views" in str(refusal(sql, "CREATE VIEW v AS SELECT 1"))
+        sql("CREATE TABLE t AS SELECT 1 AS id")
+        sql("CREATE VIEW v AS SELECT 'a' AS word")
+        sql("CREATE OR REPLACE VIEW v AS SELECT id FROM t")
+        assert requests("SELECT * FROM t") == ["tables/t"]
+        assert requests("SELECT count(*) FROM t, v a, v b") == ["tables/t", "tables/v", "views/v"]
+        sql("DROP VIEW v")
+        relay.intercept = without_endpoints
+        process.restart()
+        assert sql("SHOW VIEWS") == []
+        assert "no endpoints for views" in str(refusal(sql, "CREATE VIEW v AS SELECT 1"))
