@@ -1,10 +1,8 @@
 //! The HTTP routes, their authentication, and errors as responses.
 
-mod csv;
 mod format;
 mod graph;
 mod ingest;
-mod json;
 mod maintenance;
 mod metrics;
 mod queries;

@@ -9,6 +9,7 @@ mod bucket;
 mod column;
 mod csv;
 mod date;
+mod defaults;
 mod encoding;
 mod folders;
 mod input;
@@ -35,6 +36,7 @@ use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, TryStreamExt};
 use serde::Serialize;
 
+pub use self::defaults::table_columns;
 use self::input::Input;
 pub use self::json::json_rows;
 pub use self::json::value::not_finite;
@@ -97,9 +99,10 @@ pub(crate) async fn ingest(
     body: Body,
 ) -> Result<Outcome> {
     query.permit(Access::Write)?;
-    let existing = existing_schema(query, name, options.create).await?;
+    let (name, branch) = &query.service.lakehouse.split_branch(&query.caller, name).await?;
+    let existing = existing_schema(query, name, options.create && branch.is_none()).await?;
     let (inputs, digest) = inputs(query, options, body).boxed().await?;
-    let target = Target { query, name, digest };
+    let target = Target { query, name, branch: branch.as_deref(), digest };
     let goal = existing.clone().map_or(Goal::NewTable, Goal::Table);
     let source = Source::survey(inputs, options, &goal).boxed().await?;
 
@@ -125,6 +128,7 @@ pub(crate) async fn files_table(
 ) -> Result<Arc<dyn TableProvider>> {
     let inputs = bucket::find(query, location).boxed().await?;
     let source = Source::survey(inputs, options, &Goal::Query).boxed().await?;
+    query.uuids.add_file(source.schema.clone());
     Ok(Arc::new(table::FilesTable::new(location, source)))
 }
 
@@ -177,7 +181,7 @@ async fn existing_schema(
     // A cached schema could lack a column that was added for this file.
     let lakehouse = &query.service.lakehouse;
     match lakehouse.load(&query.caller, name, Access::Write, Freshness::Revalidate).await {
-        Ok(table) => crate::scan::arrow_schema(table.metadata.current_schema()).map(Some),
+        Ok(table) => table_columns(table.metadata.current_schema()).map(Some),
         Err(error) if error.kind != ErrorKind::NotFound => Err(error),
         Err(_) if create => Ok(None),
         Err(error) => {

@@ -1,6 +1,7 @@
 //! Tables as one caller may see them: the catalogs, authorisation, files through the node, and the caches.
 //! `load` yields a [`Table`], which holds that caller's storage credentials; `change` sends commits and DDL.
 
+mod branch;
 mod bucket;
 mod cache;
 mod catalog;
@@ -15,6 +16,7 @@ mod maintenance;
 mod manifest;
 mod metadata;
 mod name;
+mod new_file;
 mod ownership;
 mod rename;
 mod schema_history;
@@ -41,6 +43,7 @@ pub use creation::LAST_ADDED;
 pub use derived::digest;
 pub use listing::{RelationKind, unless_hidden, unless_unreadable};
 pub use name::{NameDefaults, TableName};
+pub use new_file::NewFile;
 pub use schema_history::{avro_name, may_have_false_nulls, promote, schemas_newest_first};
 pub use store::is_missing_file;
 pub use table::Table;
@@ -82,6 +85,8 @@ pub struct Lakehouse {
     authoriser: Authoriser,
     tables: TableCache,
     files: Arc<FileCaches>,
+    /// The beginnings of the paths at which only Nilas itself writes.
+    reserved_paths: Vec<String>,
     /// Tells the node of commits.
     pub hints: Hints,
     /// How often a column must have been read to be loaded before a compaction commits; none if no column is.
@@ -99,6 +104,7 @@ impl Lakehouse {
             authoriser: Authoriser::new(config, keys, transport.clone(), clock.clone()),
             tables: TableCache::new(&config.query, clock.clone()),
             files: Arc::new(FileCaches::new(config)),
+            reserved_paths: new_file::reserved_paths(config),
             hints: Hints::new(config, transport, clock),
             hot_passes_min: (heat.prefetch != Prefetch::Off).then_some(heat.passes_min),
         })
@@ -152,7 +158,7 @@ impl Lakehouse {
         let mut table = self.open(caller, name, entry)?;
         if let Some(endpoint) = entry.tables_endpoint.clone() {
             let catalog = self.catalogs.open(caller, &name.catalog).await?;
-            table.ownership = Some(Ownership::new(catalog, endpoint, &table.metadata));
+            table.ownership = Some(Arc::new(Ownership::new(catalog, endpoint, &table.metadata)));
         }
         Ok(Arc::new(table))
     }

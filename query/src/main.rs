@@ -18,6 +18,7 @@ mod search;
 mod server;
 mod service;
 mod sql;
+mod text;
 mod type_names;
 mod vectors;
 mod write;

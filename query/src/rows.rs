@@ -12,7 +12,6 @@ mod unchanged;
 
 use std::sync::Arc;
 
-use iceberg::spec::TableMetadata;
 use serde::{Deserialize, Serialize};
 
 use self::cursor::{Cursor, Place};
@@ -64,9 +63,11 @@ pub(crate) async fn rows(
         return Err(ErrorKind::InvalidInput.error("`since` and `until` belong to the route delta"));
     }
     let cursor = request.cursor.as_deref().map(Cursor::<Continuation>::decode).transpose()?;
-    let (table, (snapshot, schema)) = load(query, name, |metadata| match &cursor {
-        Some(cursor) => cursor.resolve(metadata).map(|(snapshot, schema)| (Some(snapshot), schema)),
-        None => Ok((metadata.current_snapshot().cloned(), metadata.current_schema().clone())),
+    let (table, (snapshot, schema)) = load(query, name, |table| match &cursor {
+        Some(cursor) => {
+            cursor.resolve(&table.metadata).map(|(snapshot, schema)| (Some(snapshot), schema))
+        }
+        None => Ok((table.head().cloned(), table.metadata.current_schema().clone())),
     })
     .await?;
     let (columns, filter, start) = match cursor {
@@ -102,15 +103,19 @@ pub(crate) async fn rows(
 async fn load<T>(
     query: &Query,
     name: &TableName,
-    find: impl Fn(&TableMetadata) -> Result<T>,
+    find: impl Fn(&Table) -> Result<T>,
 ) -> Result<(Arc<Table>, T)> {
     query.permit(Access::Read)?;
+    let (name, branch) = &query.service.lakehouse.split_branch(&query.caller, name).await?;
     let table = query.load(name, Access::Read).await?;
-    if let Ok(found) = find(&table.metadata) {
+    if let Ok(table) = table.on_existing_branch(branch.as_deref())
+        && let Ok(found) = find(&table)
+    {
         return Ok((table, found));
     }
     let lakehouse = &query.service.lakehouse;
     let table = lakehouse.load(&query.caller, name, Access::Read, Freshness::Revalidate).await?;
-    let found = find(&table.metadata)?;
+    let table = table.on_existing_branch(branch.as_deref())?;
+    let found = find(&table)?;
     Ok((table, found))
 }

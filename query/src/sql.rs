@@ -18,6 +18,7 @@ mod collisions;
 mod columns;
 mod comparisons;
 mod conversions;
+mod copy;
 mod create;
 mod create_as;
 mod day_counts;
@@ -79,6 +80,7 @@ mod views;
 mod walk;
 mod with_queries;
 mod words;
+mod write_grammar;
 mod writes;
 
 use std::sync::Arc;
@@ -157,6 +159,7 @@ async fn start(query: &Arc<Query>, sql: &str, values: Vec<ScalarValue>) -> Resul
         }
         Command::CreateIndex(index) => (index::create(query, index).boxed().await?, None),
         Command::PreviewVacuum(vacuum) => (vacuum::preview(query, &vacuum).boxed().await?, None),
+        Command::Copy(copy) => copy::execute(query, &copy, &parameters).boxed().await?,
         Command::Write(write) => {
             let digest = writes::digest(query, sql, &values)?;
             let result = writes::execute(query, &write, &parameters, digest).boxed().await?;
@@ -226,12 +229,13 @@ pub(crate) async fn is_committed(
     parameters: &[ScalarValue],
 ) -> Result<bool> {
     let (Command::Write(write), _) = parse::statement(sql)? else { return Ok(false) };
-    let (name, digest) = (writes::target(query, &write)?, writes::digest(query, sql, parameters)?);
-    let table = match crate::write::load(query, &name).await {
+    let (name, branch) = writes::target(query, &write)?;
+    let digest = writes::digest(query, sql, parameters)?;
+    let target = crate::write::Target { query, name: &name, branch: branch.as_deref(), digest };
+    let table = match target.load().await {
         Err(error) if error.kind == ErrorKind::NotFound => return Ok(false),
         table => table?,
     };
-    let target = crate::write::Target { query, name: &name, digest };
     match target.replay(&table).await {
         Err(error) if error.kind == ErrorKind::Conflict => Ok(false),
         earlier => Ok(earlier?.is_some()),
@@ -245,8 +249,10 @@ pub(crate) async fn describe(query: &Arc<Query>, sql: &str) -> Result<Descriptio
 
 async fn describe_statement(query: &Arc<Query>, sql: &str) -> Result<Description> {
     let (command, count) = parse::statement(sql)?;
-    let is_query =
-        !matches!(command, Command::Write(_) | Command::Define(_) | Command::CreateIndex(_));
+    let is_query = !matches!(
+        command,
+        Command::Write(_) | Command::Define(_) | Command::CreateIndex(_) | Command::Copy(_)
+    );
     if is_query {
         query.permit(Access::Read)?;
     }
@@ -267,6 +273,9 @@ async fn describe_statement(query: &Arc<Query>, sql: &str) -> Result<Description
         Command::Define(_) => (Arc::new(Schema::empty()), None),
         Command::CreateIndex(_) => (index::columns(), None),
         Command::PreviewVacuum(_) => (vacuum::columns(), None),
+        Command::Copy(copy) => {
+            (copy::columns(), Some(plan_select(query, copy.select.query, &None).await?.1))
+        }
         Command::Write(write) => (writes::columns(), writes::describe(query, write).await?),
     };
     // Inference fails if a parameter is used with two types, which its value may well allow.

@@ -5,6 +5,7 @@
 mod alter;
 mod arrow58;
 mod avro;
+mod branches;
 mod cast;
 mod columns;
 mod commit;
@@ -12,11 +13,13 @@ mod compaction;
 mod conflicts;
 mod creation;
 mod data;
+mod defaults;
 mod definition;
 mod deletes;
 mod deletion_vectors;
 mod delivery;
 mod encoder;
+pub(crate) mod export;
 mod fields;
 mod files;
 mod idempotency;
@@ -37,6 +40,7 @@ mod replace;
 mod replaced;
 mod retention;
 mod retries;
+mod rounding;
 mod schema;
 mod snapshot;
 mod statistics;
@@ -56,14 +60,18 @@ use iceberg::spec::{FormatVersion, Transform};
 use nilas_base::HashMap;
 
 pub use self::alter::settings::is_internal_property;
-pub use self::alter::{Alteration, ColumnChange, Existing, PartitionChange, Position, Tag};
+pub use self::alter::{
+    Alteration, ColumnChange, Existing, PartitionChange, Position, Reference, ReferenceKind,
+};
 pub(crate) use self::alter::{alter_table, rename_table};
-pub use self::columns::cast;
+pub use self::cast::parse_uuids;
+pub use self::columns::{assign, cast};
 use self::commit::{Statement, Work};
 pub(crate) use self::compaction::{
     Compacted, FileCounts, compact_due, file_counts, is_automatic, optimize,
 };
 pub(crate) use self::creation::{create_empty, create_filled, create_table, create_with_rows};
+pub use self::defaults::default_literal;
 pub use self::definition::Layout;
 pub use self::fields::{DEPTH_MAX, too_deep};
 pub use self::memory::reservation;
@@ -97,8 +105,17 @@ pub struct Target<'a> {
     pub query: &'a Arc<Query>,
     /// The table.
     pub name: &'a TableName,
+    /// The branch, if the request names one.
+    pub branch: Option<&'a str>,
     /// A digest of the request, which tells a repeat from another use of its idempotency key.
     pub digest: [u8; 32],
+}
+
+impl Target<'_> {
+    /// [`load`], on the branch.
+    pub(crate) async fn load(&self) -> Result<Arc<Table>> {
+        branches::open(load(self.query, self.name).await?, self.branch).await
+    }
 }
 
 /// Produces the rows to write, given the state of the table that the commit is based on.
@@ -176,7 +193,7 @@ pub(crate) async fn load(query: &Query, name: &TableName) -> Result<Arc<Table>> 
     Ok(table)
 }
 
-/// Loads a table again, and fails if its name now belongs to another table.
+/// Loads a table again on the same branch, and fails if its name now belongs to another table.
 pub(crate) async fn reload(query: &Query, earlier: &Table) -> Result<Arc<Table>> {
     let table = load(query, &earlier.name).await?;
     if table.metadata.uuid() != earlier.metadata.uuid() {
@@ -184,7 +201,11 @@ pub(crate) async fn reload(query: &Query, earlier: &Table) -> Result<Arc<Table>>
         let message = format!("{name} was dropped and created again during the statement");
         return Err(ErrorKind::Conflict.error(message));
     }
-    Ok(table)
+    if earlier.head_id().is_none() {
+        // The branch gets its first snapshot, so it need not exist.
+        return Ok(Arc::new(table.on_branch(earlier.branch())));
+    }
+    branches::open(table, Some(earlier.branch())).await
 }
 
 /// Version 1 has no delete files. `who_needs` starts the error's message.

@@ -87,7 +87,7 @@ def test_a_change_of_columns_that_would_break_the_table_is_refused(query):
         ("ADD COLUMN x TIMESTAMP_NS", 400, "format-version"),
         ("ADD COLUMN x INT" + "[]" * 40, 400, "nested"),
         ("ADD COLUMN x " + "ARRAY<" * 40 + "INT" + ">" * 40, 400, "nested"),
-        ("CREATE BRANCH b", 400, "not supported"),
+        ("WRITE ORDERED BY id", 400, "not supported"),
     ]:
         table.refuses(action, status, part)
 

@@ -19,7 +19,7 @@ use tokio::sync::{Mutex, Semaphore};
 use crate::shared::tables::{TableName, Tables};
 use crate::workers::Workers;
 pub(crate) use follow::routes;
-pub(crate) use history::ancestors;
+pub(crate) use history::{ancestors, index_with_rows_of};
 use watcher::Watcher;
 
 /// Notified when entries are added.

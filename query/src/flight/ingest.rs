@@ -62,7 +62,8 @@ async fn store(
     upload: Messages<FlightData>,
 ) -> Result<u64> {
     query.permit(Access::Write)?;
-    let may_create = if_missing == TableNotExistOption::Create;
+    let (name, branch) = &query.service.lakehouse.split_branch(&query.caller, name).await?;
+    let may_create = if_missing == TableNotExistOption::Create && branch.is_none();
     let may_append = if_exists == TableExistsOption::Append;
     let lakehouse = &query.service.lakehouse;
     let exists =
@@ -83,7 +84,7 @@ async fn store(
     }
 
     let stored = StoredUpload::receive(query, name, upload).await?;
-    let target = Target { query, name, digest: stored.digest };
+    let target = Target { query, name, branch: branch.as_deref(), digest: stored.digest };
     let rows = |_| future::ready(Ok(stored.rows())).boxed();
     if !(exists && may_append) {
         let fields = stored.schema.fields().iter();

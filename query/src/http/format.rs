@@ -61,6 +61,14 @@ impl Format {
     }
 }
 
+/// Whether `Accept` has the parameter `uuids=text`. It is not the default, because released clients decode bytes.
+pub(super) fn wants_uuid_text(headers: &HeaderMap) -> bool {
+    let values = headers.get_all(ACCEPT).iter().filter_map(|it| it.to_str().ok());
+    values
+        .flat_map(|it| it.split([',', ';']))
+        .any(|it| it.trim().eq_ignore_ascii_case("uuids=text"))
+}
+
 /// Moves the format's options from a request's URL to its headers.
 pub(super) fn note_options(request: &mut Parts) -> Result<()> {
     #[derive(Deserialize)]

@@ -78,7 +78,7 @@ async fn compact(mut request: Admitted, body: Body) -> Result<Json<Value>> {
     let Compaction { is_idle, is_full } = read_options(&mut request, body).await?;
     let Admitted { query, name } = &request;
     let outcome = if is_full {
-        let target = Target { query, name, digest: [0; 32] };
+        let target = Target { query, name, branch: None, digest: [0; 32] };
         query.run(Box::pin(write::optimize(&target))).await.map(|_| Compacted::default())
     } else {
         query.run(Box::pin(write::compact_due(query, name, is_idle))).await

@@ -13,11 +13,11 @@ use http::HeaderMap;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use serde_json::{Map, Value, json};
 
-use super::format::Format;
-use super::{csv, json};
+use super::format::{Format, wants_uuid_text};
 use crate::error::{ErrorKind, Result};
 use crate::service::Query;
 use crate::sql::{Output, type_name};
+use crate::text::{csv, json};
 
 /// The response for `output`. In the format JSON, the members of `extra` join the result's object.
 pub(crate) async fn respond(
@@ -28,7 +28,11 @@ pub(crate) async fn respond(
 ) -> Result<Response> {
     let format = Format::negotiate(headers)?;
     // Every client knows the plain types, and unlike views they carry no bytes of other rows.
-    let output = Output { rows: crate::flight::plain(output.rows), ..output };
+    let mut rows = crate::flight::plain(output.rows);
+    if wants_uuid_text(headers) {
+        rows = query.uuids.as_text(rows);
+    }
+    let output = Output { rows, ..output };
     let mut writer = Writer { query, format, output, extra, arrow: None, rows: 0, is_done: false };
     let mut first = writer.opening()?;
     writer.write_next(&mut first).await?;

@@ -67,13 +67,16 @@ impl FromRequestParts<Arc<Service>> for Admitted {
 
 async fn snapshot(Admitted { query, name }: Admitted) -> Result<Json<Value>> {
     query.permit(Access::Read)?;
-    let table = query.run(query.load(&name, Access::Read)).await?;
+    let (base, branch) =
+        query.run(query.service.lakehouse.split_branch(&query.caller, &name)).await?;
+    let table = query.run(query.load(&base, Access::Read)).await?;
+    let table = table.on_existing_branch(branch.as_deref())?;
     let schema = scan::arrow_schema(table.metadata.current_schema())?;
     let columns = schema.fields().iter().map(|field| {
         let kind = type_name(field.data_type());
         json!({"name": field.name(), "type": kind, "nullable": field.is_nullable()})
     });
-    let current = table.metadata.current_snapshot();
+    let current = table.head();
     let summary = current.iter().flat_map(|snapshot| &snapshot.summary().additional_properties);
     Ok(Json(json!({
         "table": name.to_string(),
@@ -147,7 +150,9 @@ async fn commit(Admitted { query, name }: Admitted, body: Body) -> Result<Json<V
             .error(format!("the body must be JSON such as {{\"rows\": [{{\"id\": 1}}]}}: {error}"))
     })?;
     let digest = Sha256::new_with_prefix("commit\0").chain_update(json).finalize().into();
-    let target = Target { query: &query, name: &name, digest };
+    let (base, branch) =
+        query.run(query.service.lakehouse.split_branch(&query.caller, &name)).await?;
+    let target = Target { query: &query, name: &base, branch: branch.as_deref(), digest };
     let rows = |table: Arc<Table>| std::future::ready(converted(&commit.rows, &table)).boxed();
     let result = query.run(write::append(&target, &rows)).await?;
     Ok(Json(json!({
@@ -173,7 +178,7 @@ async fn read(query: &Query, body: Body) -> Result<Bytes> {
 }
 
 fn converted(rows: &[Box<RawValue>], table: &Table) -> Result<SendableRecordBatchStream> {
-    let batch = ingest::json_rows(rows, &scan::arrow_schema(table.metadata.current_schema())?)?;
+    let batch = ingest::json_rows(rows, &ingest::table_columns(table.metadata.current_schema())?)?;
     Ok(Box::pin(RecordBatchStreamAdapter::new(batch.schema(), stream::iter([Ok(batch)]))))
 }
 

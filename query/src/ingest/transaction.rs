@@ -76,6 +76,7 @@ pub(crate) struct Written {
 struct Load {
     query: Arc<Query>,
     name: TableName,
+    branch: Option<String>,
     write: Write,
     files: Files,
 }
@@ -112,8 +113,9 @@ async fn receive(query: &Arc<Query>, mut body: Parts) -> Result<Vec<Load>> {
     for write in request.writes {
         let name =
             query.service.lakehouse.parse_table_name(&write.table, &NameDefaults::default())?;
+        let (name, branch) = query.service.lakehouse.split_branch(&query.caller, &name).await?;
         let files = Files::receive(query, &mut body, &write.files).await?;
-        loads.push(Load { query: Arc::clone(query), name, write, files });
+        loads.push(Load { query: Arc::clone(query), name, branch, write, files });
     }
     if body.has_more().await? {
         return Err(invalid(
@@ -149,7 +151,12 @@ impl Request {
 impl Load {
     fn table_write(&self) -> TableWrite<'_> {
         TableWrite {
-            target: Target { query: &self.query, name: &self.name, digest: self.digest() },
+            target: Target {
+                query: &self.query,
+                name: &self.name,
+                branch: self.branch.as_deref(),
+                digest: self.digest(),
+            },
             keys: &self.write.idempotency_keys,
             action: self.action(),
             rows: self,
@@ -182,7 +189,8 @@ impl Load {
     }
 
     async fn batches(&self, scan: TableScan) -> Result<Batches> {
-        let (Self { query, write, files, .. }, schema) = (self, scan.columns());
+        let Self { query, write, files, .. } = self;
+        let schema = &super::table_columns(scan.iceberg_schema())?;
         let (selection, rows): (Arc<dyn Selection>, Batches);
         if let Some(bounds) = &write.interval {
             let interval = Arc::new(Interval::new(schema, bounds)?);

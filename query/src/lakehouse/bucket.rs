@@ -21,8 +21,8 @@ use crate::error::{ErrorKind, QueryError, Result};
 #[derive(Clone)]
 pub struct Bucket {
     name: Arc<str>,
-    key: Arc<NodeKey>,
-    store: TableStore,
+    pub(super) key: Arc<NodeKey>,
+    pub(super) store: TableStore,
 }
 
 impl Lakehouse {
@@ -30,7 +30,7 @@ impl Lakehouse {
     pub fn bucket(&self, caller: &Caller, name: &str) -> Result<Bucket> {
         let Credential::Node(key) = &caller.credential else {
             return Err(ErrorKind::Forbidden.error(
-                "files in a bucket can be read only with one of the node's access keys; a bearer \
+                "files in a bucket can be used only with one of the node's access keys; a bearer \
                  token gives access to tables alone",
             ));
         };
@@ -87,7 +87,7 @@ impl Bucket {
     }
 
     /// The client and the path for `key`, if the caller may read all that starts with `prefix`.
-    fn client(&self, prefix: &str, key: &str) -> Result<(AmazonS3, Path)> {
+    pub(super) fn client(&self, prefix: &str, key: &str) -> Result<(AmazonS3, Path)> {
         if !self.key.allows(&self.name, prefix, Mode::ReadOnly) {
             return Err(ErrorKind::Forbidden.error(format!(
                 "the buckets and prefixes of this access key do not cover {}",
@@ -97,7 +97,7 @@ impl Bucket {
         Ok(self.store.route(&self.store.path(&self.url(key))?)?)
     }
 
-    fn failure(&self, key: &str, error: object_store::Error) -> QueryError {
+    pub(super) fn failure(&self, key: &str, error: object_store::Error) -> QueryError {
         let causes = std::iter::successors(Some(&error as &dyn Error), |&error| error.source());
         let cause = causes.last().map(ToString::to_string).unwrap_or_default();
         let has_code = |code: &str| cause.contains(&format!("<Code>{code}</Code>"));

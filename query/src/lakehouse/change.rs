@@ -140,7 +140,7 @@ impl Lakehouse {
         }));
         let (session, token) = (Arc::clone(&catalog.session), table.token.clone());
         let post = async move { session.post_for_table(&request, body, token.as_ref()).await };
-        let sent = self.invalidating(&catalog, name, post).await;
+        let sent = self.invalidating(&catalog, vec![name.clone()], post).await;
         Ok(commit_outcome(&catalog, &format!("commit to the table {name}"), sent).await)
     }
 
@@ -155,7 +155,7 @@ impl Lakehouse {
         // The wait stays outside the detached task, so that a cancelled query sends nothing more.
         let send = || {
             let (session, request, body) = (catalog.session.clone(), request.clone(), body.clone());
-            self.invalidating(catalog, name, async move {
+            self.invalidating(catalog, vec![name.clone()], async move {
                 match body {
                     Some(body) => session.post(&request, body).await,
                     None => session.delete(&request).await,
@@ -165,21 +165,42 @@ impl Lakehouse {
         Ok(patiently(send).await)
     }
 
-    /// Runs a request that changes a table. The table is invalidated even if the query is cancelled meanwhile.
+    /// Sends one POST that changes several tables, to a `route` after the catalog's prefix. After an error it has not
+    /// been sent.
+    pub(super) async fn change_tables(
+        &self,
+        catalog: &Catalog,
+        names: Vec<TableName>,
+        route: &str,
+        body: Bytes,
+    ) -> Result<Result<Answer, Trouble>> {
+        let mut request =
+            without_query(catalog.routes().await?.namespaces(&Namespace::default(), ""));
+        request.path.truncate(request.path.len() - "namespaces".len());
+        request.path.push_str(route);
+        let session = Arc::clone(&catalog.session);
+        let post = async move { session.post(&request, body).await };
+        Ok(self.invalidating(catalog, names, post).await)
+    }
+
+    /// Runs a request that changes tables. They are invalidated even if the query is cancelled meanwhile.
     async fn invalidating(
         &self,
         catalog: &Catalog,
-        name: &TableName,
+        names: Vec<TableName>,
         send: impl Future<Output = Result<Answer, Trouble>> + Send + 'static,
     ) -> Result<Answer, Trouble> {
-        let (session, name) = (Arc::clone(&catalog.session), name.clone());
+        let session = Arc::clone(&catalog.session);
         let (tables, hints) = (self.tables.clone(), self.hints.clone());
         detached(async move {
             let sent = send.await;
-            tables.invalidate(&name);
-            // A change whose outcome is unknown may have succeeded, and a hint only makes the node look.
-            if !sent.as_ref().is_ok_and(|response| (400..500).contains(&response.status)) {
-                hints.send(session.settings(), &name.in_catalog());
+            let is_refused = sent.as_ref().is_ok_and(|it| (400..500).contains(&it.status));
+            for name in &names {
+                tables.invalidate(name);
+                // A change whose outcome is unknown may have succeeded, and a hint only makes the node look.
+                if !is_refused {
+                    hints.send(session.settings(), &name.in_catalog());
+                }
             }
             Ok(sent)
         })

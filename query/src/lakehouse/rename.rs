@@ -5,11 +5,9 @@ use std::sync::Arc;
 
 use iceberg::TableCreation;
 use iceberg::spec::{NestedField, PrimitiveType, Schema};
-use nilas_iceberg::catalog::Namespace;
 use serde_json::json;
 
-use super::cache::detached;
-use super::change::{encode, succeeded, without_query};
+use super::change::{encode, succeeded};
 use super::grant::{check_mode, is_confined};
 use super::table_cache::CatalogEntry;
 use super::{Access, Freshness, Lakehouse, TableName};
@@ -38,25 +36,13 @@ impl Lakehouse {
             self.check_may_create(caller, to).await?;
         }
         let catalog = self.catalogs.open(caller, &from.catalog).await?;
-        let mut request =
-            without_query(catalog.routes().await?.namespaces(&Namespace::default(), ""));
-        request.path = format!("{}/tables/rename", request.path.trim_end_matches("/namespaces"));
         let identifier =
             |name: &TableName| json!({"namespace": name.namespace, "name": name.table});
         let body = encode(&json!({"source": identifier(from), "destination": identifier(to)}));
-        let (session, names) = (Arc::clone(&catalog.session), [from.clone(), to.clone()]);
-        let (tables, hints) = (self.tables.clone(), self.hints.clone());
-        // Both names are invalidated even if the query is cancelled meanwhile.
-        let sent = detached(async move {
-            let sent = session.post(&request, body).await;
-            for name in &names {
-                tables.invalidate(name);
-                hints.send(session.settings(), &name.in_catalog());
-            }
-            Ok(sent)
-        });
+        let names = vec![from.clone(), to.clone()];
+        let sent = self.change_tables(&catalog, names, "tables/rename", body).await?;
         let action = format!("rename the table {from} to {to}");
-        let Err(error) = succeeded(&catalog, &action, sent.await?) else { return Ok(()) };
+        let Err(error) = succeeded(&catalog, &action, sent) else { return Ok(()) };
         if self.is_named(caller, to, &entry).await && !self.is_named(caller, from, &entry).await {
             return Ok(());
         }

@@ -33,6 +33,7 @@ use crate::error::Result;
 const CACHED_FILE_BYTES_MAX: usize = 8 << 20;
 
 /// One version of a table, with one caller's storage credentials.
+#[derive(Clone)]
 pub struct Table {
     /// The complete name.
     pub name: TableName,
@@ -49,7 +50,9 @@ pub struct Table {
     /// The bearer token that the catalog has issued for commits to this table.
     pub(super) token: Option<Secret>,
     /// Present if a write may copy what it reads here.
-    pub(super) ownership: Option<Ownership>,
+    pub(super) ownership: Option<Arc<Ownership>>,
+    /// The branch that is read and written, unless it is `main`.
+    pub(super) branch: Option<String>,
     files: TableFiles,
 }
 
@@ -82,6 +85,7 @@ impl Table {
             metadata_location,
             token: None,
             ownership: None,
+            branch: None,
             files,
         }
     }

@@ -5,12 +5,10 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use iceberg::{TableRequirement, TableUpdate};
-use nilas_catalog_client::Trouble;
-use nilas_iceberg::catalog::{Namespace, Routes};
+use nilas_iceberg::catalog::Routes;
 use serde_json::{Value, json};
 
-use super::cache::detached;
-use super::change::{commit_outcome, encode, without_query};
+use super::change::{commit_outcome, encode};
 use super::{CommitOutcome, Lakehouse, Table};
 use crate::caller::Caller;
 use crate::error::Result;
@@ -55,22 +53,7 @@ impl Lakehouse {
         changes.push(change(table, requirements, &updates));
         let body = encode(&json!({ "table-changes": changes }));
         let catalog = self.catalogs.open(caller, &table.name.catalog).await?;
-        let mut request =
-            without_query(catalog.routes().await?.namespaces(&Namespace::default(), ""));
-        request.path.truncate(request.path.len() - "namespaces".len());
-        request.path.push_str("transactions/commit");
-        let session = Arc::clone(&catalog.session);
-        let (tables, hints) = (self.tables.clone(), self.hints.clone());
-        // The tables are invalidated even if the query is cancelled meanwhile.
-        let sent = detached(async move {
-            let sent = session.post(&request, body).await;
-            for name in &names {
-                tables.invalidate(name);
-                hints.send(session.settings(), &name.in_catalog());
-            }
-            Ok(sent)
-        });
-        let sent = sent.await.unwrap_or_else(|error| Err(Trouble::Broken { cause: error.message }));
+        let sent = self.change_tables(&catalog, names, "transactions/commit", body).await?;
         Ok(commit_outcome(&catalog, "commit the transaction", sent).await)
     }
 }

@@ -11,7 +11,7 @@ use super::page::{CHANGE_COLUMNS, Page, PageBuilder};
 use super::reader::{Part, Reader};
 use super::{PageRequest, changes, columns, unchanged};
 use crate::error::{ErrorKind, Result};
-use crate::lakehouse::TableName;
+use crate::lakehouse::{Table, TableName};
 use crate::scan;
 use crate::service::Query;
 
@@ -54,9 +54,9 @@ pub(crate) async fn delta(
         return Err(ErrorKind::InvalidInput.error(message));
     }
     let cursor = request.cursor.as_deref().map(Cursor::<Continuation>::decode).transpose()?;
-    let (table, history) = super::load(query, name, |metadata| match &cursor {
-        Some(cursor) => resume(metadata, cursor),
-        None => begin(metadata, &request)?.checked(metadata),
+    let (table, history) = super::load(query, name, |table| match &cursor {
+        Some(cursor) => resume(&table.metadata, cursor),
+        None => begin(table, &request)?.checked(&table.metadata),
     })
     .await?;
     let until = history.commits.last().or(history.base.as_ref());
@@ -145,10 +145,11 @@ async fn check_names(
     Ok(())
 }
 
-fn begin(metadata: &TableMetadata, request: &PageRequest) -> Result<History> {
+fn begin(table: &Table, request: &PageRequest) -> Result<History> {
+    let metadata = &table.metadata;
     let Some(id) = request.until else {
         let schema = metadata.current_schema().clone();
-        return History::new(metadata, request.since, metadata.current_snapshot(), schema);
+        return History::new(metadata, request.since, table.head(), schema);
     };
     let until = metadata.snapshot_by_id(id).ok_or_else(|| {
         ErrorKind::NotFound
@@ -197,10 +198,18 @@ impl History {
         let ancestors = std::iter::successors(until, |snapshot| {
             metadata.snapshot_by_id(snapshot.parent_snapshot_id()?)
         });
+        // A fast-forward abandons the compactions since its branch began. Each has the rows of its parent.
+        let same_rows = std::iter::successors(since, |id| {
+            let snapshot = metadata.snapshot_by_id(*id)?;
+            snapshot
+                .parent_snapshot_id()
+                .filter(|_| snapshot.summary().operation == Operation::Replace)
+        });
+        let same_rows: Vec<i64> = same_rows.take(metadata.snapshots().len()).collect();
         let (mut base, mut commits) = (None, Vec::new());
         // The bound ends the walk in damaged metadata whose parents form a cycle.
         for snapshot in ancestors.take(metadata.snapshots().len()) {
-            if Some(snapshot.snapshot_id()) == since {
+            if same_rows.contains(&snapshot.snapshot_id()) {
                 base = Some(snapshot.clone());
                 break;
             }

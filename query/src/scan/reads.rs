@@ -156,7 +156,7 @@ fn difference(before: &[FileTask], after: &[FileTask]) -> Vec<FileTask> {
 
 /// [`plan_files`] for the table's current snapshot, if it has one.
 pub(crate) async fn current_files(table: &Table, filters: &[Expr]) -> Result<Vec<FileTask>> {
-    match table.metadata.current_snapshot() {
+    match table.head() {
         Some(snapshot) => plan_files(table, snapshot, filters).await,
         None => Ok(Vec::new()),
     }

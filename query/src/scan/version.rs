@@ -9,7 +9,7 @@ use crate::lakehouse::Table;
 /// Selects a snapshot of a table.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Version {
-    /// The latest snapshot of the main branch.
+    /// The latest snapshot of the table's branch, which is usually `main`.
     Current,
     /// The snapshot with this ID.
     Snapshot(i64),
@@ -30,7 +30,7 @@ impl Version {
             ))
         };
         let (id, is_branch) = match self {
-            Self::Current => (metadata.current_snapshot_id(), true),
+            Self::Current => (table.head_id(), true),
             Self::Snapshot(id) => (Some(*id), false),
             Self::Time { milliseconds } => {
                 let log = metadata.history();

@@ -17,6 +17,7 @@ use super::{Progress, QueryOptions, Service};
 use crate::caller::Caller;
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{Access, Freshness, Table, TableName};
+use crate::text::uuids;
 
 /// Batches that execution may be ahead of the client.
 const BATCHES_AHEAD_MAX: usize = 1;
@@ -35,6 +36,8 @@ pub struct Query {
     pub service: Arc<Service>,
     /// Its memory.
     pub pool: Arc<dyn MemoryPool>,
+    /// Which columns of its result are UUIDs.
+    pub uuids: uuids::Sources,
     /// Set once the statement is known to write.
     is_write: AtomicBool,
     /// The tables that it has loaded.
@@ -56,6 +59,7 @@ impl Query {
             options,
             service,
             pool,
+            uuids: uuids::Sources::default(),
             is_write: AtomicBool::new(false),
             tables: Mutex::default(),
             ticket,
@@ -85,11 +89,14 @@ impl Query {
     pub async fn load(&self, name: &TableName, access: Access) -> Result<Arc<Table>> {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner).push(name.clone());
         let is_write = self.is_write.load(Ordering::Relaxed);
-        if is_write && access == Access::Read {
-            return self.service.lakehouse.load_source(&self.caller, name).await;
-        }
         let freshness = if is_write { Freshness::Revalidate } else { self.options.freshness };
-        self.service.lakehouse.load(&self.caller, name, access, freshness).await
+        let table = if is_write && access == Access::Read {
+            self.service.lakehouse.load_source(&self.caller, name).await?
+        } else {
+            self.service.lakehouse.load(&self.caller, name, access, freshness).await?
+        };
+        self.uuids.add_table(table.metadata.clone());
+        Ok(table)
     }
 
     /// Makes every later load ask the catalog. A write that copied a cached snapshot would miss rows for good.

@@ -6,17 +6,17 @@ mod history;
 
 use std::sync::Arc;
 
-use datafusion::sql::sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
+use datafusion::sql::sqlparser::ast::{Expr, Ident, ObjectName, ObjectNamePart};
 
-pub use self::grammar::parse_alter;
+pub use self::grammar::{parse_alter, parse_comment};
 pub use self::history::parse_call;
-use super::columns::Column;
+use super::columns::{Column, default_value};
 use super::names::{self, View};
 use super::planner::{Parameters, Planner};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, Freshness, TableName};
 use crate::service::Query;
-use crate::write::{self, Alteration, ColumnChange, Existing, Position, Tag};
+use crate::write::{self, Alteration, ColumnChange, Existing, Position, Reference, ReferenceKind};
 
 /// A statement that changes one table.
 pub struct AlterTable {
@@ -29,7 +29,13 @@ enum Action {
     Rename(ObjectName),
     AddColumns(Vec<NewColumn>),
     SetType(Vec<Ident>, Column),
-    SetTag {
+    SetDefault(Vec<Ident>, Box<Expr>),
+    FastForward {
+        branch: String,
+        view: View,
+    },
+    SetReference {
+        kind: ReferenceKind,
         name: String,
         view: View,
         retention_ms: Option<i64>,
@@ -82,9 +88,22 @@ pub(crate) async fn execute(
             let wanted = *column.field(&planner)?.field_type;
             vec![Alteration::Columns(vec![ColumnChange::Widen(path, wanted)])]
         }
-        Action::SetTag { name, view, retention_ms, existing } => {
+        Action::SetDefault(path, value) => {
+            let value = default_value(&planner, &value)?;
+            vec![Alteration::Columns(vec![ColumnChange::SetDefault(path, value)])]
+        }
+        Action::FastForward { branch, view } => {
+            vec![Alteration::FastForward { branch, version: planner.version(view, true)? }]
+        }
+        Action::SetReference { kind, name, view, retention_ms, existing } => {
             let version = planner.version(view, true)?;
-            vec![Alteration::SetTag(Tag { name, version, retention_ms, existing })]
+            vec![Alteration::SetReference(Reference {
+                kind,
+                name,
+                version,
+                retention_ms,
+                existing,
+            })]
         }
         Action::Rollback { view, only_to_ancestor } => {
             vec![Alteration::Rollback { version: planner.version(view, true)?, only_to_ancestor }]

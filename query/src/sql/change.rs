@@ -213,7 +213,8 @@ impl Change<'_> {
                 span,
             ));
         };
-        let (positions, mut values) = (self.columns.positions(&insert.columns)?, self.nulls()?);
+        let positions = self.columns.positions(&insert.columns)?;
+        let mut values = self.columns.defaults()?;
         check_count(row.content.len(), positions.len(), span)?;
         for (position, value) in positions.into_iter().zip(row.content) {
             values[position] = self.columns.value(self.planner, position, value, source)?;

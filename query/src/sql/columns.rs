@@ -3,28 +3,32 @@
 
 use std::sync::Arc;
 
-use datafusion::sql::sqlparser::ast::{ColumnDef, DataType, Ident};
+use datafusion::common::tree_node::TreeNode;
+use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::logical_expr::{Expr, Volatility};
+use datafusion::sql::sqlparser::ast::{self, ColumnDef, DataType, Ident, Spanned};
+use datafusion::sql::sqlparser::dialect::{Dialect, Precedence};
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Token;
 use iceberg::spec::{ListType, MapType, NestedField, PrimitiveType, StructType, Type};
 
-use super::located;
 use super::parse::{Parsed, refuse};
 use super::planner::Planner;
+use super::tokens::Sql;
 use super::words::{consume_word, is_word, string};
+use super::{located, rewrite};
 use crate::error::{ErrorKind, Result};
 use crate::write;
 
-const ONLY: &str = "is not supported: a column can only have NOT NULL and a COMMENT";
-const CONSTRAINTS: [(Keyword, &str); 8] = [
+const ONLY: &str = "is not supported: a column can only have NOT NULL, a DEFAULT and a COMMENT";
+const CONSTRAINTS: [(Keyword, &str); 7] = [
     (Keyword::CONSTRAINT, "CONSTRAINT"),
     (Keyword::PRIMARY, "PRIMARY KEY"),
     (Keyword::FOREIGN, "FOREIGN KEY"),
     (Keyword::UNIQUE, "UNIQUE"),
     (Keyword::CHECK, "CHECK"),
     (Keyword::REFERENCES, "REFERENCES"),
-    (Keyword::DEFAULT, "DEFAULT"),
     (Keyword::GENERATED, "GENERATED"),
 ];
 /// The first of those can also stand in place of a column.
@@ -38,6 +42,7 @@ pub struct Column {
     kind: Kind,
     is_required: bool,
     comment: Option<String>,
+    default: Option<Box<ast::Expr>>,
 }
 
 enum Kind {
@@ -68,12 +73,36 @@ impl Column {
             Kind::List(element) => Type::List(ListType::new(inner(element)?)),
             Kind::Map(pair) => Type::Map(MapType::new(inner(&pair[0])?, inner(&pair[1])?)),
         };
-        let field = NestedField::new(0, &self.name.value, field_type, self.is_required);
+        let mut field = NestedField::new(0, &self.name.value, field_type, self.is_required);
+        if let Some(default) = &self.default {
+            let literal = write::default_literal(&default_value(planner, default)?, &field);
+            field.write_default = literal.map_err(|error| located(error, default.span()))?;
+        }
         Ok(NestedField { doc: self.comment.clone(), ..field })
     }
 }
 
-/// Parses `name type [NOT NULL | NULL] [COMMENT 'text']`.
+/// Parses what follows `DEFAULT`, up to a `NOT NULL`.
+pub fn parse_default(parser: &mut Parser) -> Parsed<Box<ast::Expr>> {
+    let mut value = parser.parse_subexpr(Sql.prec_value(Precedence::Is))?;
+    rewrite::apply(&mut value)?;
+    Ok(Box::new(value))
+}
+
+/// The value of a default. Iceberg stores no expression, so `now()` would be the same time for ever.
+pub fn default_value(planner: &Planner, default: &ast::Expr) -> Result<ScalarValue> {
+    let varies = planner.expression(default.clone(), &DFSchema::empty())?.exists(|expr| {
+        Ok(matches!(expr, Expr::ScalarFunction(call)
+            if call.func.signature().volatility != Volatility::Immutable))
+    })?;
+    planner.constant(default.clone())?.filter(|_| !varies).ok_or_else(|| {
+        let message = "a DEFAULT must be a constant, since Iceberg stores only its value; call \
+                       functions such as now() in INSERT";
+        located(ErrorKind::Unsupported.error(message), default.span())
+    })
+}
+
+/// Parses `name type [NOT NULL | NULL] [DEFAULT constant] [COMMENT 'text']`.
 pub fn parse_column(parser: &mut Parser) -> Parsed<Column> {
     refuse_constraint(parser, &CONSTRAINTS[..TABLE_CONSTRAINTS])?;
     let name = parser.parse_identifier()?;
@@ -94,7 +123,7 @@ pub fn parse_type(parser: &mut Parser, name: Ident) -> Parsed<Column> {
     let mut types = Types { parser, depth: 0, is_closed_twice: false };
     let kind = types.kind()?;
     types.finish()?;
-    Ok(Column { name, kind, is_required: false, comment: None })
+    Ok(Column { name, kind, is_required: false, comment: None, default: None })
 }
 
 fn refuse_constraint(parser: &Parser, constraints: &[(Keyword, &str)]) -> Parsed<()> {
@@ -113,12 +142,18 @@ struct Types<'a, 'b> {
 
 impl Types<'_, '_> {
     fn member(&mut self, name: Ident) -> Parsed<Column> {
-        let mut column = Column { name, kind: self.kind()?, is_required: false, comment: None };
+        let mut column =
+            Column { name, kind: self.kind()?, is_required: false, comment: None, default: None };
         while !self.is_closed_twice {
             if self.parser.parse_keywords(&[Keyword::NOT, Keyword::NULL]) {
                 column.is_required = true;
             } else if self.parser.parse_keyword(Keyword::COMMENT) {
                 column.comment = Some(string(self.parser)?).filter(|text| !text.is_empty());
+            } else if column.default.is_none() && self.parser.parse_keyword(Keyword::DEFAULT) {
+                if self.depth > 0 {
+                    return refuse(self.parser, "a member of a struct cannot have a DEFAULT");
+                }
+                column.default = Some(parse_default(self.parser)?);
             } else if !self.parser.parse_keyword(Keyword::NULL) {
                 break;
             }
@@ -132,7 +167,7 @@ impl Types<'_, '_> {
         let kind = self.kind()?;
         let is_required =
             !self.is_closed_twice && self.parser.parse_keywords(&[Keyword::NOT, Keyword::NULL]);
-        Ok(Column { name, kind, is_required, comment: None })
+        Ok(Column { name, kind, is_required, comment: None, default: None })
     }
 
     fn kind(&mut self) -> Parsed<Kind> {
@@ -149,7 +184,13 @@ impl Types<'_, '_> {
             depth += 1;
             self.check_depth(depth)?;
             let name = Ident::with_span(start.span, "element");
-            kind = Kind::List(Box::new(Column { name, kind, is_required: false, comment: None }));
+            kind = Kind::List(Box::new(Column {
+                name,
+                kind,
+                is_required: false,
+                comment: None,
+                default: None,
+            }));
         }
         Ok(kind)
     }

@@ -23,8 +23,16 @@ use super::functions::Function;
 use super::kernel::Kernel;
 use super::temporal::{self, cast_in_place};
 use super::{day_counts, json};
+use crate::text::uuids::{self, UUID};
+use crate::write::parse_uuids;
 
-const UUID: DataType = DataType::FixedSizeBinary(16);
+const UUID_TEXT: Kernel = Kernel {
+    name: "uuid_text",
+    returns: |_| DataType::Utf8,
+    compute: |args| Ok(uuids::texts(&args[0])),
+};
+const UUID_OR_NULL: Kernel =
+    Kernel { name: "uuid_or_null", returns: |_| UUID, compute: |args| Ok(parse_uuids(&args[0])?) };
 /// Functions whose arguments get one common type.
 const UNIFYING: [&str; 7] =
     ["coalesce", "nvl", "nvl2", "nullif", "greatest", "least", "make_array"];
@@ -174,6 +182,16 @@ pub fn unify_with_elements(list: &mut Expr, value: &mut Expr, schema: &DFSchema)
     }
 }
 
+/// Turns the UUIDs among the parts of a concatenation into text, if another part is text.
+pub fn spell_uuids<'a>(parts: impl IntoIterator<Item = &'a mut Expr>, schema: &DFSchema) {
+    let parts: Vec<&mut Expr> = parts.into_iter().collect();
+    if parts.iter().any(|part| type_of(part, schema).is_string()) {
+        for part in parts.into_iter().filter(|part| type_of(part, schema) == UUID) {
+            UUID_TEXT.wrap(part);
+        }
+    }
+}
+
 fn parse_uuid(text: &mut Expr) {
     let uuid = Arc::new(Field::new("UUID", UUID, true));
     *text = Function::Assign(uuid).call(vec![std::mem::take(text)]);
@@ -304,6 +322,8 @@ fn correct_cast(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> 
             **value = round(vec![std::mem::take(&mut **value)]);
         }
         _ if *target == UUID && source.is_string() && !is_try => parse_uuid(value),
+        _ if *target == UUID && source.is_string() => UUID_OR_NULL.wrap(value),
+        _ if source == UUID && target.is_string() => UUID_TEXT.wrap(value),
         _ => return Ok(Transformed::no(expr)),
     }
     Ok(Transformed::yes(expr))

@@ -70,7 +70,8 @@ async fn with_rows<'a>(
 ) -> Result<Content<'a>> {
     let (planner, plan) = plan_select(target.query, select.query.clone(), parameters).await?;
     let (plan, state) = (run::analyze(&planner.state, plan)?, planner.state);
-    let layout = table.for_query(&select.labels.apply(plan.schema().as_arrow()))?;
+    let columns = select.labels.apply(plan.schema().as_arrow());
+    let layout = table.for_query(&target.query.uuids.mark(&columns))?;
     let rows = move || {
         let started = run::start(state.clone(), plan.clone());
         let labelled = async move {

@@ -15,7 +15,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable, cast, lit, when};
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, ExactNumberInfo, TimezoneInfo};
 
 use super::collisions::{self, Calls, INPUT, NUMBERED};
-use super::conversions::{type_of, unify, unify_operands, unify_with_elements};
+use super::conversions::{spell_uuids, type_of, unify, unify_operands, unify_with_elements};
 use super::decorrelate::OUTER_AGGREGATE;
 use super::functions::Function;
 use super::planner::Parameters;
@@ -92,6 +92,7 @@ impl ExprPlanner for Expressions {
                 if types.iter().any(DataType::is_nested) && !types.iter().any(DataType::is_list) {
                     return nested::refuse("||");
                 }
+                spell_uuids([left, right], schema);
             }
             // DataFusion would refuse an interval beside text before `conversions` sees it.
             Eq | NotEq | Lt | LtEq | Gt | GtEq
@@ -111,6 +112,9 @@ impl ExprPlanner for Expressions {
         mut call: RawScalarExpr,
         schema: &DFSchema,
     ) -> Result<PlannerResult<RawScalarExpr>> {
+        if matches!(call.func.name(), "concat" | "concat_ws") {
+            spell_uuids(&mut call.args, schema);
+        }
         if let Some(of_times) =
             templates::plan(&call, schema)?.or_else(|| calendar::widen(&call, schema))
         {

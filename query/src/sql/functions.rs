@@ -45,7 +45,7 @@ impl Function {
 
 /// A constant as the type of `column`.
 pub fn assign_value(value: &ScalarValue, column: &Field) -> crate::error::Result<ScalarValue> {
-    let array = write::cast(&value.to_array()?, column.data_type(), column.name())?;
+    let array = write::assign(&value.to_array()?, column.data_type(), column.name())?;
     Ok(ScalarValue::try_from_array(&array, 0)?)
 }
 
@@ -132,7 +132,7 @@ impl ScalarUDFImpl for Function {
                 Ok(ColumnarValue::Scalar(assign_value(value, column)?))
             }
             (Self::Assign(column), [ColumnarValue::Array(values)]) => {
-                Ok(ColumnarValue::Array(write::cast(values, column.data_type(), column.name())?))
+                Ok(ColumnarValue::Array(write::assign(values, column.data_type(), column.name())?))
             }
             _ => internal_err!("{} was called with {} arguments", self.name(), call.args.len()),
         }

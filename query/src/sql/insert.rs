@@ -3,14 +3,15 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{Field, FieldRef, Fields, Schema};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::expr::Placeholder;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Values, lit};
-use datafusion::sql::sqlparser::ast::{self, ObjectName, SetExpr, Spanned};
+use datafusion::sql::sqlparser::ast::{self, Ident, ObjectName, SetExpr, Spanned};
 use datafusion::sql::sqlparser::tokenizer::Span;
 
 use super::functions::{Function, assign_value};
+use super::labels::Labels;
 use super::located;
 use super::overwrite::Constant;
 use super::planner::Planner;
@@ -18,6 +19,17 @@ use super::spelling::column_index;
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::Table;
 use crate::scan::arrow_schema;
+use crate::text::uuids::UUID;
+
+/// Which columns get the values of an `INSERT`.
+pub enum Filled {
+    /// These, in order. An empty list means all.
+    Listed(Vec<ObjectName>),
+    /// `BY NAME`: those that are named like the query's.
+    ByName(Labels),
+    /// `DEFAULT VALUES`, whose source is `VALUES (DEFAULT)`.
+    First,
+}
 
 /// The columns of the table that a statement writes to.
 pub struct Columns<'a> {
@@ -79,6 +91,12 @@ impl<'a> Columns<'a> {
         planned.and_then(|value| assign(value, column)).map_err(|error| located(error, span))
     }
 
+    /// The default of each column, or null.
+    pub fn defaults(&self) -> Result<Vec<Expr>> {
+        let fields = self.fields.iter().enumerate();
+        fields.map(|(position, field)| assign(self.default(position)?, field)).collect()
+    }
+
     fn default(&self, position: usize) -> Result<Expr> {
         let column = &self.table.metadata.current_schema().as_struct().fields()[position];
         Ok(lit(crate::scan::literal_value(column.write_default.as_ref(), &column.field_type)?))
@@ -111,19 +129,26 @@ pub fn check_count(values: usize, columns: usize, span: Span) -> Result<()> {
 pub fn plan(
     planner: &Planner,
     table: &Table,
-    names: &[ObjectName],
+    filled: &Filled,
     source: Box<ast::Query>,
     constants: Vec<Constant>,
 ) -> Result<LogicalPlan> {
     let columns = Columns::of(table)?;
-    let mut positions = columns.positions(names)?;
-    let is_constant = |position: &usize| constants.iter().any(|it| it.column == *position);
-    if let Some((name, _)) = names.iter().zip(&positions).find(|(_, at)| is_constant(at)) {
-        let message = format!("the column {name} has its value in PARTITION; leave it out here");
-        return Err(located(ErrorKind::InvalidSql.error(message), name.span()));
-    }
-    positions.retain(|position| !is_constant(position));
-    let rows = plan_source(planner, &columns, &positions, source)?;
+    let rows = match filled {
+        Filled::Listed(names) => {
+            plan_source(planner, &columns, &positions_beside(&columns, names, &constants)?, source)?
+        }
+        Filled::First => plan_source(planner, &columns, &[0], source)?,
+        Filled::ByName(labels) => {
+            let span = source.span();
+            let rows = planner.query(source)?;
+            let labelled = labels.apply(rows.schema().as_arrow());
+            let names =
+                labelled.fields().iter().map(|it| Ident::with_quote_and_span('"', span, it.name()));
+            let names: Vec<_> = names.map(|name| ObjectName::from(vec![name])).collect();
+            assign_all(rows, &columns, &positions_beside(&columns, &names, &constants)?)?
+        }
+    };
     if constants.is_empty() {
         return Ok(rows);
     }
@@ -131,6 +156,47 @@ pub fn plan(
     let constants =
         constants.into_iter().map(|it| lit(it.value).alias(columns.fields[it.column].name()));
     Ok(LogicalPlanBuilder::from(rows).project(given.chain(constants))?.build()?)
+}
+
+/// The positions of the listed columns, or of all that are not among the `constants`.
+fn positions_beside(
+    columns: &Columns<'_>,
+    names: &[ObjectName],
+    constants: &[Constant],
+) -> Result<Vec<usize>> {
+    let mut positions = columns.positions(names)?;
+    let is_constant = |position: &usize| constants.iter().any(|it| it.column == *position);
+    if let Some((name, _)) = names.iter().zip(&positions).find(|(_, at)| is_constant(at)) {
+        let message = format!("the column {name} has its value in PARTITION; leave it out here");
+        return Err(located(ErrorKind::InvalidSql.error(message), name.span()));
+    }
+    positions.retain(|position| !is_constant(position));
+    Ok(positions)
+}
+
+/// The columns of `rows` as those at `positions`. The writer converts the values that need no rounding.
+fn assign_all(
+    rows: LogicalPlan,
+    columns: &Columns<'_>,
+    positions: &[usize],
+) -> Result<LogicalPlan> {
+    let mut values = Vec::new();
+    for (given, &position) in rows.schema().iter().zip(positions) {
+        let (mut value, field) = (Expr::Column(given.into()), &columns.fields[position]);
+        if is_rounded(field.data_type()) || *given.1.data_type() == UUID {
+            value = assign(value, field)?;
+        }
+        values.push(value.alias(field.name()));
+    }
+    Ok(LogicalPlanBuilder::from(rows).project(values)?.build()?)
+}
+
+/// A struct is left to the writer, which knows the defaults of its members.
+fn is_rounded(data_type: &DataType) -> bool {
+    match data_type {
+        DataType::List(element) => is_rounded(element.data_type()),
+        other => other.is_numeric(),
+    }
 }
 
 fn plan_source(
@@ -146,9 +212,7 @@ fn plan_source(
         let span = source.span();
         let rows = planner.query(source)?;
         check_count(rows.schema().fields().len(), positions.len(), span)?;
-        let named = rows.schema().columns().into_iter().zip(fields);
-        let named = named.map(|(column, field)| Expr::Column(column).alias(field.name()));
-        return Ok(LogicalPlanBuilder::from(rows).project(named)?.build()?);
+        return assign_all(rows, columns, positions);
     }
     // Each value goes straight to its column's type. A type common to all rows could lose digits.
     let (mut values, empty) = (Vec::new(), DFSchema::empty());

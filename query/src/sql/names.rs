@@ -95,10 +95,18 @@ fn resolve(query: &Query, name: &ObjectName, defaults: &NameDefaults) -> Result<
 pub fn target(query: &Query, name: &ObjectName) -> Result<TableName> {
     let Reference { name, view, span, .. } = reference(query, name)?;
     if view != View::Current {
-        let message = "a branch, tag or metadata table cannot be changed; name the table itself";
+        let message = "a branch, tag or metadata table cannot be changed by this statement; name the table itself";
         return Err(located(ErrorKind::Unsupported.error(message), span));
     }
     Ok(name)
+}
+
+/// The table whose rows a statement changes, and the branch if `name` has one.
+pub fn branch_target(query: &Query, name: &ObjectName) -> Result<(TableName, Option<String>)> {
+    match reference(query, name)? {
+        Reference { name, view: View::Named(branch), .. } => Ok((name, Some(branch))),
+        _ => Ok((target(query, name)?, None)),
+    }
 }
 
 /// The references in `node`, in the order of the text. Each gets its full name and its number.

@@ -4,7 +4,6 @@ use datafusion::common::ScalarValue;
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Ident, Spanned};
 use iceberg::spec::{PartitionField, Transform};
 
-use super::functions::assign_value;
 use super::insert::Columns;
 use super::located;
 use super::planner::{Parameters, Planner};
@@ -12,7 +11,7 @@ use super::spelling::column_index;
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::Table;
 use crate::service::Query;
-use crate::write::Scope;
+use crate::write::{self, Scope};
 
 /// The names in the clause, each with its value if it has one. Without the clause there are none.
 #[derive(Default)]
@@ -83,8 +82,14 @@ impl PartitionClause {
             if constants.iter().any(|earlier| earlier.column == column) {
                 return Err(invalid(name, format!("the column {name} is assigned twice")));
             }
-            let value = assign_value(value, &columns[column]);
+            // A rounded value would replace a partition that the statement does not name.
+            let value = write::cast(
+                &value.to_array()?,
+                columns[column].data_type(),
+                columns[column].name(),
+            );
             let value = value.map_err(|error| located(error, name.span))?;
+            let value = ScalarValue::try_from_array(&value, 0)?;
             constants.push(Constant { column, field, value });
         }
         Ok(constants)

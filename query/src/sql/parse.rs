@@ -1,20 +1,21 @@
 //! Parses one statement. Queries and changes of rows use `sqlparser`'s grammar. The other statements have a
 //! small grammar here, so that an option which would have no effect is a syntax error.
 
-use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, Insert, ObjectName, Query, Statement, TableObject,
-};
+use datafusion::sql::sqlparser::ast::{Expr, Ident, ObjectName, Query, Statement};
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use super::alter::{AlterTable, parse_alter, parse_call};
+use super::alter::{AlterTable, parse_alter, parse_call, parse_comment};
+use super::copy::{self, CopyTo};
 use super::create::{CreateTable, parse_create_table};
 use super::index::{self, CreateIndex, DropIndex};
+use super::insert::Filled;
 use super::labels::Labels;
 use super::tokens::{Sql, tokenize};
 use super::vacuum::{self, Vacuum};
 use super::views::{self, ViewChange};
+use super::write_grammar::change;
 use super::{located, rewrite};
 use crate::error::{ErrorKind, QueryError, Result};
 
@@ -27,6 +28,7 @@ pub enum Command {
     Define(Define),
     CreateIndex(CreateIndex),
     PreviewVacuum(Vacuum),
+    Copy(Box<CopyTo>),
 }
 
 /// A query, with the names that its columns get in the result.
@@ -51,7 +53,7 @@ pub enum Show {
 pub enum Write {
     Insert {
         table: ObjectName,
-        columns: Vec<ObjectName>,
+        columns: Filled,
         source: Box<Query>,
         /// For `INSERT OVERWRITE`, the items of its `PARTITION` clause.
         overwrite: Option<Vec<Expr>>,
@@ -189,6 +191,10 @@ fn command(parser: &mut Parser) -> Parsed<Command> {
         Keyword::CALL => {
             |parser| Ok(Command::Define(Define::AlterTable(parse_call(parser)?.into())))
         }
+        Keyword::COMMENT => {
+            |parser| Ok(Command::Define(Define::AlterTable(parse_comment(parser)?.into())))
+        }
+        Keyword::COPY => |parser| Ok(Command::Copy(copy::parse(parser)?.into())),
         Keyword::TRUNCATE => |parser| Ok(Command::Write(Write::Truncate(table_name(parser)?))),
         Keyword::OPTIMIZE => |parser| Ok(Command::Write(Write::Optimize(table_name(parser)?))),
         Keyword::VACUUM => |parser| Ok(vacuum::parse(table_name(parser)?, parser)),
@@ -205,7 +211,6 @@ fn command(parser: &mut Parser) -> Parsed<Command> {
 
 fn advice(statement: Keyword) -> &'static str {
     match statement {
-        Keyword::COPY => ": SQL cannot reach files; load them with `nilas ingest`",
         Keyword::SET | Keyword::RESET => ": SQL cannot change settings",
         Keyword::USE => "; give `catalog` and `schema` with the request",
         Keyword::PREPARE | Keyword::EXECUTE => "; send parameters with the request",
@@ -226,29 +231,6 @@ pub(super) fn select(parser: &mut Parser) -> Parsed<Select> {
     let labels = Labels::of(&query);
     rewrite::apply(&mut query)?;
     Ok(Select { query, labels })
-}
-
-fn change(parser: &mut Parser) -> Parsed<Write> {
-    let mut statement = parser.parse_statement()?;
-    rewrite::apply(&mut statement)?;
-    match statement {
-        Statement::Insert(Insert {
-            table: TableObject::TableName(table),
-            columns,
-            source: Some(source),
-            overwrite,
-            partitioned,
-            ..
-        }) => {
-            let overwrite = overwrite.then(|| partitioned.unwrap_or_default());
-            Ok(Write::Insert { table, columns, source, overwrite })
-        }
-        Statement::Insert(_) => {
-            let error = ErrorKind::Unsupported.error("INSERT needs a table, and VALUES or a query");
-            Err(error.into())
-        }
-        other => Ok(Write::Change(Box::new(other))),
-    }
 }
 
 fn explain(parser: &mut Parser) -> Parsed<Command> {
@@ -371,13 +353,13 @@ mod tests {
         FOR VERSION TIMESTAMP PARTITIONED BY WITH INSERT INTO OVERWRITE PARTITION TRUNCATE VALUES DELETE UPDATE SET MERGE SHOW TABLES \
         EXPLAIN CASE WHEN END UNION FETCH FIRST ROWS ONLY INDEX ON INT bucket day t \"é\" 'a' 1 1e3 $1 ? \
         RENAME TO TYPE FIELD REPLACE OR TAG RETAIN DAYS ROLLBACK PROPERTIES partitioning ARRAY STRUCT MAP FIXED COMMENT \
-        ORPHANS DRY RUN PURGE NULL AFTER 'day(a)' 'a.b(' < > >> : => ( ) [ ] , . ; = * \n";
+        BRANCH NAME DEFAULT IS FORMAT HEADER csv ORPHANS DRY RUN PURGE NULL AFTER 'day(a)' 'a.b(' < > >> : => ( ) [ ] , . ; = * \n";
 
     proptest! {
         #[test]
         fn any_text_parses_or_fails_at_a_position_within_it(
             words in prop::collection::vec(prop::sample::select(WORDS.split(' ').collect::<Vec<_>>()), 0..12),
-            start in prop::sample::select(vec!["", "SELECT * FROM t", "CREATE TABLE t (a INT)", "CREATE TABLE t (", "CREATE INDEX ON t USING vamana (v) WITH (", "DROP INDEX", "CREATE VIEW v", "CREATE VIEW v (a) AS", "ALTER VIEW v", "DROP VIEW", "DROP TABLE t", "VACUUM t", "ALTER TABLE t", "ALTER TABLE t ADD c", "ALTER TABLE t ADD c MAP<INT, STRUCT<a", "ALTER TABLE t CREATE TAG a", "ALTER TABLE t SET PROPERTIES partitioning = ARRAY[", "CALL system.rollback_to_snapshot(", "CREATE OR REPLACE TABLE t"]),
+            start in prop::sample::select(vec!["", "SELECT * FROM t", "CREATE TABLE t (a INT)", "CREATE TABLE t (", "CREATE INDEX ON t USING vamana (v) WITH (", "DROP INDEX", "CREATE VIEW v", "CREATE VIEW v (a) AS", "ALTER VIEW v", "DROP VIEW", "DROP TABLE t", "VACUUM t", "COPY t", "COPY t TO 'a' (", "COMMENT ON", "INSERT INTO t BY NAME", "ALTER TABLE t FAST FORWARD", "ALTER TABLE t ADD c INT DEFAULT", "ALTER TABLE t", "ALTER TABLE t ADD c", "ALTER TABLE t ADD c MAP<INT, STRUCT<a", "ALTER TABLE t CREATE TAG a", "ALTER TABLE t SET PROPERTIES partitioning = ARRAY[", "CALL system.rollback_to_snapshot(", "CREATE OR REPLACE TABLE t"]),
             noise in prop::option::weighted(0.2, "\\PC{0,8}"),
         ) {
             let text = format!("{start} {} {}", words.join(" "), noise.unwrap_or_default());

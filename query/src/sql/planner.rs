@@ -23,6 +23,7 @@ use datafusion::sql::planner::{
     ContextProvider, NullOrdering, ParserOptions, PlannerContext, SqlToRel,
 };
 use datafusion::sql::sqlparser::ast::{self, Spanned, Visit, VisitMut};
+use iceberg::spec::MAIN_BRANCH;
 
 use super::ambiguity::BareNames;
 use super::calls::{self, Constants};
@@ -56,6 +57,17 @@ pub enum Changed<'a> {
 }
 
 impl Changed<'_> {
+    /// What a reference to `table` reads. The table's plain name means `main`, also in a write to a branch.
+    fn resolve(&self, table: Arc<Table>, view: View) -> (Arc<Table>, View) {
+        let is_changed =
+            matches!(*self, Self::Appended(it, _) | Self::Rows(it, _) if Arc::ptr_eq(it, &table));
+        match view {
+            View::Named(name) if is_changed && name == table.branch() => (table, View::Current),
+            view if table.branch() == MAIN_BRANCH => (table, view),
+            view => (Arc::new(table.on_branch(MAIN_BRANCH)), view),
+        }
+    }
+
     /// Where a scan of `table` records what it reads, if that is the changed table under any name.
     fn reads(&self, table: &Arc<Table>, is_current_rows: bool) -> Option<Reads> {
         let (Self::Appended(changed, reads) | Self::Rows(changed, reads)) = *self else {
@@ -158,6 +170,7 @@ impl Planner {
                 continue;
             }
             let table = sources.table(&name)?;
+            let (table, view) = changed.resolve(table, view);
             let reads = changed.reads(&table, view == View::Current && call.is_none());
             if let View::Metadata(kind) = view {
                 providers.push((name, metadata_table(table, kind).await?));

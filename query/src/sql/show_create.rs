@@ -17,7 +17,7 @@ pub fn statement(table: &Table) -> String {
     let Table { name, metadata, .. } = table;
     let columns = metadata.current_schema().as_struct().fields();
     let name = [&name.catalog, &name.namespace.join("."), &name.table].map(|part| quoted(part));
-    let mut text = format!("CREATE TABLE {} {}", name.join("."), lines(columns.iter().map(member)));
+    let mut text = format!("CREATE TABLE {} {}", name.join("."), lines(columns.iter().map(column)));
     let fields = metadata.default_partition_spec().fields().iter();
     let terms: Vec<String> = fields.filter_map(|field| partition_field(columns, field)).collect();
     if !terms.is_empty() {
@@ -40,13 +40,15 @@ pub fn statement(table: &Table) -> String {
 
 fn left_out(metadata: &TableMetadata) -> Vec<&'static str> {
     let schema = metadata.current_schema();
-    let mut fields = schema.field_id_to_fields().values();
+    let mut nested = schema.field_id_to_fields().values().filter(|field| {
+        !field.field_type.is_primitive() || schema.as_struct().field_by_id(field.id).is_none()
+    });
     let mut partition_fields = metadata.default_partition_spec().fields().iter();
     let mut keys = metadata.properties().keys();
     let features = [
         ("a sort order", !metadata.default_sort_order().is_unsorted()),
         ("identifier fields", schema.identifier_field_ids().len() > 0),
-        ("column defaults", fields.any(|field| field.write_default.is_some())),
+        ("nested column defaults", nested.any(|field| field.write_default.is_some())),
         ("an unknown transform", partition_fields.any(|it| it.transform == Transform::Unknown)),
         ("a vector index", keys.any(|key| key.starts_with(crate::service::INDEX_PROPERTY_PREFIX))),
     ];
@@ -63,6 +65,20 @@ pub(super) fn quoted(name: &str) -> String {
 
 pub(super) fn string(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
+}
+
+fn column(field: &NestedFieldRef) -> String {
+    let default = default(field).map(|value| format!(" DEFAULT {value}"));
+    member(field) + &default.unwrap_or_default()
+}
+
+fn default(field: &NestedField) -> Option<String> {
+    let json = field.write_default.clone()?.try_into_json(&field.field_type).ok()?;
+    Some(match (field.field_type.as_primitive_type()?, json.as_str()) {
+        (PrimitiveType::Binary | PrimitiveType::Fixed(_), Some(digits)) => format!("X'{digits}'"),
+        (_, Some(text)) => string(text),
+        (_, None) => json.to_string(),
+    })
 }
 
 fn member(field: &NestedFieldRef) -> String {

@@ -53,14 +53,17 @@ pub fn digest(query: &Query, sql: &str, parameters: &[ScalarValue]) -> Result<[u
     Ok(digest.finalize().into())
 }
 
-pub fn target(query: &Query, statement: &Write) -> Result<TableName> {
-    let name = match statement {
-        Write::Insert { table, .. } | Write::Truncate(table) | Write::Optimize(table) => table,
+/// The table that a statement changes, and the branch if it names one.
+pub fn target(query: &Query, statement: &Write) -> Result<(TableName, Option<String>)> {
+    let whole_table = match statement {
+        Write::Insert { table, .. } | Write::Truncate(table) | Write::Optimize(table) => {
+            return names::branch_target(query, table);
+        }
+        Write::Change(statement) => return names::branch_target(query, change::target(statement)?),
         Write::Vacuum(vacuum) => &vacuum.table,
-        Write::Change(statement) => change::target(statement)?,
         Write::CreateAs(table, _) | Write::Replace(table, _) => &table.name,
     };
-    names::target(query, name)
+    Ok((names::target(query, whole_table)?, None))
 }
 
 /// The rows that `INSERT`, `DELETE`, `UPDATE` or `MERGE` passes to `write`.
@@ -116,7 +119,7 @@ impl<'a> Rows<'a> {
 /// The plan in which the types of the statement's parameters can be found, if it has one.
 pub(crate) async fn describe(query: &Arc<Query>, statement: Write) -> Result<Option<LogicalPlan>> {
     query.permit(Access::Write)?;
-    let name = target(query, &statement)?;
+    let (name, branch) = target(query, &statement)?;
     Ok(match statement {
         Write::Truncate(_) | Write::Optimize(_) | Write::Vacuum(_) | Write::Replace(_, None) => {
             None
@@ -126,6 +129,7 @@ pub(crate) async fn describe(query: &Arc<Query>, statement: Write) -> Result<Opt
         }
         _ => {
             let table = query.load(&name, Access::Write).await?;
+            let table = table.on_existing_branch(branch.as_deref())?;
             Some(Rows::new(query, &statement, &None)?.plan(&table).await?.1)
         }
     })
@@ -140,7 +144,8 @@ pub(crate) async fn execute(
 ) -> Result<WriteResult> {
     query.permit(Access::Write)?;
     query.read_current_snapshots();
-    let target = Target { query, name: &target(query, statement)?, digest };
+    let (name, branch) = target(query, statement)?;
+    let target = Target { query, name: &name, branch: branch.as_deref(), digest };
     let source = &Rows::new(query, statement, parameters)?;
     let rows = |table: Arc<Table>| -> BoxFuture<'_, Result<SendableRecordBatchStream>> {
         Box::pin(async move {

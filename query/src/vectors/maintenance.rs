@@ -101,7 +101,7 @@ impl Maintenance {
         let query = &self.begin("compact").await?;
         let work = async {
             if needs_compaction(&*query.load(&self.name, Access::Write).await?).await? {
-                let target = Target { query, name: &self.name, digest: [0; 32] };
+                let target = Target { query, name: &self.name, branch: None, digest: [0; 32] };
                 write::compact(&target, &|table| choose(query, table).boxed()).await?;
             }
             Ok(())

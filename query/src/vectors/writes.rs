@@ -149,7 +149,7 @@ pub(crate) async fn commit(query: &Arc<Query>, writes: &[Write]) -> Result<()> {
             Ok(Box::pin(rows) as SendableRecordBatchStream)
         })
     };
-    let target = Target { query, name: &checked.name, digest: [0; 32] };
+    let target = Target { query, name: &checked.name, branch: None, digest: [0; 32] };
     match write::change(&target, &rows, &Reads::unknown()).boxed().await {
         // AWS's writes never conflict, so its clients would not retry.
         Err(error) if error.kind == ErrorKind::Conflict => {

@@ -7,7 +7,7 @@ pub(super) mod guards;
 mod imported;
 mod name_mapping;
 mod partitioning;
-mod references;
+pub(super) mod references;
 pub(super) mod replacements;
 pub(super) mod schema;
 pub(super) mod settings;
@@ -15,14 +15,15 @@ pub(super) mod settings;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use iceberg::spec::Operation;
+use iceberg::TableUpdate;
+use iceberg::spec::{Operation, SnapshotRetention};
 
 pub use self::columns::{ColumnChange, Position};
 use self::commit::{Commit, Sent};
 pub use self::partitioning::PartitionChange;
-pub use self::references::{Existing, Tag};
+pub use self::references::{Existing, Reference, ReferenceKind};
 use super::delivery::{Delivery, Request};
-use super::removal::Removal;
+use super::removal::{Extent, Removal};
 use super::retries::Retries;
 use super::snapshot::{Changes, write_snapshot};
 use super::uncommitted::Uncommitted;
@@ -40,10 +41,12 @@ pub enum Alteration {
     Properties(Vec<(String, Option<String>)>),
     /// Changes how new files are partitioned.
     Partitioning(PartitionChange),
-    /// Creates or moves a tag.
-    SetTag(Tag),
-    /// Removes a tag.
-    DropTag { name: String, if_exists: bool },
+    /// Creates or moves a tag or branch.
+    SetReference(Reference),
+    /// Removes a tag or branch.
+    DropReference { kind: ReferenceKind, name: String, if_exists: bool },
+    /// Moves a branch to a version that has all of its changes.
+    FastForward { branch: String, version: Version },
     /// Makes an earlier snapshot the current one.
     Rollback { version: Version, only_to_ancestor: bool },
 }
@@ -71,7 +74,13 @@ pub(crate) async fn alter_table(
             let rewritten = imported::rewrite(query, &table, &commit.reused_names).await?;
             commit.assert_current_snapshot(&rewritten);
         }
-        match commit.send(query, &table).await {
+        let sent = match commit.empty_branch.take() {
+            Some((name, retention)) => {
+                start_empty_branch(query, &table.on_branch(&name), retention).boxed().await?
+            }
+            None => commit.send(query, &table).await,
+        };
+        match sent {
             Sent::Applied => return Ok(()),
             Sent::Failed(error) => return Err(error),
             Sent::Conflict => {}
@@ -102,13 +111,38 @@ async fn renew_manifest_list(query: &Query, table: &Table) -> Result<()> {
     Ok(())
 }
 
+/// Gives the table's branch a snapshot without rows, as Spark does for a branch of an empty table.
+async fn start_empty_branch(
+    query: &Query,
+    table: &Table,
+    retention: SnapshotRetention,
+) -> Result<Sent> {
+    let (mut files, mut retries) = (Uncommitted::default(), Retries::new(table)?);
+    let operation = if table.head().is_some() { Operation::Delete } else { Operation::Append };
+    let removed = Removal { extent: Extent::Everything, ..Removal::default() };
+    let changes = Changes { operation, rows: 0, added: Vec::new(), removed };
+    let old = changes.removed.apply(table).await?;
+    let snapshot = write_snapshot(table, &changes, old, Vec::new(), &mut files).await?;
+    let mut request = Request::new(table, &snapshot);
+    if let Some(TableUpdate::SetSnapshotRef { reference, .. }) = request.updates.last_mut() {
+        reference.retention = retention;
+    }
+    let delivery = request.send(query, &mut files, &mut retries).await?;
+    Ok(if delivery == Delivery::Committed { Sent::Applied } else { Sent::Conflict })
+}
+
 async fn plan(query: &Query, table: &Table, alteration: &Alteration) -> Result<Commit> {
     match alteration {
         Alteration::Columns(changes) => schema::plan(table, changes).await,
         Alteration::Properties(changes) => settings::plan(query, table, changes).await,
         Alteration::Partitioning(change) => partitioning::plan(table, change),
-        Alteration::SetTag(tag) => references::set_tag(table, tag),
-        Alteration::DropTag { name, if_exists } => references::drop_tag(table, name, *if_exists),
+        Alteration::SetReference(reference) => references::set(table, reference).boxed().await,
+        Alteration::DropReference { kind, name, if_exists } => {
+            references::remove(table, *kind, name, *if_exists)
+        }
+        Alteration::FastForward { branch, version } => {
+            references::fast_forward(table, branch, version).boxed().await
+        }
         Alteration::Rollback { version, only_to_ancestor } => {
             references::roll_back(table, version, *only_to_ancestor).await
         }

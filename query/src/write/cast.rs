@@ -129,18 +129,19 @@ fn check_overflow(text: &ArrayRef, parsed: &ArrayRef) -> Result<(), Misfit> {
     overflow.map_or(Ok(()), |index| Err(Misfit::Value(index)))
 }
 
-fn parse_uuids(text: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+/// A text that is no UUID becomes null.
+pub fn parse_uuids(text: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     let text = cast(text, &DataType::Utf8View)?;
     let uuids = text.as_string_view().iter().map(|text| uuid::Uuid::try_parse(text?).ok());
     Ok(Arc::new(FixedSizeBinaryArray::try_from_sparse_iter_with_size(uuids, 16)?))
 }
 
 /// The rows in which a value became null.
-fn lost(source: &dyn Array, result: &dyn Array) -> Result<BooleanArray, ArrowError> {
+pub(super) fn lost(source: &dyn Array, result: &dyn Array) -> Result<BooleanArray, ArrowError> {
     and(&is_not_null(source)?, &is_null(result)?)
 }
 
-fn refuse(rows: &BooleanArray) -> Result<(), Misfit> {
+pub(super) fn refuse(rows: &BooleanArray) -> Result<(), Misfit> {
     if rows.true_count() == 0 {
         return Ok(());
     }

@@ -16,6 +16,7 @@ use iceberg::spec::{Literal, NestedField, NestedFieldRef, Schema, Type};
 use nilas_base::HashMap;
 
 use super::cast::{Misfit, cast_exactly};
+use super::rounding::cast_rounding;
 use super::{arrow58, schema};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::scan::literal_value;
@@ -25,12 +26,24 @@ const QUOTED_CHARACTERS_MAX: usize = 100;
 
 /// Casts values for the column named `column` without loss, as a write does.
 pub fn cast(array: &ArrayRef, to: &DataType, column: &str) -> Result<ArrayRef> {
+    convert(array, to, column, cast_exactly)
+}
+
+/// The same for values that SQL assigns, whose numbers are rounded.
+pub fn assign(array: &ArrayRef, to: &DataType, column: &str) -> Result<ArrayRef> {
+    convert(array, to, column, cast_rounding)
+}
+
+/// Converts values that are not nested.
+type Cast = fn(&ArrayRef, &DataType) -> Result<ArrayRef, Misfit>;
+
+fn convert(array: &ArrayRef, to: &DataType, column: &str, cast: Cast) -> Result<ArrayRef> {
     if array.data_type() == to {
         return Ok(array.clone());
     }
     let fields = schema::struct_fields(&[Arc::new(Field::new(column, to.clone(), true))], &mut 0)?;
     let table = Arc::new(Schema::builder().with_fields(fields.clone()).build()?);
-    Columns { table, rows_before: None }.values(array, &fields[0], to)
+    Columns { table, rows_before: None, cast }.values(array, &fields[0], to)
 }
 
 /// Fits the consecutive batches of one statement.
@@ -38,12 +51,13 @@ pub struct Columns {
     table: iceberg::spec::SchemaRef,
     /// The rows of earlier batches, unless rows have no order that the caller knows.
     rows_before: Option<usize>,
+    cast: Cast,
 }
 
 impl Columns {
     /// Fits batches to `table`.
     pub fn new(table: iceberg::spec::SchemaRef) -> Self {
-        Self { table, rows_before: Some(0) }
+        Self { table, rows_before: Some(0), cast: cast_exactly }
     }
 
     /// The schema of the table's data files.
@@ -147,7 +161,7 @@ impl Columns {
                 let nulls = map.nulls().cloned();
                 Arc::new(MapArray::try_new(entry.clone(), offsets, entries, nulls, false)?)
             }
-            _ => cast_exactly(source, to).map_err(|misfit| self.misfit(source, field, &misfit))?,
+            _ => (self.cast)(source, to).map_err(|misfit| self.misfit(source, field, &misfit))?,
         })
     }
 

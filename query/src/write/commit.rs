@@ -18,7 +18,7 @@ use super::retries::Retries;
 use super::snapshot::{Changes, write_snapshot};
 use super::turns::Turn;
 use super::uncommitted::Uncommitted;
-use super::{Plan, Target, WriteResult, deletes, load, optimize, reload, require_delete_files};
+use super::{Plan, Target, WriteResult, branches, deletes, optimize, reload, require_delete_files};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::Table;
 use crate::scan::Reads;
@@ -60,7 +60,7 @@ impl<'a> Statement<'a> {
 
     /// Writes the rows once, and commits them on top of whichever snapshot is current.
     pub async fn append(&mut self, rows: Plan<'_>) -> Result<WriteResult> {
-        let table = load(self.target.query, self.target.name).await?;
+        let table = self.target.load().await?;
         if let Some(result) = self.target.replay(&table).await? {
             return Ok(result);
         }
@@ -85,8 +85,8 @@ impl<'a> Statement<'a> {
 
     /// Runs `work` until its result is still valid at its commit. `reads` are those of its last run.
     pub async fn rerun(&mut self, work: Work<'_>, reads: &Reads) -> Result<WriteResult> {
-        let Target { query, name, .. } = *self.target;
-        let mut table = load(query, name).await?;
+        let query = self.target.query;
+        let mut table = self.target.load().await?;
         let mut retries = Retries::new(&table)?;
         loop {
             if let Some(result) = self.target.replay(&table).await? {
@@ -182,6 +182,11 @@ impl<'a> Statement<'a> {
         };
         let snapshot = write_snapshot(table, changes, old, record, &mut self.uncommitted).await?;
         let mut request = Request::new(table, &snapshot);
+        if compaction::is_automatic(&snapshot) {
+            for branch in branches::level_with_main(table) {
+                request.advance(branch);
+            }
+        }
         // Engines cannot read files that are partitioned by a column which was dropped just before their commit.
         if table.metadata.partition_specs_iter().any(|spec| !spec.fields().is_empty()) {
             let current_schema_id = table.metadata.current_schema_id();

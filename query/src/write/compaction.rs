@@ -25,7 +25,7 @@ pub(super) use self::pass::Pass;
 use self::plan::{Sizes, bytes};
 pub(super) use self::rewrite::rewrite;
 use super::commit::Work;
-use super::{Target, WriteResult, manifests, run};
+use super::{Target, WriteResult, branches, manifests, run};
 use crate::error::Result;
 use crate::lakehouse::{Table, TableName};
 use crate::scan::{Reads, current_files};
@@ -82,7 +82,7 @@ pub(crate) async fn compact_due(
     name: &TableName,
     is_idle: bool,
 ) -> Result<Compacted> {
-    let target = Target { query, name, digest: [0; 32] };
+    let target = Target { query, name, branch: None, digest: [0; 32] };
     let pass = Pass::new(Mode::Due { is_idle }, Pace::yielding(query));
     let deadline = query.elapsed() + PASS_TIME_MAX;
     loop {
@@ -105,8 +105,9 @@ pub(crate) async fn file_counts(query: &Query, table: &Table) -> Result<FileCoun
         delete_files: deletes.len() as u64,
         data_bytes: tasks.iter().map(bytes).sum(),
         manifests: list.len() as u64,
-        is_due: plan::are_manifests_due(table, &list)
-            || !plan::due(table, &tasks, sizes, 0).is_empty(),
+        is_due: !branches::is_any_ahead(table)
+            && (plan::are_manifests_due(table, &list)
+                || !plan::due(table, &tasks, sizes, 0).is_empty()),
     })
 }
 

@@ -6,7 +6,7 @@
 use nilas_base::{HashMap, HashSet};
 
 use super::removal::{Extent, Removal, is_late};
-use super::repair;
+use super::{branches, repair};
 use crate::error::Result;
 use crate::lakehouse::Table;
 use crate::scan::{FileTask, LiveFile, NAME_MAPPING_PROPERTY, Reads, are_same_rows, current_files};
@@ -18,10 +18,11 @@ pub(crate) async fn is_still_valid(
     reads: &Reads,
     removed: &Removal,
 ) -> Result<bool> {
-    if !is_defined_alike(base, current) {
+    let is_automatic = matches!(removed.extent, Extent::Piece { is_automatic: true });
+    if !is_defined_alike(base, current) || is_automatic && branches::is_any_ahead(current) {
         return Ok(false);
     }
-    if base.metadata.current_snapshot_id() == current.metadata.current_snapshot_id() {
+    if base.head_id() == current.head_id() {
         return Ok(true);
     }
     let changed = removed.data.iter().chain(&removed.reduced).map(FileTask::location);

@@ -2,9 +2,7 @@
 //! A gateway can lose the catalog's response, repeat the request and pass on the repeat's error. So no error
 //! proves that the commit failed, and its files may be deleted only after the table's history has shown it.
 
-use iceberg::spec::{
-    MAIN_BRANCH, Operation, Snapshot, SnapshotReference, SnapshotRetention, TableMetadataRef,
-};
+use iceberg::spec::{Operation, Snapshot};
 use iceberg::util::snapshot::ancestors_of;
 use iceberg::{TableRequirement, TableUpdate};
 
@@ -19,7 +17,7 @@ use crate::service::Query;
 pub struct Request<'a> {
     /// The table that the snapshot is based on.
     pub table: &'a Table,
-    /// The new head of `main`.
+    /// The new head of the table's branch.
     pub snapshot: &'a Snapshot,
     /// What the commit asserts.
     pub requirements: Vec<TableRequirement>,
@@ -32,9 +30,9 @@ pub struct Request<'a> {
 pub enum Delivery {
     /// The table has the snapshot.
     Committed,
-    /// Another commit to `main` came first.
+    /// Another commit came first.
     Overtaken,
-    /// The catalog reported a conflict, although `main` has not moved.
+    /// The catalog reported a conflict, although the branch has not moved.
     Rejected,
 }
 
@@ -50,21 +48,21 @@ enum Fate {
 }
 
 impl<'a> Request<'a> {
-    /// Adds `snapshot` to `main`, provided that `main` is still as in `table`.
+    /// Adds `snapshot` to the table's branch, provided that the branch is still as in `table`.
     pub fn new(table: &'a Table, snapshot: &'a Snapshot) -> Self {
-        let requirements = vec![TableRequirement::RefSnapshotIdMatch {
-            r#ref: MAIN_BRANCH.into(),
-            snapshot_id: table.metadata.current_snapshot_id(),
-        }];
-        // Setting a branch also sets its retention.
-        let retention = table.refs.get(MAIN_BRANCH).map(|main| main.retention.clone());
-        let retention = retention.unwrap_or(SnapshotRetention::branch(None, None, None));
-        let reference = SnapshotReference::new(snapshot.snapshot_id(), retention);
-        let updates = vec![
-            TableUpdate::AddSnapshot { snapshot: snapshot.clone() },
-            TableUpdate::SetSnapshotRef { ref_name: MAIN_BRANCH.into(), reference },
-        ];
-        Self { table, snapshot, requirements, updates }
+        let updates = vec![TableUpdate::AddSnapshot { snapshot: snapshot.clone() }];
+        let mut request = Self { table, snapshot, requirements: Vec::new(), updates };
+        request.advance(table.branch());
+        request
+    }
+
+    /// Moves a branch from the snapshot's base to the snapshot.
+    pub fn advance(&mut self, branch: &str) {
+        let snapshot_id = self.table.head_id();
+        self.requirements
+            .push(TableRequirement::RefSnapshotIdMatch { r#ref: branch.into(), snapshot_id });
+        let reference = self.table.moved_branch(branch, self.snapshot.snapshot_id());
+        self.updates.push(TableUpdate::SetSnapshotRef { ref_name: branch.into(), reference });
     }
 
     /// Empties `uncommitted`, and lists its files again only if the commit has certainly not happened.
@@ -112,7 +110,7 @@ impl<'a> Request<'a> {
                 }
                 Err(cause) => return Err(self.unverified(doubt, error, cause)),
             };
-            let fate = match self.fate(&current.metadata) {
+            let fate = match self.fate(&current) {
                 // Another snapshot with the same files could end up on top of the lost one.
                 Fate::Superseded if doubt.is_some() && self.may_be_rebased(&current) => Fate::Open,
                 fate => fate,
@@ -124,6 +122,12 @@ impl<'a> Request<'a> {
                 }
                 (Fate::Superseded, Some(cause)) if !may_repeat => break Err(cause.clone()),
                 (Fate::Superseded, _) => break Ok(Delivery::Overtaken),
+                // A commit to another branch has taken the sequence number.
+                (Fate::Open, None)
+                    if current.next_sequence_number() > self.snapshot.sequence_number() =>
+                {
+                    break Ok(Delivery::Overtaken);
+                }
                 (Fate::Open, None) => break Ok(Delivery::Rejected),
                 // Sending the same commit again is safe: both copies assert the same base.
                 (Fate::Open, Some(_)) if may_repeat && retries.wait().await => {}
@@ -141,7 +145,7 @@ impl<'a> Request<'a> {
 
     /// Whether a later state of the table shows that the commit has not happened.
     pub(super) fn is_absent_from(&self, later: &Table) -> bool {
-        matches!(self.fate(&later.metadata), Fate::Open | Fate::Superseded)
+        matches!(self.fate(later), Fate::Open | Fate::Superseded)
     }
 
     async fn send_once(&self, query: &Query, others: &[TableChange]) -> CommitOutcome {
@@ -150,23 +154,24 @@ impl<'a> Request<'a> {
         sent.await.unwrap_or_else(CommitOutcome::unsent)
     }
 
-    fn fate(&self, current: &TableMetadataRef) -> Fate {
+    fn fate(&self, later: &Table) -> Fate {
+        let current = &later.metadata;
         let (id, sequence) = (self.snapshot.snapshot_id(), self.snapshot.sequence_number());
-        let base = self.table.metadata.current_snapshot_id();
+        let base = self.table.head_id();
         if current
             .snapshots()
             .any(|other| other.snapshot_id() == id || other.parent_snapshot_id() == Some(id))
         {
             return Fate::Committed;
         }
-        if current.current_snapshot_id() == base {
+        if later.head_id() == base {
             return Fate::Open;
         }
         // Each sequence number is used once. Format version 1 has none.
         let is_number_lost = sequence > 0
             && (current.last_sequence_number() < sequence
                 || current.snapshots().any(|other| other.sequence_number() == sequence));
-        let head = current.current_snapshot_id();
+        let head = later.head_id();
         let mut ancestors = head.into_iter().flat_map(|head| ancestors_of(current, head));
         // Some catalogs clear the parent ID when the parent expires, so having none proves little.
         let is_bypassed = ancestors.any(|other| {
@@ -180,7 +185,7 @@ impl<'a> Request<'a> {
     /// The built-in catalog still accepts an append that only compactions have overtaken.
     fn may_be_rebased(&self, current: &Table) -> bool {
         let (base, metadata) = (self.snapshot.parent_snapshot_id(), &current.metadata);
-        let Some(head) = metadata.current_snapshot_id() else { return false };
+        let Some(head) = current.head_id() else { return false };
         current.is_in_built_in_catalog()
             && self.snapshot.summary().operation == Operation::Append
             && base.is_some()

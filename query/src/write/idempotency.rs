@@ -1,12 +1,12 @@
 //! Idempotency keys, which are stored in snapshot summaries, and in the `archive` if those expire early.
 //! A key is looked up in the table state that the commit asserts, so two requests cannot both miss it.
-//! Only the history of `main` counts: a rollback that undoes a commit also frees its key.
+//! Only the history of the write's branch counts: a rollback that undoes a commit also frees its key.
 
 pub(super) mod archive;
 mod records;
 
 use futures::FutureExt;
-use iceberg::spec::{Snapshot, TableMetadata};
+use iceberg::spec::{Snapshot, SnapshotRef, TableMetadata};
 use nilas_iceberg::idempotency::{KEY, predecessor_id};
 
 use self::archive::Archived;
@@ -55,7 +55,7 @@ impl Target<'_> {
     /// The same for a key that is not the request's own.
     pub async fn replay_key(&self, key: &str, table: &Table) -> Result<Option<WriteResult>> {
         let metadata = &table.metadata;
-        let history = history(metadata);
+        let history = history_from(metadata, table.head());
         let (Some(current), Some(oldest)) = (history.first(), history.last()) else {
             return Ok(None);
         };
@@ -115,9 +115,14 @@ pub(super) fn predecessor_of(snapshot: &Snapshot) -> Option<i64> {
 
 /// The current snapshot and its predecessors, newest first.
 pub(super) fn history(metadata: &TableMetadata) -> Vec<&Snapshot> {
-    let history = std::iter::successors(metadata.current_snapshot(), |it| {
-        metadata.snapshot_by_id(predecessor_of(it)?)
-    });
+    history_from(metadata, metadata.current_snapshot())
+}
+
+fn history_from<'a>(
+    metadata: &'a TableMetadata,
+    head: Option<&'a SnapshotRef>,
+) -> Vec<&'a Snapshot> {
+    let history = std::iter::successors(head, |it| metadata.snapshot_by_id(predecessor_of(it)?));
     history.take(metadata.snapshots().len()).map(|it| &**it).collect()
 }
 

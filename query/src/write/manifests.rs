@@ -23,7 +23,7 @@ const LOADS_IN_FLIGHT_MAX: usize = 16;
 
 /// The manifests of the current snapshot that list live files.
 pub(crate) async fn current(table: &Table) -> Result<Vec<ManifestFile>> {
-    let Some(snapshot) = table.metadata.current_snapshot() else { return Ok(Vec::new()) };
+    let Some(snapshot) = table.head() else { return Ok(Vec::new()) };
     let list = table.manifest_list(snapshot).await?;
     let live =
         list.entries().iter().filter(|file| file.has_added_files() || file.has_existing_files());

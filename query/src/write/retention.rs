@@ -20,12 +20,15 @@ use nilas_base::{HashMap, HashSet};
 use nilas_iceberg::idempotency::KEY;
 
 use self::policy::{Limits, Policy};
+use super::branches::{ancestor_ids, commits_ahead};
 use super::idempotency::predecessor_of;
 use crate::error::Result;
 
 pub const NEVER: i64 = i64::MAX;
 /// Marks a snapshot that is staged for write-audit-publish.
 const STAGED: &str = "wap.id";
+/// The commits of a branch that are kept for its sake. They take about 10 MB of metadata.
+const UNPUBLISHED_COMMITS_MAX: usize = 10_000;
 
 /// Which rules apply, and when.
 #[derive(Clone, Copy)]
@@ -75,6 +78,7 @@ pub fn expired(
         let main = SnapshotReference::new(current, SnapshotRetention::branch(None, None, None));
         references.entry(MAIN_BRANCH.into()).or_insert(main);
     }
+    let compactions = compactions_since_forks(metadata, &references);
     let key_age_ms = policy.snapshots.age_max_ms;
     let mut expired = Expired { next_ms: NEVER, key_age_ms, ..Expired::default() };
     let mut deadlines = Deadlines::new(metadata, policy, rules);
@@ -96,9 +100,12 @@ pub fn expired(
         if let SnapshotRetention::Branch { min_snapshots_to_keep, max_snapshot_age_ms, .. } =
             retention
         {
-            let limits = policy.of_branch(min_snapshots_to_keep, max_snapshot_age_ms);
+            let mut limits = policy.of_branch(min_snapshots_to_keep, max_snapshot_age_ms);
             if name == MAIN_BRANCH {
                 expired.key_age_ms = limits.age_max_ms;
+                limits.count_min = limits.count_min.max(compactions);
+            } else if min_snapshots_to_keep.is_none() && max_snapshot_age_ms.is_none() {
+                keep_unpublished(metadata, snapshot_id, &mut limits);
             }
             deadlines.add_branch(head, limits, &mut expired);
         }
@@ -115,6 +122,39 @@ pub fn expired(
     }
     expired.snapshot_ids.sort_unstable();
     Ok(expired)
+}
+
+/// The latest snapshots of `main` that a fast-forward would abandon. They show that it loses no row.
+fn compactions_since_forks(
+    metadata: &TableMetadata,
+    references: &BTreeMap<String, SnapshotReference>,
+) -> usize {
+    let Some(main) = metadata.current_snapshot_id() else { return 0 };
+    let counts = references.values().filter(|it| it.is_branch()).filter_map(|branch| {
+        let ahead = commits_ahead(metadata, branch.snapshot_id, Some(main))?;
+        let fork = ancestor_ids(metadata, branch.snapshot_id).nth(ahead)?;
+        ancestor_ids(metadata, main).position(|id| id == fork)
+    });
+    counts.max().unwrap_or(0)
+}
+
+/// Extends the limits of the branch at `head` to the commits that `main` lacks.
+fn keep_unpublished(metadata: &TableMetadata, head: i64, limits: &mut Limits) {
+    let main = metadata.current_snapshot_id();
+    // Only `main` has an archive for the idempotency keys of snapshots that expire by count.
+    let published: HashSet<i64> =
+        main.into_iter().flat_map(|id| ancestor_ids(metadata, id)).collect();
+    let own = ancestor_ids(metadata, head).take_while(|id| !published.contains(id));
+    let own = own.filter_map(|id| metadata.snapshot_by_id(id)).take(UNPUBLISHED_COMMITS_MAX);
+    for (index, snapshot) in own.enumerate() {
+        if snapshot.summary().additional_properties.contains_key(KEY) {
+            limits.count_max = limits.count_max.max(index + 1);
+        }
+    }
+    // They prove that a fast-forward loses nothing, and subscribers read them afterwards.
+    if let Some(count @ 1..=UNPUBLISHED_COMMITS_MAX) = commits_ahead(metadata, head, main) {
+        limits.count_min = limits.count_min.max(count + 1);
+    }
 }
 
 struct Deadlines<'a> {

@@ -84,7 +84,7 @@ pub(crate) async fn write_snapshot(
     uncommitted: &mut Uncommitted,
 ) -> Result<Snapshot> {
     let metadata = &table.metadata;
-    let parent = metadata.current_snapshot();
+    let parent = table.head();
     let snapshot_id = (i64::from_le_bytes(random()?) & i64::MAX).max(1);
     let mut new = NewManifests::new(table);
     for (file, spec_id) in changes.added.iter().flat_map(|added| &added.files) {
@@ -107,7 +107,7 @@ pub(crate) async fn write_snapshot(
     let timestamp = previous.map_or(now, |previous| now.max(previous + 1));
     let snapshot = Snapshot::builder()
         .with_snapshot_id(snapshot_id)
-        .with_parent_snapshot_id(metadata.current_snapshot_id())
+        .with_parent_snapshot_id(table.head_id())
         .with_sequence_number(table.next_sequence_number())
         .with_timestamp_ms(timestamp)
         .with_manifest_list(location)
@@ -142,7 +142,7 @@ async fn write_list(
     uncommitted: &mut Uncommitted,
 ) -> Result<Option<u64>> {
     let metadata = &table.metadata;
-    let (parent, sequence) = (metadata.current_snapshot_id(), table.next_sequence_number());
+    let (parent, sequence) = (table.head_id(), table.next_sequence_number());
     let memory = FileIO::new_with_memory();
     let output = memory.new_output(location)?.writer().await?;
     let mut writer = match table.format_version {

@@ -43,7 +43,7 @@ impl Session {
         let target = if *escape_formulas { "/v1/query?escape_formulas=true" } else { "/v1/query" };
         let request = Request::post(target)
             .header(CONTENT_TYPE, "application/json")
-            .header(ACCEPT, media_type);
+            .header(ACCEPT, format!("{media_type}; uuids=text"));
         let body = json!({"sql": statement.text(), "catalog": catalog, "schema": schema});
         let mut transfer = Transfer::start(&self.runtime, &self.client, statement.text());
         let response = transfer.wait(self.client.send(request, body.to_string().into()))?;

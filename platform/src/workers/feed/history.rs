@@ -33,7 +33,7 @@ pub(super) struct News<'a> {
 pub(super) fn news<'a>(metadata: &'a TableMetadata, known: &Known) -> News<'a> {
     let mut main = ancestors(metadata);
     let (start, is_reset) = match known.last {
-        Some(last) => match main.iter().position(|it| it.id == last.snapshot_id) {
+        Some(last) => match index_with_rows_of(metadata, &main, last.snapshot_id) {
             Some(index) if known.replaces_another => (index, true),
             Some(index) => (index + 1, false),
             // VACUUM after OPTIMIZE expires the last commit of a quiet table at once, but no row has changed.
@@ -55,6 +55,20 @@ pub(super) fn news<'a>(metadata: &'a TableMetadata, known: &Known) -> News<'a> {
         }
     };
     News { snapshots: main.split_off(start), is_reset }
+}
+
+/// The index in `main` of a snapshot. A fast-forward abandons the compactions since its branch began; for one of those,
+/// it is the index of the ancestor with the same rows.
+pub(crate) fn index_with_rows_of(
+    metadata: &TableMetadata,
+    main: &[&Snapshot],
+    id: i64,
+) -> Option<usize> {
+    let same_rows = std::iter::successors(Some(id), |id| {
+        let snapshot = metadata.snapshots.iter().find(|it| it.id == *id)?;
+        snapshot.parent_id.filter(|_| snapshot.summary.operation == Some(Operation::Replace))
+    });
+    same_rows.take(metadata.snapshots.len()).find_map(|id| main.iter().position(|it| it.id == id))
 }
 
 fn compacts(snapshot: &Snapshot, parent: Recorded) -> bool {

@@ -4,7 +4,7 @@
 use nilas_iceberg::metadata::{Operation, Snapshot, TableMetadata};
 use serde::{Deserialize, Serialize};
 
-use crate::workers::feed::ancestors;
+use crate::workers::feed::{ancestors, index_with_rows_of};
 
 /// The state of a table that a subscriber has handled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,11 +47,12 @@ pub(super) struct Branch<'a> {
     pub table_uuid: &'a str,
     /// Oldest first.
     pub snapshots: Vec<&'a Snapshot>,
+    table: &'a TableMetadata,
 }
 
 impl<'a> Branch<'a> {
     pub fn of(table: &'a TableMetadata) -> Branch<'a> {
-        Branch { table_uuid: table.identity(), snapshots: ancestors(table) }
+        Branch { table_uuid: table.identity(), snapshots: ancestors(table), table }
     }
 
     pub fn mark(&self, snapshot: Option<&Snapshot>, epoch: i64) -> Mark {
@@ -70,7 +71,8 @@ impl<'a> Branch<'a> {
 
     /// The index of the snapshot after `mark`, or `None` if the changes since cannot be read.
     pub fn index_after(&self, mark: &Mark) -> Option<usize> {
-        if let Some(index) = self.index_of(mark) {
+        let id = mark.snapshot_id.filter(|_| mark.table_uuid == self.table_uuid);
+        if let Some(index) = id.and_then(|id| index_with_rows_of(self.table, &self.snapshots, id)) {
             return Some(index + 1);
         }
         // An append names its own files, and a compaction changes no row, so neither needs its parent.
@@ -145,6 +147,20 @@ mod tests {
             "current-snapshot-id": current, "snapshots": Vec::from_iter(snapshots.values()),
         });
         TableMetadata::parse("", document.to_string().as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn a_fast_forward_past_a_compaction_is_a_change_and_no_reset() {
+        let snapshots = BTreeMap::from([
+            (1, snapshot(1, None, "append")),
+            (2, snapshot(2, Some(1), "append")),
+            (3, snapshot(3, Some(1), "replace")),
+        ]);
+        let table = metadata(&snapshots, 2);
+        let main = Branch::of(&table);
+        let mark = Mark { snapshot_id: Some(3), ..main.mark(None, 0) };
+        let step = main.step(&mark, None, false).unwrap();
+        assert_eq!((step.snapshot.id, step.kind), (2, StepKind::Change));
     }
 
     proptest! {

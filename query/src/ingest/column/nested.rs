@@ -12,6 +12,7 @@ use serde_json::value::RawValue;
 use super::{Column, Notation, width};
 use crate::error::QueryError;
 use crate::ingest::date::DateFormat;
+use crate::ingest::defaults::DEFAULT_KEY;
 use crate::ingest::json::value::{Entries, Value};
 use crate::ingest::names::{Names, fold, twin_name};
 use crate::ingest::shown;
@@ -92,7 +93,7 @@ impl Record {
         }
         for column in self.columns.iter_mut().filter(|column| column.nulls.len() == rows) {
             column
-                .push_null()
+                .push_default(budget)
                 .map_err(|reason| (1, format!("{}: {reason}", shown(column.name()))))?;
         }
         Ok(())
@@ -116,6 +117,19 @@ fn repeated(key: &str, earlier: &[(Cow<str>, &RawValue)], column: &str) -> Strin
 }
 
 impl Column {
+    /// Adds the value for an object that lacks the column's key.
+    fn push_default(&mut self, budget: &mut Budget) -> Result<(), String> {
+        let Some(json) = self.field.metadata().get(DEFAULT_KEY).cloned() else {
+            return self.push_null();
+        };
+        // A default takes memory but no text of the file, and is not written in the file's notation.
+        budget.spend(json.len() / Budget::VALUE_BYTES)?;
+        let notation = std::mem::take(&mut self.notation);
+        let pushed = self.push_json_text(&json, budget);
+        self.notation = notation;
+        pushed
+    }
+
     pub(super) fn push_json_text(&mut self, text: &str, budget: &mut Budget) -> Result<(), String> {
         let value =
             serde_json::from_str(text).map_err(|_| format!("{} is not JSON", shown(text)))?;

@@ -1,20 +1,22 @@
 //! The grammar of `ALTER TABLE` for names, columns, properties and partitioning.
 //! Where Spark, Trino and DuckDB spell an action differently, each spelling is accepted.
 
+use datafusion::common::ScalarValue;
+use datafusion::sql::sqlparser::ast::ObjectName;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
 use super::{Action, AlterTable, NewColumn, history};
-use crate::sql::columns::{parse_definition, parse_type};
+use crate::sql::columns::{parse_default, parse_definition, parse_type};
 use crate::sql::create::{Options, list, partition_field, partition_term, property_key};
 use crate::sql::parse::{Parsed, refuse};
 use crate::sql::words::{consume_word, expect_word, is_word, path, string};
-use crate::write::{Alteration, ColumnChange, PartitionChange, Position};
+use crate::write::{Alteration, ColumnChange, PartitionChange, Position, ReferenceKind};
 
 type Grammar = fn(&mut Parser) -> Parsed<Action>;
 
 /// The words that begin each action, longer ones first.
-const ACTIONS: [(&str, Grammar); 25] = [
+const ACTIONS: [(&str, Grammar); 30] = [
     ("RENAME TO", |parser| Ok(Action::Rename(parser.parse_object_name(false)?))),
     ("RENAME", rename_column),
     ("ADD PARTITION FIELD", |parser| partitioning(PartitionChange::Add(partition_field(parser)?))),
@@ -22,10 +24,17 @@ const ACTIONS: [(&str, Grammar); 25] = [
     ("REPLACE PARTITION FIELD", replace_partition_field),
     ("SET PARTITIONED BY", set_partitioning),
     ("RESET PARTITIONED BY", |_| partitioning(PartitionChange::Set(Vec::new()))),
-    ("CREATE TAG", history::create_tag),
-    ("CREATE OR REPLACE TAG", history::create_or_replace_tag),
-    ("REPLACE TAG", history::replace_tag),
-    ("DROP TAG", history::drop_tag),
+    ("CREATE TAG", |parser| history::create(parser, ReferenceKind::Tag)),
+    ("CREATE OR REPLACE TAG", |parser| history::create_or_replace(parser, ReferenceKind::Tag)),
+    ("REPLACE TAG", |parser| history::replace(parser, ReferenceKind::Tag)),
+    ("DROP TAG", |parser| history::remove(parser, ReferenceKind::Tag)),
+    ("CREATE BRANCH", |parser| history::create(parser, ReferenceKind::Branch)),
+    ("CREATE OR REPLACE BRANCH", |parser| {
+        history::create_or_replace(parser, ReferenceKind::Branch)
+    }),
+    ("REPLACE BRANCH", |parser| history::replace(parser, ReferenceKind::Branch)),
+    ("DROP BRANCH", |parser| history::remove(parser, ReferenceKind::Branch)),
+    ("FAST FORWARD", history::fast_forward),
     ("ROLLBACK TO", history::rollback),
     ("EXECUTE rollback_to_snapshot", history::execute_rollback),
     ("SET TBLPROPERTIES", set_properties),
@@ -54,12 +63,36 @@ pub fn parse_alter(parser: &mut Parser) -> Parsed<AlterTable> {
     Ok(AlterTable { table, if_exists, action })
 }
 
+/// Parses `ON TABLE t IS text` or `ON COLUMN t.c IS text` after `COMMENT`. `NULL` or an empty text removes a comment.
+pub fn parse_comment(parser: &mut Parser) -> Parsed<AlterTable> {
+    expect_word(parser, "ON")?;
+    let is_column = consume_word(parser, "COLUMN");
+    if !is_column && !consume_word(parser, "TABLE") {
+        return refuse(parser, "COMMENT ON supports only TABLE and COLUMN");
+    }
+    let start = parser.peek_token();
+    let mut table = path(parser)?;
+    let column = table.split_off(table.len() - usize::from(is_column));
+    if table.is_empty() {
+        return Ok(parser.expected("table.column", start)?);
+    }
+    expect_word(parser, "IS")?;
+    let text = if consume_word(parser, "NULL") { String::new() } else { string(parser)? };
+    let alteration = if is_column {
+        Alteration::Columns(vec![ColumnChange::Comment(column, text)])
+    } else {
+        Alteration::Properties(vec![("comment".to_owned(), Some(text).filter(|it| !it.is_empty()))])
+    };
+    let action = Action::Complete(vec![alteration]);
+    Ok(AlterTable { table: ObjectName::from(table), if_exists: false, action })
+}
+
 fn unsupported(parser: &mut Parser) -> Parsed<Action> {
     refuse(
         parser,
         "this form of ALTER TABLE is not supported; it can RENAME TO, ADD, DROP, RENAME or ALTER a \
          COLUMN, SET or UNSET TBLPROPERTIES, ADD, DROP or REPLACE a PARTITION FIELD, SET \
-         PARTITIONED BY, CREATE or DROP a TAG, and ROLLBACK TO a version",
+         PARTITIONED BY, CREATE or DROP a TAG or BRANCH, and FAST FORWARD or ROLLBACK TO a version",
     )
 }
 
@@ -170,14 +203,20 @@ fn alter_column(parser: &mut Parser) -> Parsed<Action> {
         let name = path.last().expect("a path is not empty").clone();
         return Ok(Action::SetType(path, parse_type(parser, name)?));
     }
-    let change = if consume_word(parser, "DROP NOT NULL") {
+    if consume_word(parser, "SET DEFAULT") {
+        return Ok(Action::SetDefault(path, parse_default(parser)?));
+    }
+    let change = if consume_word(parser, "DROP DEFAULT") {
+        ColumnChange::SetDefault(path, ScalarValue::Null)
+    } else if consume_word(parser, "DROP NOT NULL") {
         ColumnChange::DropNotNull(path)
     } else if consume_word(parser, "COMMENT") {
         ColumnChange::Comment(path, string(parser)?)
     } else if let Some(position) = position(parser)? {
         ColumnChange::Move(path, position)
     } else {
-        let message = "ALTER COLUMN supports only TYPE, DROP NOT NULL, COMMENT, FIRST and AFTER";
+        let message = "ALTER COLUMN supports only TYPE, DROP NOT NULL, SET DEFAULT, DROP DEFAULT, \
+                       COMMENT, FIRST and AFTER";
         return refuse(parser, message);
     };
     columns(vec![change])

@@ -1,41 +1,56 @@
-//! The grammar of tags and rollback: actions of `ALTER TABLE`, and the procedures that Spark has for them.
+//! The grammar of tags, branches and rollback: actions of `ALTER TABLE`, and the procedures that Spark has for them.
 //! A version is any constant expression, as in time travel, so it can be a parameter.
 
 use datafusion::sql::sqlparser::ast::{Expr, Ident, ObjectName, Value};
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::{Span, Token};
+use iceberg::spec::MAIN_BRANCH;
 
 use super::{Action, AlterTable};
 use crate::error::{ErrorKind, QueryError};
 use crate::sql::create::list;
 use crate::sql::names::View;
 use crate::sql::parse::{Failure, Parsed, whole};
-use crate::sql::words::{consume_word, is_word, path};
+use crate::sql::words::{consume_word, expect_word, is_word, path};
 use crate::sql::{located, rewrite};
-use crate::write::{Alteration, Existing};
+use crate::write::{Alteration, Existing, ReferenceKind};
 
 const UNITS_MS: [(&str, i64); 3] = [("DAY", 86_400_000), ("HOUR", 3_600_000), ("MINUTE", 60_000)];
 
-pub(super) fn create_tag(parser: &mut Parser) -> Parsed<Action> {
+pub(super) fn create(parser: &mut Parser, kind: ReferenceKind) -> Parsed<Action> {
     let is_optional = consume_word(parser, "IF NOT EXISTS");
-    tag(parser, if is_optional { Existing::Keep } else { Existing::Refuse })
+    reference(parser, kind, if is_optional { Existing::Keep } else { Existing::Refuse })
 }
 
-pub(super) fn create_or_replace_tag(parser: &mut Parser) -> Parsed<Action> {
+pub(super) fn create_or_replace(parser: &mut Parser, kind: ReferenceKind) -> Parsed<Action> {
     let span = parser.peek_token_ref().span;
     if consume_word(parser, "IF NOT EXISTS") {
         return Err(invalid("use either OR REPLACE or IF NOT EXISTS", span));
     }
-    tag(parser, Existing::Replace)
+    reference(parser, kind, Existing::Replace)
 }
 
-pub(super) fn replace_tag(parser: &mut Parser) -> Parsed<Action> {
-    tag(parser, Existing::Require)
+pub(super) fn replace(parser: &mut Parser, kind: ReferenceKind) -> Parsed<Action> {
+    reference(parser, kind, Existing::Require)
 }
 
-pub(super) fn drop_tag(parser: &mut Parser) -> Parsed<Action> {
+pub(super) fn remove(parser: &mut Parser, kind: ReferenceKind) -> Parsed<Action> {
     let if_exists = consume_word(parser, "IF EXISTS");
-    Ok(Action::Complete(vec![Alteration::DropTag { name: tag_name(parser)?, if_exists }]))
+    Ok(Action::Complete(vec![Alteration::DropReference {
+        kind,
+        name: reference_name(parser)?,
+        if_exists,
+    }]))
+}
+
+/// Parses `[branch] TO version` after `FAST FORWARD`. The version may be just a name.
+pub(super) fn fast_forward(parser: &mut Parser) -> Parsed<Action> {
+    let is_main = is_word(parser.peek_token_ref(), "TO");
+    let branch = if is_main { MAIN_BRANCH.to_owned() } else { reference_name(parser)? };
+    expect_word(parser, "TO")?;
+    let is_name = matches!(parser.peek_nth_token_ref(1).token, Token::EOF | Token::SemiColon);
+    let view = if is_name { View::Named(reference_name(parser)?) } else { version(parser)? };
+    Ok(Action::FastForward { branch, view })
 }
 
 /// Parses what follows `ROLLBACK TO`.
@@ -55,41 +70,51 @@ pub fn parse_call(parser: &mut Parser) -> Parsed<AlterTable> {
     let mut name = path(parser)?;
     let last = name.split_off(name.len().saturating_sub(2));
     let procedure: Vec<String> = last.iter().map(|part| part.value.to_lowercase()).collect();
-    let (second, only_to_ancestor): (&[&str], _) = match procedure.join(".").as_str() {
-        "system.rollback_to_snapshot" => (&["snapshot_id"], true),
-        "system.rollback_to_timestamp" => (&["timestamp"], true),
-        "system.set_current_snapshot" => (&["snapshot_id", "ref"], false),
-        _ => {
-            let message = "CALL supports only system.rollback_to_snapshot, \
-                           system.rollback_to_timestamp and system.set_current_snapshot";
-            return Err(located(ErrorKind::Unsupported.error(message), span).into());
-        }
-    };
-    let [table, target] = arguments(parser, [&["table"], second])?;
+    let (table, action) = procedure_call(parser, &procedure.join("."), span)?;
     let mut table = table_in_string(table, span)?;
     // The procedure's catalog is that of a table whose name has a schema and no catalog.
     if table.len() == 2 {
         table.splice(..0, name);
     }
-    let view = if second == ["timestamp"] { View::Time } else { View::Version }(Box::new(target));
-    let action = Action::Rollback { view, only_to_ancestor };
     Ok(AlterTable { table: ObjectName::from(table), if_exists: false, action })
 }
 
-/// Parses `name [AS OF version] [RETAIN number unit]`.
-fn tag(parser: &mut Parser, existing: Existing) -> Parsed<Action> {
-    let name = tag_name(parser)?;
-    let view = if consume_word(parser, "AS OF") { version(parser)? } else { View::Current };
-    let retention_ms = consume_word(parser, "RETAIN").then(|| retention_ms(parser)).transpose()?;
-    Ok(Action::SetTag { name, view, retention_ms, existing })
+/// Parses the arguments of a procedure, and returns the one that names the table.
+fn procedure_call(parser: &mut Parser, procedure: &str, span: Span) -> Parsed<(Expr, Action)> {
+    let (second, only_to_ancestor): (&[&str], _) = match procedure {
+        "system.rollback_to_snapshot" => (&["snapshot_id"], true),
+        "system.rollback_to_timestamp" => (&["timestamp"], true),
+        "system.set_current_snapshot" => (&["snapshot_id", "ref"], false),
+        "system.fast_forward" => {
+            let [table, branch, to] = arguments(parser, [&["table"], &["branch"], &["to"]])?;
+            let branch = name_in_string(branch, "branch", span)?;
+            return Ok((table, Action::FastForward { branch, view: View::Version(Box::new(to)) }));
+        }
+        _ => {
+            let message = "CALL supports only system.rollback_to_snapshot, system.fast_forward, \
+                           system.rollback_to_timestamp and system.set_current_snapshot";
+            return Err(located(ErrorKind::Unsupported.error(message), span).into());
+        }
+    };
+    let [table, target] = arguments(parser, [&["table"], second])?;
+    let view = if second == ["timestamp"] { View::Time } else { View::Version }(Box::new(target));
+    Ok((table, Action::Rollback { view, only_to_ancestor }))
 }
 
-/// A tag keeps its letter case, as in the string of `VERSION AS OF`.
-fn tag_name(parser: &mut Parser) -> Parsed<String> {
+/// Parses `name [AS OF version] [RETAIN number unit]`.
+fn reference(parser: &mut Parser, kind: ReferenceKind, existing: Existing) -> Parsed<Action> {
+    let name = reference_name(parser)?;
+    let view = if consume_word(parser, "AS OF") { version(parser)? } else { View::Current };
+    let retention_ms = consume_word(parser, "RETAIN").then(|| retention_ms(parser)).transpose()?;
+    Ok(Action::SetReference { kind, name, view, retention_ms, existing })
+}
+
+/// A tag or branch keeps its letter case, as in the string of `VERSION AS OF`.
+fn reference_name(parser: &mut Parser) -> Parsed<String> {
     let span = parser.peek_token_ref().span;
     let name = parser.parse_identifier()?.value;
     if name.is_empty() {
-        return Err(invalid("the name of a tag cannot be empty", span));
+        return Err(invalid("the name of a tag or branch cannot be empty", span));
     }
     Ok(name)
 }
@@ -108,17 +133,17 @@ fn retention_ms(parser: &mut Parser) -> Parsed<i64> {
         .ok_or_else(|| invalid("RETAIN needs a time from one minute to 100,000,000,000 days", span))
 }
 
-/// Parses `VERSION id`, `VERSION 'name'`, `TAG name` or `TIMESTAMP time`.
+/// Parses `VERSION id`, `VERSION 'name'`, `TAG name`, `BRANCH name` or `TIMESTAMP time`.
 fn version(parser: &mut Parser) -> Parsed<View> {
-    if consume_word(parser, "TAG") {
-        return Ok(View::Named(tag_name(parser)?));
+    if consume_word(parser, "TAG") || consume_word(parser, "BRANCH") {
+        return Ok(View::Named(reference_name(parser)?));
     }
     let view = if consume_word(parser, "TIMESTAMP") {
         View::Time
     } else if consume_word(parser, "VERSION") || consume_word(parser, "SNAPSHOT") {
         View::Version
     } else {
-        return Ok(parser.expected("VERSION, TAG or TIMESTAMP", parser.peek_token())?);
+        return Ok(parser.expected("BRANCH, VERSION, TAG or TIMESTAMP", parser.peek_token())?);
     };
     let _optional = consume_word(parser, "AS OF");
     Ok(view(Box::new(expression(parser)?)))
@@ -153,11 +178,16 @@ fn arguments<const N: usize>(parser: &mut Parser, names: [&[&str]; N]) -> Parsed
     })
 }
 
-fn table_in_string(argument: Expr, span: Span) -> Parsed<Vec<Ident>> {
+fn name_in_string(argument: Expr, noun: &str, span: Span) -> Parsed<String> {
     let value = if let Expr::Value(value) = argument { value.value } else { Value::Null };
     let Value::SingleQuotedString(text) = value else {
-        return Err(invalid("give the table's name as a text in single quotes", span));
+        return Err(invalid(&format!("give the {noun}'s name as a text in single quotes"), span));
     };
+    Ok(text)
+}
+
+fn table_in_string(argument: Expr, span: Span) -> Parsed<Vec<Ident>> {
+    let text = name_in_string(argument, "table", span)?;
     // Positions within the string are not those of the statement.
     let parsed = whole(&text, path);
     let (mut names, _) =

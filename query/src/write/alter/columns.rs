@@ -3,11 +3,13 @@
 
 use std::sync::Arc;
 
+use datafusion::common::ScalarValue;
 use datafusion::sql::sqlparser::ast::Ident;
 use iceberg::spec::{Literal, NestedField, NestedFieldRef, PrimitiveType, Type};
 
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::scan::children;
+use crate::write::default_literal;
 use crate::write::fields::{self, Found, with_children};
 
 /// One change of the field at a path.
@@ -22,6 +24,8 @@ pub enum ColumnChange {
     Widen(Vec<Ident>, Type),
     /// Allows nulls.
     DropNotNull(Vec<Ident>),
+    /// Sets the value of new rows that have none, or with null removes it.
+    SetDefault(Vec<Ident>, ScalarValue),
     /// Sets its comment.
     Comment(Vec<Ident>, String),
     /// Moves it among its siblings.
@@ -74,6 +78,13 @@ impl Columns {
                     NestedField { required: false, ..NestedField::clone(&found.field) },
                 )
             }
+            ColumnChange::SetDefault(path, value) => {
+                let found = self.member(path)?;
+                let write_default = default_literal(value, &found.field)?;
+                let field = NestedField { write_default, ..NestedField::clone(&found.field) };
+                check_default(&field, &found.parents)?;
+                self.put(&found, field)
+            }
             ColumnChange::Comment(path, text) => {
                 let (found, doc) =
                     (self.member(path)?, Some(text.clone()).filter(|it| !it.is_empty()));
@@ -101,12 +112,14 @@ impl Columns {
         }
         let siblings = self.level(&parents);
         check_unused(&siblings, &field.name)?;
-        if field.required {
+        check_default(field, &parents)?;
+        if field.required && field.write_default.is_none() {
             return Err(ErrorKind::Unsupported.error(
-                "a new column cannot be NOT NULL, because existing rows have no value for it",
+                "a new column cannot be NOT NULL without a DEFAULT, because existing rows have no value for it",
             ));
         }
-        let new = [Arc::new(field.clone())];
+        let initial_default = field.write_default.clone();
+        let new = [Arc::new(NestedField { initial_default, ..field.clone() })];
         fields::check(&new, parents.len())?;
         let field = fields::number_anew(&new, &mut self.last_id).remove(0);
         self.named.push((field.id, field.name.clone()));
@@ -209,6 +222,13 @@ fn replaced(mut level: Vec<NestedFieldRef>, new: NestedField) -> Vec<NestedField
         *field = Arc::new(new);
     }
     level
+}
+
+fn check_default(field: &NestedField, parents: &[NestedFieldRef]) -> Result<()> {
+    if field.write_default.is_some() && !parents.is_empty() {
+        return Err(ErrorKind::Unsupported.error("a member of a struct cannot have a DEFAULT"));
+    }
+    Ok(())
 }
 
 fn check_unused(siblings: &[NestedFieldRef], name: &str) -> Result<()> {

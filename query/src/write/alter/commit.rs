@@ -2,7 +2,7 @@
 //! Such a commit has no ID. While it may have been applied, only the very same commit is sent again, and only while
 //! its requirements hold: a `DROP COLUMN` that is planned again could drop another writer's new column.
 
-use iceberg::spec::{MAIN_BRANCH, PartitionSpec, Schema, TableMetadata};
+use iceberg::spec::{MAIN_BRANCH, PartitionSpec, Schema, SnapshotRetention, TableMetadata};
 use iceberg::{TableRequirement, TableUpdate};
 
 use crate::error::{ErrorKind, QueryError};
@@ -20,6 +20,8 @@ pub struct Commit {
     pub reused_names: Vec<String>,
     /// Whether the current snapshot lists manifests without live files that need a dropped column.
     pub needs_new_manifest_list: bool,
+    /// A branch of an empty table, which needs a snapshot without rows to point at.
+    pub empty_branch: Option<(String, SnapshotRetention)>,
 }
 
 /// What became of a commit.
@@ -38,6 +40,7 @@ impl Commit {
         self.updates.extend(other.updates);
         self.reused_names.extend(other.reused_names);
         self.needs_new_manifest_list |= other.needs_new_manifest_list;
+        self.empty_branch = self.empty_branch.take().or(other.empty_branch);
     }
 
     /// Requires that the schema, the partition spec and the sort order are still these. Each depends on the others.

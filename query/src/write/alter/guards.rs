@@ -164,6 +164,7 @@ pub(super) fn unreadable(stored: &[NestedFieldRef], wanted: &[NestedFieldRef]) -
         None if !field.required || field.initial_default.is_some() => None,
         Some(old)
             if can_become(&old.field_type, &field.field_type)
+                && old.initial_default.is_some() == field.initial_default.is_some()
                 && (old.required || !field.required) =>
         {
             let (old_children, new_children) =

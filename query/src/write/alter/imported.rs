@@ -47,7 +47,7 @@ pub(super) async fn rewrite(
             Ok(Some(Compaction { rewritten, deleted: BTreeMap::new() }))
         })
     };
-    let target = Target { query, name: &table.name, digest: [0; 32] };
+    let target = Target { query, name: &table.name, branch: None, digest: [0; 32] };
     compact(&target, &choose).boxed().await.map_err(|error| {
         error.kind.error(format!(
             "files without field IDs use the name {} for another column, and rewriting them failed: \

@@ -23,7 +23,7 @@ use crate::write::optimize::{check_distinct, no_changes};
 use crate::write::removal::Extent;
 use crate::write::snapshot::Changes;
 use crate::write::uncommitted::Uncommitted;
-use crate::write::{manifests, repair, require_delete_files};
+use crate::write::{branches, manifests, repair, require_delete_files};
 
 /// Which files a pass takes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -104,6 +104,10 @@ impl Pass {
         table: &Arc<Table>,
         uncommitted: &mut Uncommitted,
     ) -> Result<Changes> {
+        if self.mode != Mode::Everything && branches::is_any_ahead(table) {
+            lock(&self.state).piece = Piece::default();
+            return Ok(no_changes());
+        }
         let (sizes, tasks) = (Sizes::of(query, table)?, current_files(table, &[]).await?);
         let mut plan = match self.mode {
             Mode::Everything => self.plan_everything(table, tasks, sizes)?,

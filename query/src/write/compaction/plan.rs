@@ -215,8 +215,7 @@ impl<'a> DeleteReach<'a> {
 /// Whether writers have left enough small manifests for a commit of their own.
 pub(super) fn are_manifests_due(table: &Table, list: &[ManifestFile]) -> bool {
     // What maintenance has just written would come out the same again.
-    let own =
-        table.metadata.current_snapshot().filter(|it| is_automatic(it)).map(|it| it.snapshot_id());
+    let own = table.head().filter(|it| is_automatic(it)).map(|it| it.snapshot_id());
     let selected = MergePolicy::of(table).select(list);
     list.iter()
         .any(|file| Some(file.added_snapshot_id) != own && selected.contains(&file.manifest_path))

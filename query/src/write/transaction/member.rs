@@ -14,7 +14,7 @@ use crate::write::commit::{Statement, check_required_columns};
 use crate::write::conflicts::is_still_valid;
 use crate::write::overwrite::{self, Scope};
 use crate::write::snapshot::{Changes, write_snapshot};
-use crate::write::{WriteResult, deletes, load, require_delete_files};
+use crate::write::{WriteResult, deletes, require_delete_files};
 
 /// Other properties are set by `ALTER TABLE`, which checks their values.
 const POSITION_PREFIX: &str = "nilas.position.";
@@ -41,7 +41,7 @@ struct Written {
 
 impl<'a> Member<'a> {
     pub(super) async fn load(write: &'a TableWrite<'a>) -> Result<Self> {
-        let table = load(write.target.query, write.target.name).await?;
+        let table = write.target.load().await?;
         let statement = Statement::new(&write.target);
         Ok(Self { write, statement, table, outcome: None, needs_key: false, written: None })
     }
@@ -82,6 +82,11 @@ impl<'a> Member<'a> {
 
     pub(super) fn check_position(&self) -> Result<()> {
         let Some(position) = self.write.position else { return Ok(()) };
+        if self.write.target.branch.is_some() {
+            let message =
+                "a position belongs to the whole table, so a write to a branch cannot move it";
+            return Err(ErrorKind::InvalidInput.error(message));
+        }
         if !position.property.starts_with(POSITION_PREFIX) {
             let message = format!("the property of a position must start with {POSITION_PREFIX}");
             return Err(ErrorKind::InvalidInput.error(message));

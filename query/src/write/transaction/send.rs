@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use iceberg::spec::{MAIN_BRANCH, Snapshot};
+use iceberg::spec::Snapshot;
 use iceberg::{TableRequirement, TableUpdate};
 
 use super::{Position, Transaction};
@@ -93,12 +93,14 @@ impl<'a> Transaction<'a> {
     fn assertions(&self) -> Vec<TableChange> {
         let unchanged = self.members.iter().filter(|member| self.is_atomic && !member.is_pending());
         let assertions = unchanged.map(|member| {
-            let snapshot_id = member.table.metadata.current_snapshot_id();
-            let main =
-                TableRequirement::RefSnapshotIdMatch { r#ref: MAIN_BRANCH.into(), snapshot_id };
+            let snapshot_id = member.table.head_id();
+            let head = TableRequirement::RefSnapshotIdMatch {
+                r#ref: member.table.branch().into(),
+                snapshot_id,
+            };
             TableChange {
                 table: member.table.clone(),
-                requirements: vec![main],
+                requirements: vec![head],
                 updates: Vec::new(),
             }
         });

@@ -32,7 +32,7 @@ const PROGRAMS: [(&str, &[&str]); 2] = [
             "scan",
             "service",
             "lakehouse",
-            "memory",
+            "memory text",
             "error type_names",
         ],
     ),

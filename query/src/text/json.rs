@@ -17,12 +17,12 @@ use serde_json::Value;
 use crate::error::{ErrorKind, Result};
 
 /// Options under which no value is lost.
-pub(super) fn options() -> EncoderOptions {
+pub fn options() -> EncoderOptions {
     EncoderOptions::default().with_explicit_nulls(true).with_encoder_factory(Arc::new(Exact))
 }
 
 /// The encoder of one column.
-pub(super) fn encoder<'a>(
+pub fn encoder<'a>(
     field: &'a FieldRef,
     column: &'a ArrayRef,
     options: &'a EncoderOptions,
@@ -36,7 +36,7 @@ pub(super) fn encoder<'a>(
 }
 
 /// Appends each row as an array, after a comma unless it is the first of the result.
-pub(super) fn write_arrays(batch: &RecordBatch, is_first: bool, out: &mut Vec<u8>) -> Result<()> {
+pub fn write_arrays(batch: &RecordBatch, is_first: bool, out: &mut Vec<u8>) -> Result<()> {
     let options = options();
     let mut columns = encoders(batch, &options)?;
     for row in 0..batch.num_rows() {
@@ -51,7 +51,7 @@ pub(super) fn write_arrays(batch: &RecordBatch, is_first: bool, out: &mut Vec<u8
 }
 
 /// Appends each row as an object on a line of its own.
-pub(super) fn write_lines(batch: &RecordBatch, out: &mut Vec<u8>) -> Result<()> {
+pub fn write_lines(batch: &RecordBatch, out: &mut Vec<u8>) -> Result<()> {
     let options = options();
     let mut columns = encoders(batch, &options)?;
     let names = distinct_names(batch).into_iter().map(Value::from);
