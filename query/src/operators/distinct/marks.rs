@@ -9,7 +9,7 @@ use datafusion::arrow::array::{
 };
 use datafusion::arrow::buffer::BooleanBuffer;
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use datafusion::common::utils::normalize_float_zero;
+use datafusion::common::float_semantics::normalize_floats;
 use datafusion::error::Result;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::aggregates::{PhysicalGroupBy, evaluate_group_by};
@@ -87,14 +87,14 @@ impl Layout {
     ) -> Result<RecordBatch> {
         let rows = batch.num_rows();
         let mut columns = batch.columns().to_vec();
-        columns.extend(keys.iter().map(normalize_float_zero));
+        columns.extend(keys.iter().map(normalize_floats));
         for (mark, seen) in self.marks.iter().zip(sets) {
             let filter = selection(mark.filter.as_ref(), batch)?;
             let all = || BooleanBuffer::new_set(rows);
             let mut counts = filter.as_ref().map_or_else(all, |it| it.values().clone());
             let mut values = new_null_array(&DataType::Null, rows);
             if let (Some(value), Some(seen)) = (&mark.value, seen) {
-                values = normalize_float_zero(&selected(value, batch, filter.as_ref())?);
+                values = normalize_floats(&selected(value, batch, filter.as_ref())?);
                 let mut pairs = columns[self.keys.clone()].to_vec();
                 pairs.push(Arc::clone(&values));
                 counts = seen.insert(task, &pairs, &counts)?;
