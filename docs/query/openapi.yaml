@@ -80,12 +80,12 @@ paths:
   /v1/ingest/{name}:
     post:
       operationId: ingest
-      summary: Append a CSV, JSON or Parquet file, or files in a bucket, in one commit
+      summary: Append a CSV, JSON, Parquet or Excel file, or files in a bucket, in one commit
       description: The file may be gzipped. What no parameter says is detected from its content.
       parameters:
         - $ref: "#/components/parameters/table"
         - $ref: "#/components/parameters/idempotencyKey"
-        - {name: format, in: query, schema: {type: string, enum: [csv, json, jsonl, parquet]}}
+        - {name: format, in: query, schema: {type: string, enum: [csv, json, jsonl, parquet, xlsx]}}
         - {name: create, in: query, schema: {type: boolean, default: false}, description: Create a missing table and its namespace}
         - {name: delimiter, in: query, schema: {type: string}, description: One ASCII character or `tab`}
         - {name: encoding, in: query, schema: {type: string}, description: A name such as `windows-1250`}
@@ -98,6 +98,8 @@ paths:
         - {name: comment, in: query, schema: {type: string}, description: Lines that start with this character are skipped}
         - {name: short_rows, in: query, schema: {type: boolean, default: false}, description: Missing fields at the end of a row are null}
         - {name: text, in: query, schema: {type: string}, description: "Columns of a new table that stay text, separated by commas, or `*`"}
+        - {name: sheet, in: query, schema: {type: string}, description: The name or number of a workbook's sheet}
+        - {name: range, in: query, schema: {type: string}, description: "The cells of the sheet, such as `B3:F200` or `B3:F`"}
         - {name: source, in: query, schema: {type: string}, description: "A path or glob such as `s3://lake/in/*.csv`, in place of a body"}
       requestBody:
         required: false
@@ -525,10 +527,11 @@ components:
           type: object
           required: [format, notes]
           properties:
-            format: {type: string, enum: [csv, json, jsonl, parquet]}
+            format: {type: string, enum: [csv, json, jsonl, parquet, xlsx]}
             files: {type: integer, description: The files read from a bucket. All other fields but the notes describe the first.}
             compression: {type: string}
             encoding: {type: string}
+            sheet: {type: string}
             delimiter: {type: string}
             header: {type: boolean}
             header_line: {type: [integer, "null"]}

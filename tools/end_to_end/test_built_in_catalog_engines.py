@@ -163,3 +163,38 @@ def test_spark_creates_lists_and_loads_views(lake):
     assert [row[0] for row in sql(lake, "DESCRIBE viewed.theirs")] == ["id", "ids"]
     with pytest.raises(QueryFailed, match="dialect spark"):
         sql(lake, "SELECT * FROM viewed.theirs")
+
+
+def test_a_table_with_a_variant_is_read_in_its_other_columns_and_never_loses_it(lake):
+    duckdb = engine.connect_duckdb(lake.node.endpoint)
+    duckdb.execute(f"""
+        ATTACH '' AS lake (TYPE iceberg, ENDPOINT '{lake.catalog_url}', CLIENT_ID '{ADMIN[0]}', CLIENT_SECRET '{ADMIN[1]}');
+        CREATE SCHEMA lake.semi;
+        CREATE TABLE lake.semi.t (id INT, payload VARIANT, name VARCHAR) WITH ('format-version' = 3);
+        INSERT INTO lake.semi.t VALUES (1, {{'a': 1}}::VARIANT, 'one'), (2, 'text'::VARIANT, 'two');
+        INSERT INTO lake.semi.t VALUES (3, [7]::VARIANT, 'three'), (4, NULL, 'four');
+    """)
+    kept = duckdb.execute("SELECT id, payload FROM lake.semi.t WHERE id <> 2 ORDER BY id").fetchall()
+    assert sql(lake, "SELECT * EXCLUDE (payload) FROM semi.t WHERE name > 's' ORDER BY id") == [[2, "two"], [3, "three"]]
+    assert sql(lake, "WITH w AS (SELECT * FROM semi.t) SELECT count(*) FROM w JOIN w v USING (id)") == [[4]]
+    assert sql(lake, "DESCRIBE semi.t")[1][:2] == ["payload", "variant"]
+    assert len(lake.query.request("GET", "/v1/tables/semi.t/rows?columns=name").checked().json()["rows"]) == 4
+    for text in [
+        "SELECT * FROM semi.t",
+        "SELECT count(payload) FROM semi.t",
+        "DELETE FROM semi.t WHERE payload IS NULL",
+        "INSERT INTO semi.t (id) VALUES (5)",
+        "INSERT OVERWRITE semi.t (id) SELECT id FROM semi.t",
+        "UPDATE semi.t SET name = 'x'",
+        "MERGE INTO semi.t USING (VALUES (1)) s (id) ON t.id = s.id WHEN MATCHED THEN UPDATE SET name = 'x'",
+        "CREATE OR REPLACE TABLE semi.t AS SELECT * FROM semi.t",
+        "CREATE TABLE semi.u AS SELECT * FROM semi.t LIMIT 0",
+        "OPTIMIZE TABLE semi.t",
+    ]:
+        response = lake.query.request("POST", "/v1/query", {"sql": text})
+        assert response.status == 400 and "variant" in response.json()["message"], (text, response.body)
+    sql(lake, "DELETE FROM semi.t WHERE id = 2")
+    sql(lake, "ALTER TABLE semi.t ADD COLUMN note VARCHAR")
+    sql(lake, "ALTER TABLE semi.t SET TBLPROPERTIES ('history.expire.max-snapshot-age-ms' = '1')")
+    sql(lake, "VACUUM semi.t")
+    assert duckdb.execute("SELECT id, payload FROM lake.semi.t ORDER BY id").fetchall() == kept

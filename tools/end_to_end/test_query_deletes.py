@@ -200,7 +200,7 @@ def test_old_files_have_the_initial_default_also_as_a_key_and_inside_structs(scr
     assert numbers(process, "db.defaults") == []
 
 
-def test_other_formats_missing_field_ids_and_the_variant_type_are_refused_by_name(scripted, version_3):
+def test_other_formats_and_missing_field_ids_are_refused_by_name(scripted, version_3):
     (process, publish), table = scripted, version_3
 
     def refusal():
@@ -221,6 +221,3 @@ def test_other_formats_missing_field_ids_and_the_variant_type_are_refused_by_nam
     pyarrow.parquet.write_table(pyarrow.table({"n": [1]}), body)
     table.commit([handmade.File(table.put(location, body.getvalue()), body.tell(), 1)])
     assert "schema.name-mapping.default" in refusal()
-    table.write_metadata()
-    table.metadata["schemas"][0]["fields"][1]["type"] = "variant"
-    assert "variant" in refusal()

@@ -336,3 +336,11 @@ def test_memory_does_not_grow_with_the_file(query, namespace):
         before = peak_mib(fresh)
         assert table.load(iter([b"id,text\n", *[mebibyte] * 768]))["rows"] == 768 * 256
         assert peak_mib(fresh) - before < 100
+
+
+def test_json_keys_that_differ_only_in_case_keep_their_values_in_every_load(table):
+    result = table.load('{"id": 1, "e": "trade", "E": 17, "w": {"the": 1, "The": 2}}\n{"ID": 2, "E": 18}')
+    assert list(types(result)) == ["id", "e", "E__2", "w"] and "letter case" in str(result["detected"]["notes"])
+    table.load('{"id": 3, "E": 19, "w": {"The": 3}}')
+    assert table.rows() == [(1, "trade", 17, {"the": 1, "The__2": 2}), (2, None, 18, None), (3, None, 19, {"the": None, "The__2": 3})]
+    assert 'letter case; add a column or field "ID__2"' in table.refusal('{"ID": 4, "id": 5}').message

@@ -9,6 +9,7 @@ import pytest
 from lakehouse.client import put, target, until
 from lakehouse.openapi import Client, Description, error_kinds_in, routes_in
 from lakehouse.recorder import REPOSITORY
+from lakehouse.workbooks import workbook
 
 pytestmark = pytest.mark.usefixtures("needs_node")
 
@@ -30,6 +31,7 @@ def test_every_operation_parameter_and_format_works_as_described(query):
     first = client.call("ingest", table | options | {"date_format": "%d/%m/%Y", "Idempotency-Key": "a"}, file)
     put(query.node.endpoint, f"{namespace}.json", b'{"id": 3}\n')
     client.call("ingest", table | {"source": f"s3:/{target(namespace)}.json"})
+    client.call("ingest", {"name": f"{namespace}.w", "create": True, "sheet": "1", "range": "A:A"}, workbook([["n"], [1]]))
     client.call("transaction", {"Idempotency-Key": "t"}, b'{"writes": [{"table": "%b"}]}' % table["name"].encode())
     last = client.call("commitRows", table | {"Idempotency-Key": "b"}, {"rows": [{"id": 4}, {"id": 5}]})
     assert client.call("getSnapshot", table | fresh)["snapshot_id"] == last["snapshot_id"]

@@ -123,7 +123,7 @@ REFUSED = {
     "SELECT id FROM t WHERE id IN (SELECT u.id FROM t u WHERE u.s = t.s LIMIT 1)": "rewrite it with a join",
     "SELECT lag(id, 1, 0.5) OVER (ORDER BY id) FROM t": "cast both",
     "SELECT lead(d, 1, 1e-3) OVER (ORDER BY id) FROM t": "cast both",
-    "SELECT to_char(at_time, 'YYYY-MM') FROM t": "%Y-%m",
+    "SELECT date_format(at_time, 'yyyy-MM') FROM t": "%Y-%m",
     "SELECT s.id FROM (SELECT 1 AS id) s WHERE EXISTS (SELECT 1 FROM t WHERE t.n = s.id)": "another alias",
     "SELECT mod(id) FROM t": "mod does not take 1",
     "SELECT sign(id) FILTER (WHERE id > 1) FROM t": "FILTER",
