@@ -42,6 +42,8 @@ def test_every_write_stores_the_default_of_a_column_that_it_leaves_out(query):
 def test_old_rows_keep_the_default_with_which_their_column_was_added(query):
     table = ChangedTable(query, "(id INT, x DOUBLE, at TIMESTAMPTZ)", "(1, NULL, NULL)")
     table.refuses("ADD COLUMN n INT DEFAULT 7", 400, "'format-version' = 3")
+    table.refuses("ALTER COLUMN id SET DEFAULT 7", 400, "'format-version' = 3")
+    table.refuses(f"ADD COLUMN n BIGINT DEFAULT {2**53 + 1}", 400, "cannot store")
     for column, value, part in [("at", "now()", "constant"), ("id", "'a'", "fit"), ("x", "'NaN'", "cannot store")]:
         table.refuses(f"ALTER COLUMN {column} SET DEFAULT {value}", 400, part)
     table.alter("SET TBLPROPERTIES ('format-version' = 3)", "ADD COLUMN n INT NOT NULL DEFAULT 7", "ALTER COLUMN n SET DEFAULT 8")

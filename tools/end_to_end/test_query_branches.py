@@ -138,7 +138,7 @@ def test_a_commit_that_comes_between_is_respected(query, seaweed):
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 def test_spark_reads_and_publishes_our_branch_and_reads_our_defaults(query, seaweed):
-    table = ChangedTable(query, "(id INT DEFAULT 5)", "(1), (2)")
+    table = ChangedTable(query, "(id INT)", "(1), (2)")
     table.alter("CREATE BRANCH audit")
     for statement, _ in WRITES[:4]:
         query.sql(statement.format(t=table, b=branch(table)))

@@ -150,8 +150,9 @@ pub fn type_of(expr: &Expr, schema: &DFSchema) -> DataType {
 pub fn unify<'a>(peers: impl IntoIterator<Item = &'a mut Expr>, schema: &DFSchema) -> bool {
     let peers: Vec<&mut Expr> = peers.into_iter().collect();
     let types: Vec<DataType> = peers.iter().map(|peer| type_of(peer, schema)).collect();
-    if types.contains(&UUID) && types.iter().any(DataType::is_string) {
-        let texts = peers.into_iter().zip(types).filter(|(_, data_type)| data_type.is_string());
+    let is_untyped = |data_type: &DataType| data_type.is_string() || data_type.is_null();
+    if types.contains(&UUID) && types.iter().any(is_untyped) {
+        let texts = peers.into_iter().zip(types).filter(|(_, data_type)| is_untyped(data_type));
         texts.for_each(|(text, _)| parse_uuid(text));
         return true;
     }

@@ -11,6 +11,9 @@ use super::columns::assign;
 use crate::error::{ErrorKind, Result};
 use crate::scan::arrow_type;
 
+/// Some catalogs, such as SeaweedFS, pass a default through a double, and would change a larger one.
+const INTEGER_MAX: u64 = 1 << 53;
+
 /// `value` as a default of `field`, converted as if it were inserted. Null is the absence of a default.
 pub fn default_literal(value: &ScalarValue, field: &NestedField) -> Result<Option<Literal>> {
     if value.is_null() {
@@ -28,6 +31,9 @@ pub fn default_literal(value: &ScalarValue, field: &NestedField) -> Result<Optio
         // `iceberg` cannot write the fraction of such a time.
         DataType::Timestamp(_, Some(_)) if text.as_str() < "1970" && text.contains('.') => None,
         DataType::Timestamp(_, Some(_)) => Some(Value::from(text.replace('Z', "+00:00"))),
+        DataType::Int64 if text.parse().is_ok_and(|it: i64| it.unsigned_abs() > INTEGER_MAX) => {
+            None
+        }
         kind if kind.is_integer() || kind.is_floating() || *kind == DataType::Boolean => {
             text.parse().ok()
         }
@@ -36,7 +42,7 @@ pub fn default_literal(value: &ScalarValue, field: &NestedField) -> Result<Optio
     let literal = json.and_then(|json| Literal::try_from_json(json, field_type).ok()?);
     literal.map(Some).ok_or_else(|| {
         ErrorKind::InvalidInput.error(format!(
-            "Iceberg cannot store {text} as the DEFAULT of \"{name}\"; choose another value"
+            "catalogs cannot store {text} reliably as the DEFAULT of \"{name}\"; choose another value"
         ))
     })
 }

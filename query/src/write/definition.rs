@@ -49,7 +49,8 @@ pub fn creation(query: &Query, name: &TableName, layout: Layout) -> Result<Table
     let schema = layout.schema()?;
     let mut properties = layout.properties;
     let version = properties.entry(TableProperties::PROPERTY_FORMAT_VERSION.into());
-    let format_version = properties::format_version(version.or_insert_with(|| "2".into()))?;
+    let needed = if has_defaults(&schema) { "3" } else { "2" };
+    let format_version = properties::format_version(version.or_insert_with(|| needed.into()))?;
     check_types(&schema, format_version)?;
     properties::check_values(&properties)?;
     properties::check_paths(query, None, &properties)?;
@@ -62,8 +63,17 @@ pub fn creation(query: &Query, name: &TableName, layout: Layout) -> Result<Table
         .build())
 }
 
-/// Fails if a column has a type that the format version lacks.
+fn has_defaults(schema: &Schema) -> bool {
+    schema.field_id_to_fields().values().any(|field| field.write_default.is_some())
+}
+
+/// Fails if a column has a type or a default that the format version lacks.
 pub fn check_types(schema: &Schema, version: FormatVersion) -> Result<()> {
+    if version < FormatVersion::V3 && has_defaults(schema) {
+        let message =
+            "a DEFAULT needs format version 3; set the table property 'format-version' = 3";
+        return Err(ErrorKind::InvalidInput.error(message));
+    }
     schema.check_format_compatibility(version).map_err(|error| {
         let message = format!("{}; set the table property 'format-version' = 3", error.message());
         ErrorKind::InvalidInput.error(message)

@@ -115,6 +115,10 @@ impl<'a> Request<'a> {
                 Fate::Superseded if doubt.is_some() && self.may_be_rebased(&current) => Fate::Open,
                 fate => fate,
             };
+            // All branches share the sequence numbers. Some catalogs refuse one that is taken with 400, and not 409.
+            let is_number_taken = current.next_sequence_number() > self.snapshot.sequence_number();
+            let is_refused = doubt.is_none()
+                && error.as_ref().is_none_or(|it| it.kind == ErrorKind::InvalidInput);
             match (fate, doubt.as_ref().or(error.as_ref())) {
                 (Fate::Committed, _) => return Ok(Delivery::Committed),
                 (Fate::Untraceable, _) => {
@@ -122,12 +126,7 @@ impl<'a> Request<'a> {
                 }
                 (Fate::Superseded, Some(cause)) if !may_repeat => break Err(cause.clone()),
                 (Fate::Superseded, _) => break Ok(Delivery::Overtaken),
-                // A commit to another branch has taken the sequence number.
-                (Fate::Open, None)
-                    if current.next_sequence_number() > self.snapshot.sequence_number() =>
-                {
-                    break Ok(Delivery::Overtaken);
-                }
+                (Fate::Open, _) if is_number_taken && is_refused => break Ok(Delivery::Overtaken),
                 (Fate::Open, None) => break Ok(Delivery::Rejected),
                 // Sending the same commit again is safe: both copies assert the same base.
                 (Fate::Open, Some(_)) if may_repeat && retries.wait().await => {}

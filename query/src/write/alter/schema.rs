@@ -1,11 +1,11 @@
 //! The commit for a new schema: the schema itself, and the properties that refer to columns by name.
 
-use iceberg::spec::{FormatVersion, NestedFieldRef, Schema, TableMetadata};
+use iceberg::spec::{NestedFieldRef, Schema, TableMetadata};
 
 use super::columns::{ColumnChange, Columns};
 use super::commit::Commit;
 use super::{guards, name_mapping};
-use crate::error::{ErrorKind, Result};
+use crate::error::Result;
 use crate::lakehouse::Table;
 use crate::write::definition::{check_types, invalid};
 use crate::write::partition_spec::check_column_names;
@@ -22,14 +22,6 @@ pub(super) async fn plan(table: &Table, changes: &[ColumnChange]) -> Result<Comm
     let mut commit = Commit::default();
     if columns.fields == current.as_struct().fields() {
         return Ok(commit);
-    }
-    let fills_old_rows =
-        |it: &NestedFieldRef| it.id > metadata.last_column_id() && it.initial_default.is_some();
-    if table.format_version < FormatVersion::V3 && columns.fields.iter().any(fills_old_rows) {
-        return Err(ErrorKind::InvalidInput.error(
-            "a DEFAULT for existing rows needs the table property 'format-version' = 3; set it, or \
-             add the column without one, and then use ALTER COLUMN ... SET DEFAULT and UPDATE",
-        ));
     }
     let plain = Schema::builder().with_fields(columns.fields.clone()).build().map_err(invalid)?;
     guards::check_schema(table, &plain)?;
