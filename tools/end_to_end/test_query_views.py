@@ -76,6 +76,12 @@ def test_the_statement_around_a_view_does_not_change_its_meaning(lake, sql, spac
     assert sql("SELECT * FROM large ORDER BY id") == [[1, 20], [2, 30]]
 
 
+def test_a_with_query_on_a_random_view_has_one_result(sql):
+    sql("CREATE VIEW drawn AS SELECT random() AS r FROM t")
+    sql("CREATE VIEW nested AS SELECT r FROM drawn")
+    assert sql("WITH w AS (SELECT r FROM nested) SELECT count(*) FROM w a JOIN w b USING (r)") == [[3]]
+
+
 def test_each_use_checks_columns_and_cycles(sql):
     sql("CREATE VIEW star (a, b) AS SELECT * FROM t")
     sql("CREATE VIEW named AS SELECT n FROM t")

@@ -205,7 +205,7 @@ impl Planner {
         }
         let spellings = Spellings::apply(&columns, node);
         planner.bare_names = BareNames::of(node);
-        with_queries::apply(node, planner.functions)?;
+        with_queries::apply(node, planner.functions, planner.reads_views && sources.views_vary)?;
         selects::mark(node)?;
         let (parts, results) = (selects::Parts::default(), with_queries::Results::default());
         planner.relations = vec![Arc::new(Relations { providers, spellings, parts, results })];

@@ -23,7 +23,7 @@ pub use self::sources::Sources;
 pub use self::statements::{execute, show_create};
 use super::parse::{Select, select, whole};
 use super::planner::{Changed, Parameters, Planner};
-use super::{run, type_name};
+use super::{run, type_name, with_queries};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{DIALECT, ViewDefinition};
 use crate::scan::arrow_type;
@@ -116,6 +116,7 @@ async fn plan(
     let parameters: Parameters = Some(Arc::from([]));
     let planner =
         Planner::with_sources(query, &parameters, &mut select.query, changed, sources).await?;
+    sources.views_vary |= with_queries::varies(&select.query, planner.functions);
     let plan = planner.query(select.query)?;
     planner.bare_names.check(&plan)?;
     let analyzed = run::analyze(&planner.state, plan.clone())?;

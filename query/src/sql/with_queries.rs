@@ -32,9 +32,14 @@ const SORTED: &str = "$sorted";
 const OWNER: &str = "$with";
 const POSITION: &str = "$row_in_order";
 
-/// Rewrites each `WITH` in a statement whose names have been resolved.
-pub fn apply(node: &mut impl VisitMut, functions: &SessionState) -> Result<()> {
-    walk::edit(node, &mut Rewriter { functions, stored: 0 })
+/// Rewrites each `WITH` in a statement whose names have been resolved. If a view in it may vary, any definition may.
+pub fn apply(node: &mut impl VisitMut, functions: &SessionState, views_vary: bool) -> Result<()> {
+    walk::edit(node, &mut Rewriter { functions, views_vary, stored: 0 })
+}
+
+/// Whether two runs of a view's own text can give different rows.
+pub fn varies(node: &impl Visit, functions: &SessionState) -> bool {
+    Contents::of(node).varies(functions)
 }
 
 /// What a part of a statement contains.
@@ -102,6 +107,7 @@ impl Visitor for Contents {
 
 struct Rewriter<'a> {
     functions: &'a SessionState,
+    views_vary: bool,
     stored: usize,
 }
 
@@ -118,7 +124,7 @@ impl VisitorMut for Rewriter<'_> {
             let is_recursive = with.recursive && contents.uses_of(&cte.alias.name) > 0;
             let is_repeated = readers.uses_of(&cte.alias.name) > 1;
             let is_stored = cte.closing_paren_token.0.span == MATERIALIZED
-                || is_repeated && contents.varies(self.functions);
+                || is_repeated && (self.views_vary || contents.varies(self.functions));
             if is_recursive || is_repeated && !is_stored {
                 readers.uses.extend(contents.uses.iter().cloned());
             }

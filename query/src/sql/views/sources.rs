@@ -20,6 +20,8 @@ const USES_MAX: usize = 1000;
 pub struct Sources {
     /// The snapshots that they read.
     pub snapshots: Vec<(TableName, Option<i64>)>,
+    /// Whether one of the views so far can give other rows each time, as with `random`.
+    pub views_vary: bool,
     loaded: BTreeMap<TableName, Source>,
     request_defaults: NameDefaults,
     /// The views that are being planned, outermost first.
@@ -42,6 +44,7 @@ impl Sources {
     pub fn new(query: &Query) -> Self {
         Self {
             snapshots: Vec::new(),
+            views_vary: false,
             loaded: BTreeMap::new(),
             request_defaults: query.options.defaults.clone(),
             open: Vec::new(),
