@@ -42,7 +42,8 @@ SAME_AS_DUCKDB = {
         f"{DRAWN}, z AS (SELECT * FROM w) {HALVES.format('z')}",
         f"{DRAWN} SELECT * FROM (WITH z AS MATERIALIZED (SELECT * FROM w) {HALVES.format('z')})",
         f"{DRAWN} SELECT count(*) FROM w WHERE r = (SELECT max(r) FROM w)",
-        "WITH w AS (SELECT random() + (SELECT max(id) FROM t) AS r FROM u) SELECT count(*) FROM w WHERE r = (SELECT max(r) FROM w)",
+        "WITH w AS (SELECT random() + (SELECT max(i) FROM range(300000) v(i)) AS r) SELECT (SELECT r FROM w) = (SELECT max(r) FROM w)",
+        "WITH w AS MATERIALIZED (SELECT 0.5 AS v UNION ALL SELECT 1e-20) SELECT count(*) FROM w WHERE v > 0.0",
         "WITH w (k) AS (SELECT uuid() FROM t) SELECT count(*) FROM w x JOIN w y USING (k)",
         "WITH w AS (SELECT id, random() r FROM t, unnest([id, n])) SELECT count(*) FROM w x JOIN w y USING (r)",
         """WITH w AS MATERIALIZED (SELECT i FROM range(200) v(i) ORDER BY random())

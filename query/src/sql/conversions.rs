@@ -22,7 +22,7 @@ use datafusion::logical_expr::{
 use super::functions::Function;
 use super::kernel::Kernel;
 use super::temporal::{self, cast_in_place};
-use super::{day_counts, json};
+use super::{day_counts, json, materialized};
 use crate::text::uuids::{self, UUID};
 use crate::write::parse_uuids;
 
@@ -40,7 +40,7 @@ const UNIFYING: [&str; 7] =
 /// Rewrites a plan and its subqueries.
 pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
     let mut is_changed = false;
-    let rewritten = plan.transform_up_with_subqueries(|plan| {
+    let rewritten = materialized::transform_up(plan, |plan| {
         let plan = rewrite_expressions(plan, rewrite)?.transform_data(unify_inputs)?;
         is_changed |= plan.transformed;
         if is_changed { plan.map_data(LogicalPlan::recompute_schema) } else { Ok(plan) }

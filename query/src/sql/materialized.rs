@@ -2,11 +2,20 @@
 //! They finish the result before any reader gets a row, so readers never wait for each other. It is charged to the
 //! query's memory, and spills.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{DFSchema, DFSchemaRef};
+use datafusion::error::Result;
 use datafusion::logical_expr::{
     LogicalPlan, MaterializedCte, MaterializedCteId, MaterializedCtePlan, MaterializedCteScan,
 };
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::materialized_cte::MaterializedCteScanExec;
+use datafusion::physical_plan::scalar_subquery::{ScalarSubqueryExec, ScalarSubqueryLink};
+
+use super::subqueries::{has_node, has_subquery};
 
 /// One such result.
 #[derive(Debug)]
@@ -34,4 +43,72 @@ impl Materialized {
         let node = MaterializedCte { id, name, cte: body, continuation: Arc::new(plan) };
         LogicalPlan::MaterializedCte(MaterializedCtePlan::Cte(node))
     }
+}
+
+/// Gives the scans of each result the types that its body has after `rewrite`, before `rewrite` sees their readers.
+/// `rewrite` gets every node, from the leaves up.
+pub fn transform_up(
+    plan: LogicalPlan,
+    mut rewrite: impl FnMut(LogicalPlan) -> Result<Transformed<LogicalPlan>>,
+) -> Result<Transformed<LogicalPlan>> {
+    // For each node on the path from the root: the result that it stores, until its first input has been rewritten.
+    let path: RefCell<Vec<Option<MaterializedCteId>>> = RefCell::default();
+    let mut bodies: Vec<(MaterializedCteId, DFSchemaRef)> = Vec::new();
+    let enter = |node: LogicalPlan| -> Result<Transformed<LogicalPlan>> {
+        path.borrow_mut().push(stored_by(&node).map(|stored| stored.id));
+        Ok(Transformed::no(node))
+    };
+    let leave = |mut node: LogicalPlan| -> Result<Transformed<LogicalPlan>> {
+        if let LogicalPlan::MaterializedCte(MaterializedCtePlan::Scan(scan)) = &mut node
+            && let Some((_, body)) = bodies.iter().rfind(|(id, _)| *id == scan.id)
+            && scan.schema.inner() != body.inner()
+        {
+            let tables = scan.schema.iter().map(|(table, _)| table.cloned()).collect();
+            scan.schema =
+                Arc::new(DFSchema::from_field_specific_qualified_schema(tables, body.inner())?);
+        }
+        let rewritten = rewrite(node)?;
+        let mut path = path.borrow_mut();
+        path.pop();
+        if let Some(id) = path.last_mut().and_then(Option::take) {
+            bodies.push((id, Arc::clone(rewritten.data.schema())));
+        }
+        Ok(rewritten)
+    };
+    plan.transform_down_up_with_subqueries(enter, leave)
+}
+
+fn stored_by(node: &LogicalPlan) -> Option<&MaterializedCte> {
+    match node {
+        LogicalPlan::MaterializedCte(MaterializedCtePlan::Cte(stored)) => Some(stored),
+        _ => None,
+    }
+}
+
+/// DataFusion starts all scalar subqueries at once, but one may read a result whose body needs another. It lists those
+/// of a body before those of its readers, so here each reader waits for the subqueries before it.
+pub fn order_subqueries(
+    logical: &LogicalPlan,
+    plan: Arc<dyn ExecutionPlan>,
+) -> Result<Arc<dyn ExecutionPlan>> {
+    let needs_subquery = |node: &LogicalPlan| {
+        stored_by(node).is_some_and(|it| has_subquery(&it.cte, &|_| true).unwrap_or(true))
+    };
+    if !has_node(logical, &needs_subquery)? {
+        return Ok(plan);
+    }
+    let is_independent = |link: &ScalarSubqueryLink| {
+        link.plan.exists(|node| Ok(node.is::<MaterializedCteScanExec>())).is_ok_and(|reads| !reads)
+    };
+    let ordered = plan.transform_up(|node| {
+        let Some(all) = node.downcast_ref::<ScalarSubqueryExec>() else {
+            return Ok(Transformed::no(node));
+        };
+        let mut rest: Arc<dyn ExecutionPlan> = Arc::clone(all.input());
+        for step in all.subqueries().chunk_by(|_, next| is_independent(next)).rev() {
+            rest = Arc::new(ScalarSubqueryExec::new(rest, step.to_vec(), all.results().clone()));
+        }
+        Ok(Transformed::yes(rest))
+    });
+    Ok(ordered?.data)
 }

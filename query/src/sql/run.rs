@@ -20,7 +20,7 @@ use super::optimize::{self, Optimized, Reuse};
 use super::planner::plan_error;
 use super::{
     checked_calls, comparisons, conversions, decorrelate, duplicates, frames, large_values,
-    overflow,
+    materialized, overflow,
 };
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::service::limit_batches;
@@ -113,7 +113,8 @@ async fn physical_plan(
 ) -> Result<Arc<dyn ExecutionPlan>> {
     let with_sides = optimized.sides.added_to(state);
     let (state, plan) = (with_sides.as_ref().unwrap_or(state), &optimized.plan);
-    state.query_planner().create_physical_plan(plan, state).await.map_err(|error| {
+    let physical = state.query_planner().create_physical_plan(plan, state).await;
+    physical.and_then(|physical| materialized::order_subqueries(plan, physical)).map_err(|error| {
         match QueryError::from(error) {
             // The optimiser has left a subquery that it could not turn into a join.
             error
