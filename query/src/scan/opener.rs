@@ -148,11 +148,7 @@ impl Opener {
             group: None,
             _file: file.clone(),
         };
-        let batches = stream::try_unfold(Box::new(open), |mut open| async move {
-            let batch = open.next().await;
-            batch.map(|batch| batch.map(|batch| (batch, open)))
-        });
-        Ok(batches.boxed())
+        Ok(open.into_stream())
     }
 
     /// Whether a dynamic filter excludes the file by its manifest entry, which saves its footer.
@@ -286,6 +282,14 @@ struct OpenFile {
 }
 
 impl OpenFile {
+    fn into_stream(self) -> BoxStream<'static, Result<RecordBatch>> {
+        let batches = stream::try_unfold(Box::new(self), |mut open| async move {
+            let batch = open.next().await;
+            batch.map(|batch| batch.map(|batch| (batch, open)))
+        });
+        batches.boxed()
+    }
+
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
         loop {
             if let Some(group) = &mut self.group
