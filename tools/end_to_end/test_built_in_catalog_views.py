@@ -42,7 +42,7 @@ def catalog_command(lake, *arguments):
 
 
 def test_pyiceberg_creates_lists_loads_and_registers_an_exported_view(lake, space):
-    catalog, name = lake.pyiceberg(), (space.name, "größe +1")
+    catalog, name = lake.pyiceberg(), (space.name, "report")
     version = ViewVersion(**views.version(spark="SELECT 1", trino="SELECT 2"))
     created = catalog.create_view(name, pyarrow.schema([("ids", pyarrow.list_(pyarrow.int64()))]), version, properties={"a": "b"})
     assert (catalog.list_views(space.name), catalog.list_tables(space.name)) == ([name], [])

@@ -351,7 +351,7 @@ def test_a_copy_inherits_nothing_that_would_delete_files_of_the_original(lake):
     assert "dropped" not in json.loads(lake.get(f"{lake.copy}/_nilas/catalog.json"))
 
 
-@pytest.mark.parametrize("command", ["copy", "adopt"])
+@pytest.mark.parametrize("command", ["copy", pytest.param("adopt", marks=pytest.mark.long)])
 def test_views_move_with_their_lake(lake, command, tmp_path):
     with platform.Lake(tmp_path / "original", {"platform.location": lake.root}, origin=lake.origin) as original:
         space = rest.Namespace(original.platform)

@@ -1,7 +1,6 @@
 """Views in SQL: what their names mean, whose rights apply, and what happens when their tables change."""
 
 import functools
-import json
 
 import pytest
 from adbc_driver_flightsql import dbapi
@@ -51,11 +50,12 @@ def test_a_view_is_created_shown_replaced_renamed_and_dropped(sql, space):
     [[shown]] = sql("SHOW CREATE VIEW v")
     assert shown.endswith(f"AS {text}") and "'sums'" in shown and "'it''s'" in shown
     sql("ALTER VIEW v RENAME TO w")
+    sql('CREATE VIEW "ä +/%" AS SELECT 1')
     sql(shown, schema=None)
     assert sql("SHOW CREATE VIEW v") == [[shown]]
     sql("CREATE OR REPLACE VIEW w AS SELECT id FROM t ORDER BY id DESC")
     assert sql("SELECT * FROM w LIMIT 2") == [[3], [2]]
-    for statement in ["DROP VIEW v", "DROP VIEW IF EXISTS v", "ALTER VIEW IF EXISTS v RENAME TO x"]:
+    for statement in ['DROP VIEW "ä +/%"', "DROP VIEW v", "DROP VIEW IF EXISTS v", "ALTER VIEW IF EXISTS v RENAME TO x"]:
         sql(statement)
     assert sql("SHOW VIEWS") == [["lake", space.name, "w"]]
 
@@ -170,12 +170,6 @@ def test_the_callers_rights_apply(sql):
 
 
 def test_an_outside_catalog_is_asked_once_for_each_table(query):
-    def without_endpoints(request, forward):
-        status, headers, body = forward()
-        if request.path.endswith("/config"):
-            body = json.dumps(json.loads(body) | {"endpoints": []}).encode()
-        return status, headers, body
-
     with CatalogRelay(query.seaweed) as relay, query.start({"query.table_ttl": "0s"}, catalog_url=relay.url) as process:
         sql = functools.partial(process.sql, schema=process.namespace())
 
@@ -189,8 +183,12 @@ def test_an_outside_catalog_is_asked_once_for_each_table(query):
         sql("CREATE OR REPLACE VIEW v AS SELECT id FROM t")
         assert requests("SELECT * FROM t") == ["tables/t"]
         assert requests("SELECT count(*) FROM t, v a, v b") == ["tables/t", "tables/v", "views/v"]
-        sql("DROP VIEW v")
-        relay.intercept = without_endpoints
-        process.restart()
-        assert sql("SHOW VIEWS") == []
-        assert "no endpoints for views" in str(refusal(sql, "CREATE VIEW v AS SELECT 1"))
+        assert "exists" in str(refusal(sql, "CREATE TABLE v (id INT)"))
+        sql("ALTER VIEW v RENAME TO w")
+        assert [row[2] for row in sql("SHOW VIEWS")] == ["w"]
+        sql("DROP VIEW w")
+        # The ways in which a catalog without views responds.
+        for status in (400, 403, 404, 406, 501):
+            relay.intercept = lambda request, forward, status=status: (status, {}, b"") if "/views" in request.path else forward()
+            assert sql("SHOW VIEWS") == [] and refusal(sql, "SELECT * FROM absent").status == 404
+            assert "no endpoints for views" in str(refusal(sql, "CREATE VIEW v AS SELECT 1"))

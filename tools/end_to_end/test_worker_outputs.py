@@ -184,7 +184,7 @@ def test_a_redo_names_each_reader_after_its_writers(workers):
 def test_a_view_needs_a_grant_and_so_do_its_tables(workers):
     for statement in ["SCHEMA viewed", "TABLE viewed.t AS SELECT 7 AS id", "VIEW viewed.v AS SELECT id FROM t"]:
         workers.sql(f"CREATE {statement}")
-    code = python("print(ctx.sql('SELECT id FROM viewed.v')[0]['id'])")
+    code = python("print(ctx.client.sql('SELECT id FROM viewed.v')[0]['id'])")
     assert run_once(workers, code, 'grants.read = ["viewed.v", "viewed.t"]').printed() == ["7"]
     assert "do not cover the table" in str(run_once(workers, code, 'grants.read = ["viewed.v"]'))
     with pytest.raises(QueryFailed, match="is a view"):

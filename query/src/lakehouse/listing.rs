@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::catalog::Catalog;
 use super::change::namespace_request;
 use super::grant::{is_confined, is_unrestricted};
+use super::view::{announces_views, views_request};
 use super::{Freshness, Lakehouse, TableName};
 use crate::caller::Caller;
 use crate::error::{ErrorKind, Result};
@@ -156,12 +157,11 @@ impl Lakehouse {
     ) -> Result<Vec<TableName>> {
         let session = self.catalogs.open(caller, catalog).await?;
         let (routes, within) = (session.routes().await?, Namespace(namespace.to_vec()));
-        if routes.views(&within, "").is_none() {
-            return Ok(Vec::new());
-        }
-        let page = |token: &str| routes.views(&within, token).expect("the catalog has views");
+        let page = |token: &str| views_request(&routes, namespace, token);
         let listed = match list(&session, &format!("list the views of {within}"), page).await {
-            Err(error) if error.kind == ErrorKind::Unsupported => return Ok(Vec::new()),
+            Err(error) if error.kind == ErrorKind::Unsupported || !announces_views(&routes) => {
+                return Ok(Vec::new());
+            }
             listed => listed?,
         };
         let name =

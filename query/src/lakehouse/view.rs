@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use iceberg::spec::Schema;
 use nilas_config::Mode;
-use nilas_iceberg::catalog::{CatalogError, Question};
+use nilas_iceberg::catalog::{CatalogError, Namespace, Question, Routes};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::catalog::Catalog;
-use super::change::without_query;
+use super::catalog::patiently;
+use super::change::{namespace_request, without_query};
 use super::{Lakehouse, NameDefaults, TableName};
 use crate::caller::Caller;
 use crate::error::{ErrorKind, Result};
@@ -82,13 +82,19 @@ impl Lakehouse {
     pub async fn view(&self, caller: &Caller, name: &TableName) -> Result<StoredView> {
         let catalog = self.catalogs.open(caller, &name.catalog).await?;
         let action = format!("load the view {name}");
-        let load = async { catalog.get(&view_request(&catalog, name).await?, &action).await };
-        let response = load.await.map_err(|error| match error.kind {
-            ErrorKind::NotFound | ErrorKind::Unsupported => {
-                ErrorKind::NotFound.error(format!("the view {name} does not exist"))
-            }
-            _ => error,
-        })?;
+        let routes = catalog.routes().await?;
+        let request = view_request(&routes, name);
+        let sent = patiently(|| catalog.session.get(&request)).await;
+        let is_missing = |status: u16| match status {
+            404..=406 | 501 => true,
+            // Some servers and gateways refuse an unknown route in these ways.
+            400 | 403 => !announces_views(&routes),
+            _ => false,
+        };
+        if sent.as_ref().is_ok_and(|response| is_missing(response.status)) {
+            return Err(ErrorKind::NotFound.error(format!("the view {name} does not exist")));
+        }
+        let response = catalog.checked(&action, sent)?;
         let Response { metadata } = serde_json::from_slice(&response.body).map_err(|error| {
             catalog.error(&action, CatalogError::Unusable { cause: error.to_string() }.into())
         })?;
@@ -175,20 +181,20 @@ impl ViewDefinition {
     }
 }
 
-/// The path of all views in the namespace of `name`.
-pub(super) async fn views_request(catalog: &Catalog, name: &TableName) -> Result<Question> {
-    let request = catalog.routes().await?.views(&name.in_catalog().namespace, "");
-    request.map(without_query).ok_or_else(|| {
-        ErrorKind::Unsupported.error(format!(
-            "the catalog {} lists no endpoints for views; use WITH, or CREATE TABLE AS",
-            name.catalog
-        ))
-    })
+/// Whether `/v1/config` lists endpoints for views. SeaweedFS has them without saying so, so they are tried regardless.
+pub(super) fn announces_views(routes: &Routes) -> bool {
+    routes.views(&Namespace::default(), "").is_some()
 }
 
-pub(super) async fn view_request(catalog: &Catalog, name: &TableName) -> Result<Question> {
-    let views = views_request(catalog, name).await?;
-    let table = catalog.routes().await?.table(&name.in_catalog(), None);
+/// One page of a namespace's views.
+pub(super) fn views_request(routes: &Routes, namespace: &[String], page: &str) -> Question {
+    let path = format!("{}/views", namespace_request(routes, namespace).path);
+    Question { path, ..routes.tables(&Namespace(namespace.to_vec()), page) }
+}
+
+pub(super) fn view_request(routes: &Routes, name: &TableName) -> Question {
+    let views = without_query(views_request(routes, &name.namespace, ""));
+    let table = routes.table(&name.in_catalog(), None);
     let encoded_name = table.path.rsplit('/').next().unwrap_or_default();
-    Ok(Question { path: format!("{}/{encoded_name}", views.path), ..views })
+    Question { path: format!("{}/{encoded_name}", views.path), ..views }
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::catalog::{Catalog, patiently};
 use super::change::{encode, succeeded, without_query};
 use super::grant::{check_mode, is_confined};
-use super::view::{view_request, views_request};
+use super::view::{announces_views, view_request, views_request};
 use super::{Access, DIALECT, Freshness, LAST_ADDED, Lakehouse, TableName, ViewDefinition};
 use crate::caller::Caller;
 use crate::error::{ErrorKind, Result};
@@ -26,7 +26,8 @@ impl Lakehouse {
     ) -> Result<()> {
         check_mode(caller, Access::Admin)?;
         let catalog = self.catalogs.open(caller, &view.name.catalog).await?;
-        let request = views_request(&catalog, &view.name).await?;
+        let routes = catalog.routes().await?;
+        let request = without_query(views_request(&routes, &view.name.namespace, ""));
         self.check_view_name(caller, &view.name).await?;
         let body = json!({
             "name": view.name.table,
@@ -34,7 +35,14 @@ impl Lakehouse {
             "view-version": view.version(1, view.schema.schema_id(), now_ms),
             "properties": view.properties,
         });
-        post(&catalog, &request, &body, &format!("create the view {}", view.name)).await
+        let action = format!("create the view {}", view.name);
+        post(&catalog, &request, &body, &action).await.map_err(|mut error| {
+            if error.kind != ErrorKind::Conflict && !announces_views(&routes) {
+                error.message +=
+                    "; the catalog lists no endpoints for views, and may not have them";
+            }
+            error
+        })
     }
 
     /// Gives a view a new version in one commit, or creates it.
@@ -90,7 +98,7 @@ impl Lakehouse {
             ],
         });
         let catalog = self.catalogs.open(caller, &name.catalog).await?;
-        let request = view_request(&catalog, name).await?;
+        let request = view_request(&catalog.routes().await?, name);
         post(&catalog, &request, &body, &format!("replace the view {name}")).await
     }
 
@@ -126,7 +134,7 @@ impl Lakehouse {
             return Err(error);
         }
         let catalog = self.catalogs.open(caller, &name.catalog).await?;
-        let request = view_request(&catalog, name).await?;
+        let request = view_request(&catalog.routes().await?, name);
         let sent = patiently(|| catalog.session.delete(&request)).await;
         succeeded(&catalog, &format!("drop the view {name}"), sent).map(drop)
     }

@@ -13,7 +13,8 @@ use super::store::{Store, Stored, is_local};
 use super::{Result, metadata};
 use crate::exit::Exit;
 
-const OBJECT: &str = "_nilas/catalog.json";
+pub(super) const VERSION_WITH_VIEWS: u64 = 2;
+pub(super) const OBJECT: &str = "_nilas/catalog.json";
 const MARKER_OBJECT: &str = "_nilas/catalog.created";
 const TABLES_IN_FLIGHT_MAX: usize = 4;
 /// Each pass copies only what is new since the one before, so it is shorter.
@@ -135,7 +136,8 @@ pub(super) async fn copy_tables(
     state.tables = state.tables.iter().filter_map(moved).collect();
     state.views = state.views.iter().filter_map(moved).collect();
     // Only a state with views has version 2, and the last one may have been left out.
-    if state.views.is_empty() && state.rest.get("version") == Some(&Value::from(2)) {
+    if state.views.is_empty() && state.rest.get("version") == Some(&Value::from(VERSION_WITH_VIEWS))
+    {
         state.rest.insert("version".to_owned(), Value::from(1));
     }
     // Their records name the original's files, which this lake must never delete.

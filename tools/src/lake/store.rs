@@ -13,6 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Result;
+use super::catalog::{OBJECT as CATALOG_OBJECT, VERSION_WITH_VIEWS};
 use crate::exit::{Exit, Failure};
 use crate::object::client::{Client, request, with_body};
 use crate::object::{Location, Upload, header, list_page};
@@ -118,7 +119,7 @@ impl Store {
         unless_missing(self.client.send(delete).await).map(drop)
     }
 
-    /// Reads one of the lake's JSON objects, all of which have the format version 1.
+    /// Reads one of the lake's JSON objects. Only the catalog's state has a format version after 1.
     pub(super) async fn read_json<T: DeserializeOwned>(
         &self,
         name: &str,
@@ -130,7 +131,8 @@ impl Store {
         let json = value.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&value);
         let value: serde_json::Value =
             serde_json::from_slice(json).map_err(|it| damaged(&path, it))?;
-        if let Some(version) = value["version"].as_u64().filter(|it| *it != 1) {
+        let newest = if name == CATALOG_OBJECT { VERSION_WITH_VIEWS } else { 1 };
+        if let Some(version) = value["version"].as_u64().filter(|it| !(1..=newest).contains(it)) {
             return Err(format!("{path} has the format version {version}; upgrade nilas").into());
         }
         Ok(Some(Stored {

@@ -39,9 +39,15 @@ impl Tables {
             return Ok(Some(found));
         }
         let routes = session.routes().await.map_err(|trouble| failure(name, trouble))?;
-        let Some(views) = routes.views(&name.in_catalog().namespace, "") else { return Ok(None) };
-        let path = format!("{}/{}", views.path, table.path.rsplit('/').next().unwrap_or_default());
-        self.fetch(name, session, &Question { path, query: String::new(), ..views }).await
+        let Some((namespace, last)) = table.path.rsplit_once("/tables/") else { return Ok(None) };
+        let path = format!("{namespace}/views/{last}");
+        let view =
+            Question { path, query: String::new(), known_etag: None, lends_credentials: false };
+        match self.fetch(name, session, &view).await {
+            // A catalog that does not announce views may have them, or may refuse the route in any way.
+            Err(_) if routes.views(&name.in_catalog().namespace, "").is_none() => Ok(None),
+            found => found,
+        }
     }
 
     async fn fetch(
