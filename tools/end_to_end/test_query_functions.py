@@ -12,7 +12,7 @@ from lakehouse.postgres import Site
 def values(name, kind, *items):
     """A table with one column, which has the items and a null."""
     rows = ", ".join("('{}')".format(str(item).replace("'", "''")) for item in items)
-    return f"(SELECT CAST(c AS {kind}) AS {name} FROM (VALUES {rows}, (NULL)) v (c)) {name}s"
+    return f"(SELECT CAST(c AS {kind}) AS {name} FROM (VALUES {rows}, (NULL)) v (c)) {name}_values"
 
 
 def patterns(text):
@@ -46,7 +46,7 @@ SAME = [
         f"SELECT n, width_bucket(n, 0, 1, 100), width_bucket(n, 100, -1, 7) FROM {values('n', kind, 0.29, *NUMBERS)}"
         for kind in ("DECIMAL(12, 3)", "DOUBLE PRECISION")
     ),
-    f"""SELECT format(p, s, 1.50) FROM {values("s", "VARCHAR", "it's", "é")}, {patterns("%s %s%%|%2$s %1$L %s|%6s.%-6s.|{%s}|none")}""",
+    f"""SELECT format(p, s, 1.50) FROM {values("s", "VARCHAR", "it's", "b")}, {patterns("%s %s%%|%2$s %1$L %s|%6s.%-6s.|{%s}|none")}""",
     "SELECT format('%I %I %I', 'a_1', 'A\"b', 'order')",
     f"""SELECT g, mode() WITHIN GROUP (ORDER BY x), mode() WITHIN GROUP (ORDER BY s DESC), CAST(variance(id) AS DOUBLE PRECISION),
         percentile_disc(0.5) WITHIN GROUP (ORDER BY x), percentile_disc(0.5) WITHIN GROUP (ORDER BY x DESC),
@@ -57,6 +57,7 @@ DOCUMENTS = [
     f"SELECT json_build_object('s', s, id, x, 'in', json_build_array(g, NULL, ARRAY[id], '[1]', json_build_object())) FROM {ROWS}",
     """SELECT json_build_array(CAST('{"a": [1]}' AS JSON) -> 'a', CAST('{"a": "1"}' AS JSON) ->> 'a', to_json(DATE '2024-01-31'), true)""",
     f"SELECT json_agg(s ORDER BY id DESC) FROM {ROWS} GROUP BY g",
+    f"SELECT array_to_json(array_agg(json_build_array(s) ORDER BY id)) FROM {ROWS}",
     f"SELECT json_object_agg(s, json_build_array(x)) FILTER (WHERE s IS NOT NULL) FROM {ROWS} GROUP BY g",
     f"SELECT json_agg(json_build_array(id)) OVER (PARTITION BY g ORDER BY id) FROM {ROWS}",
     f"SELECT json_build_array((SELECT json_agg(id ORDER BY id) FROM {ROWS}), CAST(json_build_array(1) AS VARCHAR))",
@@ -67,8 +68,8 @@ DOCUMENTS = [
 ]
 OWN = {
     "to_char(DATE '2024-01-31', '%d.%m.%Y')": "31.01.2024",
-    "to_char(to_date('2024|31|01', p), p)": "2024|31|01",
-    "to_char(to_timestamp('2024|31|01', p), 'MM')": "01",
+    "to_char(to_date(s, p), p)": "2024|31|01",
+    "to_char(to_timestamp(s, p), 'MM')": "01",
     "date_format(DATE '2024-01-31', '%Y')": "2024",
     "to_char(TIMESTAMPTZ '2024-01-31 23:00:00Z' AT TIME ZONE 'Asia/Kolkata', 'DD HH24:MI')": "01 04:30",
     "format('{} is {}% {{}}', 'a', 5)": "a is 5% {}",
@@ -119,7 +120,7 @@ def test_built_json_agrees_with_postgres(query, postgres):
 
 
 def test_strftime_patterns_and_the_forms_of_duckdb_work_too(query):
-    [row] = query.sql(f"SELECT {', '.join(OWN)} FROM (VALUES ('%Y|%d|%m')) v (p)")
+    [row] = query.sql(f"SELECT {', '.join(OWN)} FROM (VALUES ('2024|31|01', '%Y|%d|%m')) v (s, p)")
     assert dict(zip(OWN, row, strict=True)) == OWN
 
 

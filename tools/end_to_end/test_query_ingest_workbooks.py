@@ -94,16 +94,18 @@ def test_doubtful_and_damaged_workbooks_are_refused_with_their_cause(table):
 
 
 def test_a_small_workbook_cannot_take_unlimited_disk_or_memory(query, namespace):
-    with query.start({"query.upload_bytes": "16MiB", "query.query_memory_bytes": "8MiB"}) as limited:
+    # Each style gets a copy of its font.
+    styles = f'<fonts><font><name val="{"x" * 5000}"/></font></fonts><cellXfs>' + '<xf fontId="0"/>' * 60_000
+    with query.start({"query.upload_bytes": "1MiB", "query.query_memory_bytes": "8MiB"}) as limited:
         table = Table(limited, namespace)
         for body, cause in [
-            (workbook(PLAIN, parts={"xl/styles.xml": " " * (17 << 20)}), "unpacked workbook is larger"),
-            (workbook([["x" * 30_000]] * 600), "text of the sheet is larger"),
-            (workbook(PLAIN, parts={"xl/styles.xml": "<cellXfs>" + "<xf/>" * 3_000_000}), "query.query_memory_bytes"),
+            (workbook(PLAIN, parts={"xl/styles.xml": " " * (2 << 20)}), "unpacked workbook is larger"),
+            (workbook([["x" * 30_000]] * 40), "text of the sheet is larger"),
+            (workbook(PLAIN, parts={"xl/styles.xml": styles}), "query.query_memory_bytes"),
         ]:
             error = table.refusal(body)
             assert (error.kind, cause in error.message) == ("limit_exceeded", True), error
-        assert table.load(workbook([*PLAIN, [Cell(9, place="XFD20000")]]))["rows"] == 3
+        assert table.load(workbook([*PLAIN, [Cell(9, place="XFD2000")]]))["rows"] == 3
 
 
 @pytest.mark.usefixtures("needs_node")

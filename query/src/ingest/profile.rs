@@ -181,9 +181,10 @@ impl Profile {
         let is_number = |mark| Number::parse(text, mark).is_some();
         let kind = match self.date(text, line, format) {
             Some(kind) => kind,
-            None if !is_number(Mark::Point) && !is_number(Mark::Comma) => Kind::Word,
-            None if number::is_identifier(text) => Kind::Identifier,
-            None => Kind::TextNumber,
+            None if is_number(Mark::Point) || is_number(Mark::Comma) => Kind::TextNumber,
+            None if date::has_short_year(text) => Kind::ShortYear,
+            None if number::is_amount(text) => Kind::Amount,
+            None => Kind::Word,
         };
         self.count(kind, text, line);
     }

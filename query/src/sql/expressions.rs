@@ -18,6 +18,7 @@ use super::collisions::{self, Calls, INPUT, NUMBERED};
 use super::conversions::{spell_uuids, type_of, unify, unify_operands, unify_with_elements};
 use super::decorrelate::OUTER_AGGREGATE;
 use super::functions::Function;
+use super::json_building::keep_mark;
 use super::planner::Parameters;
 use super::rewrite::{CASE, PARAMETER};
 use super::tokens::JSON_ARROW;
@@ -130,7 +131,7 @@ impl ExprPlanner for Expressions {
             (PARAMETER, [Expr::Literal(ScalarValue::Int64(Some(number)), _)]) => {
                 self.parameter(*number)?
             }
-            (CASE, [case]) => unify_operands(std::mem::take(case), schema)?.data,
+            (CASE, [case]) => keep_mark(unify_operands(std::mem::take(case), schema)?.data, schema),
             ("coalesce" | "nvl" | "nvl2" | "nullif" | "greatest" | "least", _) => {
                 unify_operands(planned(call), schema)?.data
             }

@@ -123,6 +123,14 @@ pub fn expand(name: &str, args: &[Expr], schema: &DFSchema) -> Result<Expr> {
     Ok(ScalarUDF::new_from_impl(Document).call(vec![built]))
 }
 
+/// Marks a `CASE` that chooses among documents, as DataFusion does not pass their mark on.
+pub fn keep_mark(case: Expr, schema: &DFSchema) -> Expr {
+    if !is_document(&case, schema) {
+        return case;
+    }
+    ScalarUDF::new_from_impl(Document).call(vec![cast(case, DataType::Utf8)])
+}
+
 fn is_marked(value: &Expr, schema: &DFSchema) -> bool {
     matches!(
         value,
@@ -137,10 +145,11 @@ fn is_marked(value: &Expr, schema: &DFSchema) -> bool {
 
 /// Whether the value is text that one of these functions has built.
 pub fn is_document(value: &Expr, schema: &DFSchema) -> bool {
-    let is_any = |values: &[Expr]| values.iter().any(|value| is_document(value, schema));
     match value {
         Expr::Alias(alias) => is_document(&alias.expr, schema),
-        Expr::ScalarFunction(call) if call.name() == "coalesce" => is_any(&call.args),
+        Expr::ScalarFunction(call) if call.name() == "coalesce" => {
+            call.args.iter().any(|value| is_document(value, schema))
+        }
         Expr::Case(case) => {
             let results = case.when_then_expr.iter().map(|(_, result)| result);
             results.chain(&case.else_expr).any(|result| is_document(result, schema))
@@ -149,10 +158,11 @@ pub fn is_document(value: &Expr, schema: &DFSchema) -> bool {
     }
 }
 
-fn collects_documents(list: &Expr, schema: &DFSchema) -> bool {
+/// Whether the value is `array_agg` of documents.
+pub fn collects_documents(list: &Expr, schema: &DFSchema) -> bool {
     let args = match list {
-        Expr::AggregateFunction(call) => &call.params.args,
-        Expr::WindowFunction(call) => &call.params.args,
+        Expr::AggregateFunction(call) if call.func.name() == "array_agg" => &call.params.args,
+        Expr::WindowFunction(call) if call.fun.name() == "array_agg" => &call.params.args,
         _ => return false,
     };
     args.iter().any(|value| is_document(value, schema))

@@ -83,6 +83,9 @@ pub fn expand(name: &str, args: &[Expr], schema: &DFSchema) -> Result<Expr> {
         ("to_json", [value]) if json_building::is_document(value, schema) => {
             expand("json", args, schema)?
         }
+        ("to_json", [list]) if json_building::collects_documents(list, schema) => {
+            expand("$json_agg", args, schema)?
+        }
         ("format", [_, ..]) => format::FORMAT.call(args.iter().map(text).collect::<Vec<_>>()),
         ("width_bucket", [value, first, last, count]) => {
             buckets::expand([value, first, last], count, schema)?

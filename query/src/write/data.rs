@@ -66,7 +66,12 @@ pub(crate) async fn move_rows(
     uncommitted: &mut Uncommitted,
 ) -> Result<NewFiles> {
     let format = ParquetFormat::moved_rows(table)?;
-    fill(query, table, rows.boxed(), order, FileSink::new(query, table, format, uncommitted)?).await
+    let sink = FileSink::new(query, table, format, uncommitted)?;
+    // A `DELETE` has no rows, and must work even if a column's type cannot be written.
+    let mut rows = rows.boxed();
+    let Some(first) = rows.next().await else { return sink.finish().await };
+    let rows = futures::stream::iter([first]).chain(rows).boxed();
+    fill(query, table, rows, order, sink).await
 }
 
 /// Writes `rows` into `sink`. The rows of each partition keep their order.
