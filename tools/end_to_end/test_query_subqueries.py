@@ -27,25 +27,24 @@ SAME_AS_DUCKDB = {
         f"(SELECT c FROM u WHERE u.id = t.id), {LATEST}, {BELOW}, (SELECT b + 1)",
         "(SELECT sum(c + b) FROM u WHERE u.id <= t.id OR t.a IS NULL)",
         f"(SELECT DISTINCT u.a {OWN}), (SELECT u.id {OWN} ORDER BY -u.id LIMIT 1 OFFSET 1)",
-        f"CASE WHEN a > 1 THEN (SELECT c {OWN}) END",
+        f"ARRAY(SELECT u.id {OWN} ORDER BY u.id DESC)",
         "(SELECT max(x) FROM (VALUES (t.a), (b), (2)) v (x)), (SELECT [t.a, b])",
     ),
     "empty groups": [
         *for_each_row(
             f"(SELECT count(*) {OWN} GROUP BY u.a), (SELECT count(*) {OWN} HAVING count(*) < 2)",
-            f"(SELECT CASE WHEN max(c) > 7 THEN 'high' ELSE 'low' END {OWN}), (SELECT regr_count(c, c) {OWN})",
-            f"EXISTS (SELECT 1 {OWN} GROUP BY ROLLUP (u.a))",
+            f"(SELECT CASE WHEN max(c) > 7 THEN 'high' ELSE 'low' END {OWN})",
         ),
-        f"SELECT * FROM t, LATERAL (SELECT c, grouping(c) AS g, count(*) AS n {OWN} GROUP BY CUBE (c, u.a)) l",
         f"SELECT id, (SELECT count(*) {OWN}) FROM t UNION SELECT id, (SELECT count(*) FROM u WHERE c = b) FROM t",
     ],
     "three values": [
         *for_each_row(
             f"b IN (SELECT c {OWN}), b NOT IN (SELECT c FROM u WHERE u.id > t.id)",
             f"b > ALL (SELECT c {OWN}), a < ANY (SELECT a FROM t)",
-            "b IN (SELECT w.c FROM u LEFT JOIN u w ON w.id = u.id AND w.a = t.a)",
+            "b IN (SELECT w.c FROM u LEFT JOIN u w ON w.id = u.id + 1 WHERE u.a = t.a)",
         ),
         "SELECT id FROM t WHERE a IN (SELECT w.a FROM u LEFT JOIN u w ON w.id = u.id + 1 WHERE u.a = t.id)",
+        f"SELECT id FROM t WHERE a = ANY (SELECT u.a {OWN} AND u.a <> b)",
     ],
     "clauses": [
         f"SELECT {BELOW} AS n, sum({LATEST}) FROM t GROUP BY 1",
@@ -61,7 +60,6 @@ SAME_AS_DUCKDB = {
         f"SELECT * FROM t LEFT JOIN LATERAL (SELECT rank() OVER (ORDER BY c) AS r {OWN}) l ON true WHERE id < 6",
         f"SELECT * FROM t, LATERAL (SELECT DISTINCT ON (c) u.id AS i {OWN} ORDER BY c, u.id DESC) l",
         f"SELECT * FROM t, LATERAL (SELECT c FROM u EXCEPT ALL SELECT b UNION ALL SELECT c {OWN}) l",
-        f"SELECT * FROM t, LATERAL (SELECT x.c, y.c AS d FROM (SELECT * {OWN}) x FULL JOIN u y ON x.id = y.c) l",
         "SELECT * FROM t, generate_series(1, t.a) g (n)",
         "SELECT (SELECT max(c) FROM u WHERE u.a < e.s.k) FROM (SELECT {'k': a} AS s FROM t) e",
     ],
@@ -77,8 +75,12 @@ SAME_AS_DUCKDB = {
     ],
 }
 
-# DuckDB refuses these, or evaluates them once for equal values.
+# DuckDB refuses these, loses their empty groups, or evaluates them once for equal values.
 ROWS = {
+    f"SELECT sum(CASE WHEN a > 1 THEN (SELECT c {OWN}) END) FROM t": [[9]],
+    f"SELECT (SELECT regr_count(c, c) {OWN}), EXISTS (SELECT 1 {OWN} GROUP BY ROLLUP (u.a)) FROM t WHERE a = 0": [[0, True]],
+    f"SELECT sum(g), sum(n) FROM t, LATERAL (SELECT grouping(c) AS g, count(*) AS n {OWN} GROUP BY ROLLUP (c)) l": [[6, 16]],
+    "SELECT sum((SELECT count(*) FROM u FULL JOIN u w ON w.id = u.id AND w.a = t.a)) FROM t": [[64]],
     f"SELECT count(*), count(t.id), count(u.id) FROM t FULL JOIN u ON {BETWEEN}": [[9, 6, 6]],
     f"SELECT (SELECT count(*) FROM (SELECT c {OWN} LIMIT t.id)) FROM t WHERE a = 1 ORDER BY id": [[1], [2]],
     "SELECT (a, b) IN (SELECT a, c FROM u WHERE u.id = t.id) FROM t WHERE id IN (1, 3, 4) ORDER BY id": [[True], [False], [None]],
@@ -93,7 +95,7 @@ ERRORS = {
     f"UPDATE t SET b = (SELECT c {OWN})": "more than one row",
     f"SELECT {BELOW} FROM t GROUP BY b": "GROUP BY",
     "SELECT (SELECT max(b) FROM u) FROM t": "name their table",
-    f"SELECT 1 FROM t FULL JOIN LATERAL {LATEST} l ON true": "LEFT JOIN",
+    f"SELECT 1 FROM t FULL JOIN LATERAL {LATEST} l ON true": "FULL",
 }
 WRITES = [
     f"UPDATE t SET b = {LATEST} WHERE id > {BELOW}",

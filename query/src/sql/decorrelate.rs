@@ -48,9 +48,12 @@ pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
     if !has_subqueries(&plan)? {
         return Ok(plan);
     }
+    let plan = aggregates::resolve_grouping(plan)?;
     let plan = plan.transform_up_with_subqueries(outer_aggregates::resolve)?.data;
     let plan = plan.transform_up_with_subqueries(scope::expose_to_sort)?.data;
-    Rewriter { names_made: Cell::new(0), used_names: storage::used_names(&plan)? }.plan(plan)
+    let rewriter = Rewriter { names_made: Cell::new(0), used_names: storage::used_names(&plan)? };
+    let plan = plan.transform_up_with_subqueries(|node| aggregates::keep_order(&rewriter, node))?;
+    rewriter.plan(plan.data)
 }
 
 /// `LATERAL` ones count too.

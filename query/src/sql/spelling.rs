@@ -5,7 +5,9 @@
 use std::ops::ControlFlow;
 
 use datafusion::arrow::datatypes::{DataType, Fields};
-use datafusion::sql::sqlparser::ast::{Ident, Select, SelectItem, VisitMut, VisitorMut};
+use datafusion::sql::sqlparser::ast::{
+    AccessExpr, Expr, Ident, Select, SelectItem, Value, VisitMut, VisitorMut,
+};
 use nilas_base::{HashMap, HashSet};
 
 use super::{located, walk};
@@ -87,6 +89,21 @@ impl VisitorMut for Spellings {
         for item in &select.projection {
             if let SelectItem::ExprWithAlias { alias, .. } = item {
                 self.choose(&alias.value);
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// In `(value).member`, DataFusion takes the member's name only as a string.
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
+        if let Expr::CompoundFieldAccess { root, access_chain } = expr
+            && matches!(**root, Expr::Nested(_))
+        {
+            for access in access_chain {
+                if let AccessExpr::Dot(Expr::Identifier(name)) = access {
+                    let name = Value::SingleQuotedString(name.value.clone());
+                    *access = AccessExpr::Dot(Expr::value(name));
+                }
             }
         }
         ControlFlow::Continue(())

@@ -4,13 +4,18 @@
 use std::sync::Arc;
 
 use datafusion::common::not_impl_err;
+use datafusion::common::tree_node::Transformed;
+use datafusion::config::ConfigOptions;
 use datafusion::error::Result;
 use datafusion::functions::core::expr_fn::coalesce;
 use datafusion::logical_expr::{Aggregate, EmptyRelation, Expr, JoinType, LogicalPlan, lit};
+use datafusion::optimizer::AnalyzerRule;
+use datafusion::optimizer::analyzer::resolve_grouping_function::ResolveGroupingFunction;
 
 use super::domain::Domain;
 use super::storage::Storage;
-use super::{build, scope};
+use super::{Rewriter, build, equivalents, scope};
+use crate::sql::conversions::rewrite_expressions;
 
 /// Common aggregates that are known to be null for an empty input.
 pub const NULL_WITHOUT_ROWS: [&str; 4] = ["min", "max", "sum", "avg"];
@@ -21,6 +26,39 @@ pub fn name_of(call: &Expr) -> &str {
         Expr::AggregateFunction(call) => call.func.name(),
         _ => "",
     }
+}
+
+/// Resolving `grouping()` removes a hidden column, so it must precede the projections that list all columns.
+pub fn resolve_grouping(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let plan = ResolveGroupingFunction::new().analyze(plan, &ConfigOptions::default())?;
+    let plan = plan.transform_up_with_subqueries(|node| match node {
+        LogicalPlan::Window(_) => node.recompute_schema().map(Transformed::yes),
+        other => Ok(Transformed::no(other)),
+    })?;
+    Ok(plan.data)
+}
+
+/// Gives `array_agg` and `string_agg` the order of a sorted input, which joins and grouping by a key would lose.
+pub fn keep_order(rewriter: &Rewriter, node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let LogicalPlan::Aggregate(aggregate) = &node else { return Ok(Transformed::no(node)) };
+    let collects = |name: &str| matches!(name, "array_agg" | "string_agg");
+    if !aggregate.aggr_expr.iter().map(name_of).any(collects) {
+        return Ok(Transformed::no(node));
+    }
+    let (input, order) = equivalents::with_order(rewriter, LogicalPlan::clone(&aggregate.input))?;
+    if order.is_empty() {
+        return Ok(Transformed::no(node));
+    }
+    rewrite_expressions(build::with_input(node, input)?, |mut expr, _| {
+        if let Expr::AggregateFunction(call) = &mut expr
+            && collects(call.func.name())
+            && call.params.order_by.is_empty()
+            && !call.params.distinct
+        {
+            call.params.order_by.clone_from(&order);
+        }
+        Ok(Transformed::yes(expr))
+    })
 }
 
 /// An aggregate of only outer columns belongs to the outer query. This refuses those that `syntax` could not move there.

@@ -60,7 +60,7 @@ fn limit(rewriter: &Rewriter, limit: Limit) -> Result<LogicalPlan> {
 }
 
 /// `plan` with the keys by which it is sorted as further columns, and its order in terms of those.
-fn with_order(rewriter: &Rewriter, plan: LogicalPlan) -> Result<(LogicalPlan, Vec<SortExpr>)> {
+pub fn with_order(rewriter: &Rewriter, plan: LogicalPlan) -> Result<(LogicalPlan, Vec<SortExpr>)> {
     let (mut rows, mut order) = match plan {
         LogicalPlan::Sort(Sort { expr, input, fetch: None }) => {
             let keys =

@@ -27,6 +27,7 @@ pub fn is_condition(condition: &Expr, outer: &DFSchema) -> Result<bool> {
     if let Expr::InSubquery(among) = condition
         && !among.negated
         && matches!(*among.expr, Expr::Column(_))
+        && compares_other_column(&among.subquery.subquery)
         && is_selection(&among.subquery.subquery, outer)?
     {
         return Ok(true);
@@ -45,6 +46,17 @@ pub fn is_simple(expr: &Expr, outer: &DFSchema, place: Place) -> Result<bool> {
         Expr::ScalarSubquery(_) => is_total(plan, outer, place),
         _ => Ok(false),
     }
+}
+
+/// Whether the result of an `IN` subquery is a column that no correlated condition reads. DataFusion drops a condition
+/// that repeats the comparison, and its column with it.
+fn compares_other_column(plan: &LogicalPlan) -> bool {
+    let LogicalPlan::Projection(select) = plan else { return false };
+    let (LogicalPlan::Filter(filter), [Expr::Column(result)]) = (&*select.input, &select.expr[..])
+    else {
+        return false;
+    };
+    correlated(&filter.predicate).iter().all(|it| !it.column_refs().contains(result))
 }
 
 /// `SELECT columns FROM ... WHERE ...`.

@@ -1,11 +1,13 @@
 //! Restates the uses of outer columns that DataFusion's planner does not resolve: members of structs, elements of
 //! `[...]`, arguments of `generate_series` in `FROM`, and aggregates, which `outer_aggregates` completes.
+//! It also restates `ARRAY(subquery)`, which DataFusion lacks, and `= ANY`, which is faster as `IN`.
 
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, Expr, Ident, Query, Select, SelectItem, SetExpr, TableAlias, TableAliasColumnDef,
-    TableFactor, TableFunctionArgs, TableWithJoins, Value, VisitMut, VisitorMut,
+    AccessExpr, BinaryOperator, Expr, Function, FunctionArguments, Ident, Query, Select,
+    SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor, TableFunctionArgs,
+    TableWithJoins, Value, VisitMut, VisitorMut,
 };
 
 use super::outer_aggregates::OUTER_AGGREGATE;
@@ -63,6 +65,34 @@ fn has_query(expr: &Expr) -> bool {
         Expr::AnyOp { right, .. } | Expr::AllOp { right, .. } => has_query(right),
         _ => matches!(expr, Expr::Subquery(_) | Expr::InSubquery { .. } | Expr::Exists { .. }),
     }
+}
+
+fn restate_subquery(expr: &mut Expr) -> Result<()> {
+    const LIST: &str =
+        r#"SELECT coalesce(array_agg("$item"), []) FROM (SELECT 1) AS "$items" ("$item")"#;
+    let negated = matches!(expr, Expr::AllOp { .. });
+    match &*expr {
+        Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. }
+        | Expr::AllOp { left, compare_op: BinaryOperator::NotEq, right } => {
+            if let Expr::Subquery(subquery) = &**right {
+                *expr =
+                    Expr::InSubquery { expr: left.clone(), subquery: subquery.clone(), negated };
+            }
+        }
+        Expr::Function(Function { name, args: FunctionArguments::Subquery(items), .. })
+            if name.to_string().eq_ignore_ascii_case("array") =>
+        {
+            let (mut query, _) = parse::whole(LIST, |parser| Ok(parser.parse_query()?))?;
+            if let SetExpr::Select(select) = &mut *query.body
+                && let TableFactor::Derived { subquery, .. } = &mut select.from[0].relation
+            {
+                subquery.clone_from(items);
+            }
+            *expr = Expr::Subquery(query);
+        }
+        _ => {}
+    }
+    Ok(())
 }
 
 impl Levels {
@@ -171,6 +201,7 @@ impl VisitorMut for Levels {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
+        walk::flow(restate_subquery(expr))?;
         self.own.open_subqueries += usize::from(has_query(expr));
         ControlFlow::Continue(())
     }
