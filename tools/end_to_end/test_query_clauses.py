@@ -134,6 +134,10 @@ def test_a_union_keeps_its_limit_beside_recursive_queries(query):
     assert query.sql("WITH RECURSIVE w AS (SELECT 1 UNION SELECT 9 ORDER BY 1 DESC LIMIT 1) SELECT * FROM w") == [[9]]
 
 
+def test_a_plus_sign_leaves_text_as_it_is(query, namespace):
+    assert query.sql("SELECT + + s, + NULL FROM t WHERE + id = + 1", schema=namespace) == [["x", None]]
+
+
 def test_every_format_keeps_all_columns_of_a_repeated_name(query, namespace):
     text = f"SELECT 7 AS id, {namespace}.u.*, 8 AS id_2, 9 AS id FROM u WHERE m = 10"
     names, row = ["id", "m", "id", "id_2", "id"], [7, 10, 1, 8, 9]

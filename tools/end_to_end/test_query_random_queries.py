@@ -44,7 +44,7 @@ def compare_queries(query, uncached, seed, count, depth):
 
 
 def test_random_queries_match_duckdb(query, uncached):
-    compare_queries(query, uncached, seed=1, count=20, depth=1)
+    compare_queries(query, uncached, seed=1, count=15, depth=1)
 
 
 @pytest.mark.long

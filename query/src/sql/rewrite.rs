@@ -128,6 +128,12 @@ fn prepare(expr: &mut Expr) -> Result<()> {
                 *value = Value::SingleQuotedString(std::mem::take(digits));
             }
         }
+        // As in SQLite and MySQL, a plus sign leaves a value of any type as it is.
+        Expr::UnaryOp { op: UnaryOperator::Plus, expr: operand } if !matches!(&**operand, Expr::Value(it) if it.value != Value::Null) =>
+        {
+            *expr =
+                Expr::Nested(Box::new(std::mem::replace(&mut **operand, Expr::value(Value::Null))));
+        }
         Expr::Case { .. } => {
             *expr = call(CASE, vec![std::mem::replace(expr, Expr::value(Value::Null))])
         }

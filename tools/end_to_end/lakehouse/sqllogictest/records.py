@@ -40,6 +40,9 @@ class Record:
 def _show(value: Any, kind: str) -> str:
     if value is None:
         return "NULL"
+    # Some files declare a column of words as numbers, for which SQLite gives 0.
+    if kind in "IR" and isinstance(value, str) and value.isalpha():
+        value = 0
     if kind not in "IR" or isinstance(value, str | bytes) or not math.isfinite(value):
         return str(value) or "(empty)"
     return str(int(value)) if kind == "I" else f"{value + 0:.3f}"
