@@ -10,7 +10,7 @@ DEFAULTS = {
     "BOOLEAN": "true",
     "BIGINT": "-9007199254740991",
     "REAL": "0.1",
-    "DOUBLE": "1e-30",
+    "DOUBLE": "1e-9",
     "DECIMAL(20, 10)": "-0.00000001",
     "VARCHAR": "'it''s' || ' Z'",
     "DATE": "DATE '1969-12-31'",

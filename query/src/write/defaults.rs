@@ -34,6 +34,8 @@ pub fn default_literal(value: &ScalarValue, field: &NestedField) -> Result<Optio
         DataType::Int64 if text.parse().is_ok_and(|it: i64| it.unsigned_abs() > INTEGER_MAX) => {
             None
         }
+        // `serde_json` misreads the last digit of some numbers, so engines would disagree on them.
+        DataType::Float64 if serde_json::from_str::<f64>(&text).ok() != text.parse().ok() => None,
         kind if kind.is_integer() || kind.is_floating() || *kind == DataType::Boolean => {
             text.parse().ok()
         }
