@@ -160,7 +160,7 @@ REFUSED = {
     "INSERT INTO t (id, ID) VALUES (1, 2)": "twice",
     "INSERT INTO t (id) VALUES (1e30)": "does not fit",
     "INSERT INTO t (n) SELECT id + 2147483647 FROM t WHERE id = 1": "2147483648",
-    "UPDATE t SET d = d * 1.01 WHERE id = 1": "1.515",
+    "UPDATE t SET d = d * 10000000 WHERE id = 1": "15000000.00",
     "UPDATE t SET id = max(id)": "aggregate",
     "DELETE FROM t LIMIT 1": "LIMIT",
     "DELETE FROM t RETURNING id": "RETURNING",

@@ -61,6 +61,12 @@ fn is_decimal(expr: &Expr, schema: &DFSchema) -> bool {
     expr.get_type(schema).is_ok_and(|data_type| data_type.is_decimal())
 }
 
+fn spell_concatenated_uuids(call: &mut RawScalarExpr, schema: &DFSchema) {
+    if matches!(call.func.name(), "concat" | "concat_ws") {
+        spell_uuids(&mut call.args, schema);
+    }
+}
+
 fn average_in_doubles(function: &str, args: &mut [Expr]) {
     if let ("avg", [value]) = (function, args) {
         *value = Function::Inexact.call(vec![std::mem::take(value)]);
@@ -113,9 +119,7 @@ impl ExprPlanner for Expressions {
         mut call: RawScalarExpr,
         schema: &DFSchema,
     ) -> Result<PlannerResult<RawScalarExpr>> {
-        if matches!(call.func.name(), "concat" | "concat_ws") {
-            spell_uuids(&mut call.args, schema);
-        }
+        spell_concatenated_uuids(&mut call, schema);
         if let Some(of_times) =
             templates::plan(&call, schema)?.or_else(|| calendar::widen(&call, schema))
         {

@@ -169,8 +169,7 @@ impl Planner {
                 planner.reads_views = true;
                 continue;
             }
-            let table = sources.table(&name)?;
-            let (table, view) = changed.resolve(table, view);
+            let (table, view) = changed.resolve(sources.table(&name)?, view);
             let reads = changed.reads(&table, view == View::Current && call.is_none());
             if let View::Metadata(kind) = view {
                 providers.push((name, metadata_table(table, kind).await?));
