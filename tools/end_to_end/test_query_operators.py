@@ -90,6 +90,11 @@ def test_generated_groups_and_distinct_aggregates(check, seeds):
         check(f"SELECT {aliased(keys + [filtered(rng, call) for call in calls])} FROM mixed {groups}")
 
 
+def test_calls_share_a_computed_key(check):
+    window = "OVER (PARTITION BY p % 3 ORDER BY id % 40)"
+    check(f"SELECT id, max(n) {window}, avg(n) {window}, rank() {window} FROM mixed")
+
+
 def test_distinct_aggregates_in_special_places(check):
     counts = "count(DISTINCT s), count(DISTINCT n), count(*)"
     for groups in ["", "GROUP BY p", "GROUP BY ROLLUP (p, b)"]:

@@ -34,6 +34,26 @@ pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(rewritten.data)
 }
 
+/// The optimiser gives a shared key an alias in only some calls of a window, and the planner asserts that their keys are equal.
+pub fn unalias_keys(plan: LogicalPlan) -> Result<LogicalPlan> {
+    fn unalias(mut expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
+        let Expr::WindowFunction(call) = &mut expr else { return Ok(Transformed::no(expr)) };
+        let (params, mut is_changed) = (&mut call.params, false);
+        let order = params.order_by.iter_mut().map(|key| &mut key.expr);
+        for key in params.partition_by.iter_mut().chain(order) {
+            let plain = std::mem::take(key).unalias_nested();
+            is_changed |= plain.transformed;
+            *key = plain.data;
+        }
+        Ok(Transformed::new_transformed(expr, is_changed))
+    }
+    let rewritten = plan.transform_up_with_subqueries(|plan| match plan {
+        LogicalPlan::Window(_) => rewrite_expressions(plan, unalias),
+        _ => Ok(Transformed::no(plan)),
+    })?;
+    Ok(rewritten.data)
+}
+
 fn wrap(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let Expr::WindowFunction(call) = &mut expr else { return Ok(Transformed::no(expr)) };
     let WindowFunctionDefinition::AggregateUDF(inner) = &call.fun else {

@@ -9,7 +9,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 
 use super::joins::{self, Estimator, HashedSides};
 use super::subqueries::has_node;
-use super::{decimals, grouping_sets, sharing};
+use super::{decimals, frames, grouping_sets, sharing};
 use crate::service::add_null_safe_keys;
 
 /// Whether a plan may compute a result once and store it for several readers.
@@ -82,7 +82,7 @@ async fn query(state: &SessionState, plan: &LogicalPlan, reuse: Reuse) -> Result
         reuses_results |= cascaded.transformed;
         plan = cascaded.data;
     }
-    Ok(Optimized { plan: decimals::apply(plan)?, sides, reuses_results })
+    Ok(Optimized { plan: decimals::apply(frames::unalias_keys(plan)?)?, sides, reuses_results })
 }
 
 fn with_rules(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
