@@ -47,7 +47,7 @@ SAME_AS_DUCKDB = {
         f"SELECT id FROM t WHERE a = ANY (SELECT u.a {OWN} AND u.a <> b)",
     ],
     "clauses": [
-        f"SELECT {BELOW} AS n, sum({LATEST}) FROM t GROUP BY 1",
+        f"SELECT {BELOW} AS n, sum({LATEST}) FROM t GROUP BY {BELOW}",
         f"SELECT a FROM t GROUP BY a HAVING count(*) < {BELOW}",
         f"SELECT a, (SELECT sum(b)) FROM t GROUP BY a HAVING EXISTS (SELECT 1 {OWN} AND c > min(t.b))",
         f"SELECT id, sum({BELOW}) OVER (ORDER BY id) AS s FROM t QUALIFY s > {LATEST}",
@@ -60,6 +60,8 @@ SAME_AS_DUCKDB = {
         f"SELECT * FROM t LEFT JOIN LATERAL (SELECT rank() OVER (ORDER BY c) AS r {OWN}) l ON true WHERE id < 6",
         f"SELECT * FROM t, LATERAL (SELECT DISTINCT ON (c) u.id AS i {OWN} ORDER BY c, u.id DESC) l",
         f"SELECT * FROM t, LATERAL (SELECT c FROM u EXCEPT ALL SELECT b UNION ALL SELECT c {OWN}) l",
+        f"SELECT l.a, (SELECT max(b) FROM (SELECT t.b UNION SELECT c {OWN})) FROM t, LATERAL (SELECT a) l",
+        "SELECT (WITH w AS (SELECT b UNION SELECT 8) SELECT b FROM w ORDER BY b LIMIT 1) FROM t",
         "SELECT * FROM t, generate_series(1, t.a) g (n)",
         "SELECT (SELECT max(c) FROM u WHERE u.a < e.s.k) FROM (SELECT {'k': a} AS s FROM t) e",
     ],

@@ -20,10 +20,12 @@ mod joins;
 mod lists;
 mod outer;
 mod outer_aggregates;
+mod repeats;
 mod scope;
 mod simple;
 mod storage;
 mod syntax;
+mod tables;
 mod values;
 
 use std::cell::Cell;
@@ -35,11 +37,12 @@ use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{Distinct, Filter, LogicalPlan};
 use nilas_base::HashSet;
 
-pub use self::build::subquery as lateral;
 use self::outer::Outer;
 pub use self::outer_aggregates::OUTER_AGGREGATE;
+pub use self::repeats::KeySubqueries;
 use self::simple::Place;
 pub use self::syntax::prepare;
+pub use self::tables::plan_table;
 use super::subqueries::has_node;
 use crate::memory;
 

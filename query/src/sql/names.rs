@@ -4,12 +4,13 @@
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, ObjectName, Query as SqlQuery, Spanned, TableFactor, TableFunctionArgs,
+    Expr, Ident, ObjectName, Query as SqlQuery, Select, Spanned, TableFactor, TableFunctionArgs,
     TableVersion, Value, ValueWithSpan, VisitMut, VisitorMut,
 };
 use datafusion::sql::sqlparser::tokenizer::Span;
 
 use super::calls::{self, Constants};
+use super::decorrelate::KeySubqueries;
 use super::information_schema::{self, Listing};
 use super::located;
 use super::walk::{self, flow};
@@ -146,6 +147,7 @@ struct Scope {
     /// The number of relations in each definition visited so far.
     sizes: Vec<usize>,
     relations_before: usize,
+    keys: KeySubqueries,
 }
 
 struct Finder<'a> {
@@ -226,7 +228,29 @@ impl VisitorMut for Finder<'_> {
             is_recursive: query.with.as_ref().is_some_and(|with| with.recursive),
             sizes: Vec::new(),
             relations_before: self.relations,
+            keys: KeySubqueries::default(),
         });
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<QueryError> {
+        if let Some(scope) = self.scopes.last_mut() {
+            scope.keys = KeySubqueries::of(select);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
+        if let Some(scope) = self.scopes.last_mut() {
+            scope.keys.before_numbering(expr);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
+        if let Some(scope) = self.scopes.last_mut() {
+            scope.keys.after_numbering(expr);
+        }
         ControlFlow::Continue(())
     }
 

@@ -49,14 +49,6 @@ impl RelationPlanner for Relations {
             let plan = using::merge_keys(context.plan(relation)?, false)?;
             return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, None))));
         }
-        // DataFusion does not mark a table as lateral if only its subqueries read the tables before it.
-        if let TableFactor::Derived { lateral, alias, .. } = &mut relation
-            && std::mem::take(lateral)
-        {
-            let alias = alias.take();
-            let plan = super::decorrelate::lateral(context.plan(relation)?);
-            return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias))));
-        }
         if let TableFactor::UNNEST { array_exprs, .. } = &mut relation {
             unnest_names::resolve(array_exprs, context);
         }
@@ -75,7 +67,7 @@ impl RelationPlanner for Relations {
             ))));
         }
         let TableFactor::Table { name, alias, version: Some(version), .. } = relation else {
-            return Ok(RelationPlanning::Original(Box::new(relation)));
+            return super::decorrelate::plan_table(relation, context);
         };
         let (number, (table, provider)) = reference_number(&version)
             .and_then(|number| Some((number, self.providers.get(number)?)))

@@ -87,7 +87,7 @@ impl<'a> Outer<'a> {
             return Ok(known.clone());
         }
         let Some(value) = self.value(&expr, guard)? else { return Ok(expr) };
-        if guard.is_none() && !expr.is_volatile() {
+        if guard.is_none() && self.place == Place::Other && !expr.is_volatile() {
             self.replaced.push((expr, value.clone()));
         }
         Ok(value)

@@ -60,7 +60,7 @@ fn text(text: String) -> Expr {
     Expr::value(Value::SingleQuotedString(text))
 }
 
-fn has_query(expr: &Expr) -> bool {
+pub fn has_query(expr: &Expr) -> bool {
     match expr {
         Expr::AnyOp { right, .. } | Expr::AllOp { right, .. } => has_query(right),
         _ => matches!(expr, Expr::Subquery(_) | Expr::InSubquery { .. } | Expr::Exists { .. }),
