@@ -94,14 +94,12 @@ def test_doubtful_and_damaged_workbooks_are_refused_with_their_cause(table):
 
 
 def test_a_small_workbook_cannot_take_unlimited_disk_or_memory(query, namespace):
-    # Each style gets a copy of its font.
-    styles = f'<fonts><font><name val="{"x" * 5000}"/></font></fonts><cellXfs>' + '<xf fontId="0"/>' * 60_000
-    with query.start({"query.upload_bytes": "1MiB", "query.query_memory_bytes": "8MiB"}) as limited:
+    with query.start({"query.upload_bytes": "1MiB", "query.query_memory_bytes": "3MiB"}) as limited:
         table = Table(limited, namespace)
         for body, cause in [
             (workbook(PLAIN, parts={"xl/styles.xml": " " * (2 << 20)}), "unpacked workbook is larger"),
             (workbook([["x" * 30_000]] * 40), "text of the sheet is larger"),
-            (workbook(PLAIN, parts={"xl/styles.xml": styles}), "query.query_memory_bytes"),
+            (workbook(PLAIN, parts={"xl/styles.xml": "<xf/>" * 200_000}), "query.query_memory_bytes"),
         ]:
             error = table.refusal(body)
             assert (error.kind, cause in error.message) == ("limit_exceeded", True), error

@@ -7,16 +7,19 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 
 use calamine::{Reader, Xlsx, XlsxError};
+use datafusion::execution::memory_pool::MemoryReservation;
 use zip::ZipArchive;
 
 use super::COMPOUND_MAGIC;
 use crate::error::{QueryError, Result};
 use crate::ingest::invalid;
-use crate::ingest::spool::{BUFFER_BYTES, Spool, disk_error};
+use crate::ingest::spool::{BUFFER_BYTES, Spool, disk_error, reservation};
 use crate::ingest::upload::{Stop, too_large};
 
 /// Packed bytes between two checks. They unpack to at most a thousand times as many.
 const READ_BYTES_MAX: usize = 256;
+/// The parts that the library keeps in memory, with an estimate of what each of their bytes takes there.
+const KEPT_PARTS: [(&str, u64); 2] = [("sharedstrings.xml", 2), ("styles.xml", 8)];
 const SAVE_AS: &str = "save it as an Excel workbook (.xlsx) or as CSV";
 
 /// An open workbook.
@@ -27,6 +30,7 @@ pub struct Package<'a> {
     pub bytes_max: u64,
     /// Whether the writer left the calculation of formulas to the next program that opens the file.
     pub awaits_calculation: bool,
+    _memory: MemoryReservation,
 }
 
 impl<'a> Package<'a> {
@@ -39,14 +43,16 @@ impl<'a> Package<'a> {
                 _ => format!("the file has the format of Excel 97-2003 (.xls); {SAVE_AS}"),
             }));
         }
-        let awaits_calculation = verify(Guarded::new(file, stop)?, bytes_max)?;
+        let memory = reservation(&file.runtime, "the workbook's strings and styles");
+        let awaits_calculation = verify(Guarded::new(file, stop)?, bytes_max, &memory)?;
         let book = Xlsx::new(Guarded::new(file, stop)?).map_err(unreadable)?;
-        Ok(Self { book, file, bytes_max, awaits_calculation })
+        Ok(Self { book, file, bytes_max, awaits_calculation, _memory: memory })
     }
 }
 
-/// Checks the kind, size and checksums of the archive. Returns [`Package::awaits_calculation`].
-fn verify(reader: Guarded, bytes_max: u64) -> Result<bool> {
+/// Checks the kind, size and checksums of the archive, and reserves the memory to open it.
+/// Returns [`Package::awaits_calculation`].
+fn verify(reader: Guarded, bytes_max: u64, memory: &MemoryReservation) -> Result<bool> {
     let mut archive = ZipArchive::new(reader).map_err(unreadable)?;
     let has_part = |end: &str| {
         archive.file_names().flatten().any(|name| name.to_ascii_lowercase().ends_with(end))
@@ -67,15 +73,19 @@ fn verify(reader: Guarded, bytes_max: u64) -> Result<bool> {
         if part.size() > room {
             return Err(exceeded());
         }
-        let is_main = part.name().is_ok_and(|name| name.ends_with("workbook.xml"));
+        let name = part.name().map_err(unreadable)?.to_ascii_lowercase();
         // The stated size may be false.
         let (mut part, mut start) = (part.take(room.saturating_add(1)), Vec::new());
-        if is_main {
+        if name.ends_with("workbook.xml") {
             part.by_ref().take(BUFFER_BYTES).read_to_end(&mut start).map_err(unreadable)?;
             awaits_calculation |= String::from_utf8_lossy(&start).contains("fullCalcOnLoad=\"1\"");
         }
         io::copy(&mut part, &mut io::sink()).map_err(unreadable)?;
-        room = part.limit().checked_sub(1).ok_or_else(exceeded)?;
+        let left = part.limit().checked_sub(1).ok_or_else(exceeded)?;
+        if let Some((_, factor)) = KEPT_PARTS.into_iter().find(|(end, _)| name.ends_with(*end)) {
+            memory.try_grow(((room - left) * factor) as usize)?;
+        }
+        room = left;
     }
     Ok(awaits_calculation)
 }
