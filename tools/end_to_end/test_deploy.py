@@ -56,6 +56,7 @@ def test_the_readme_installs_only_the_server_and_the_command():
 
 def test_every_artifact_names_the_version_of_the_binary():
     version = re.fullmatch(r"nilas-server (\d+\.\d+\.\d+) \(commit \S+; debug; features \S+\)\n", run(["--version"])[1])[1]
+    assert output(sys.executable, DEPLOY / "version.py", "--check").strip() == version
     assert f"\n## {version}" in (REPOSITORY / "CHANGELOG.md").read_text()
     assert f"version: {version}\nappVersion: {version}\n" in (CHART / "Chart.yaml").read_text()
     assert f"image: nilas:{version}\n" in (DEPLOY / "compose" / "compose.yaml").read_text()
