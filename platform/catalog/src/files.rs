@@ -1,4 +1,5 @@
 //! Tables' metadata files. They never change, so they are cached by their digest.
+//! The files of views are read and written here too, without the cache.
 
 use std::io::Read;
 use std::sync::Arc;
