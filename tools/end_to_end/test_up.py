@@ -54,8 +54,8 @@ def create_table(up):
     up.nilas("ingest", "--create", "shop.t", "-", "--format=csv", input="n\n1\n")
 
 
-def checks(up):
-    report = json.loads(up.nilas("doctor", "--json", up.directory, status=None).stdout)
+def checks(up, *arguments):
+    report = json.loads(up.nilas("doctor", "--json", *arguments, status=None).stdout)
     return {it["check"]: it["status"] for it in report["checks"]}
 
 
@@ -105,6 +105,7 @@ def test_killed_servers_restart_and_none_outlives_up(tmp_path):
         up.sql("INSERT INTO shop.t VALUES (2)")
         up.nilas("deployments")
         assert checks(up).items() >= dict.fromkeys(["origin", "catalog", "query", "platform", "workers"], "ok").items()
+        assert checks(up, "--config", tmp_path / "missing.toml") == {"config": "error"}
         assert f"already running in {up.directory} as process {up.child.pid}" in nilas("up", up.directory, status=1).stderr
 
         started = descendants(up.child.pid)
@@ -194,7 +195,7 @@ def test_without_postgres_the_rest_starts_and_up_says_how_to_install_it(tmp_path
         create_table(up)
         wait("up names the package", lambda: "install postgresql" in up.child.text())
         assert up.configures_maintenance()
-        assert checks(up)["workers"] == "warning"
+        assert checks(up, up.directory)["workers"] == "warning"
 
 
 def test_ctrl_c_stops_the_platform_then_sql_then_the_node(tmp_path):
@@ -209,6 +210,17 @@ def test_ctrl_c_stops_the_platform_then_sql_then_the_node(tmp_path):
         os.killpg(up.pid, signal.SIGINT)
         assert up.process.wait(60) == 0
     assert (lake / "order").read_text().split() == ["nilas-platform", "done", "nilas-query", "done", "nilas-server", "done"]
+
+
+@pytest.mark.parametrize("start", ["{} &", "(flock platform/postgres {} &)"], ids=["child", "postgres"])
+def test_up_exits_only_after_the_processes_that_outlive_the_platform(tmp_path, start):
+    slow = "sh -c 'touch started; while kill -0 $0; do sleep 0.05; done; sleep 0.5; touch ended' $$ >/dev/null 2>&1"
+    script, lake = f"mkdir -p platform/postgres\n{start.format(slow)}\nexec sleep 300", tmp_path / "lake"
+    command = [with_scripts(tmp_path / "bin", {"nilas-platform": script}), "up", lake, "--port=0"]
+    with Child("nilas up", command, tmp_path / "log", environment(), (lake / "started").exists) as up:
+        up.process.terminate()
+        assert up.process.wait(60) == 0
+        assert (lake / "ended").exists()
 
 
 def test_five_failures_stop_up_with_the_end_of_a_bounded_log(tmp_path):
@@ -234,6 +246,16 @@ def test_a_port_in_use_is_refused_and_the_first_start_can_be_repeated(tmp_path):
         assert "lake" in up.nilas("ls").stdout
 
 
+def test_credentials_are_managed_in_the_shell_of_nilas_env(tmp_path):
+    with Up(tmp_path, variables=NO_POSTGRES) as up:
+        key = nilas_json("credential", "create", env=up.variables)
+        assert key["access_key"] in up.nilas("credential", "list").stdout
+        shell = up.variables | {"AWS_ACCESS_KEY_ID": key["access_key"], "AWS_SECRET_ACCESS_KEY": key["secret_key"]}
+        wait("the key works", lambda: nilas("ls", env=shell, status=None).returncode == 0)
+        up.nilas("credential", "revoke", key["access_key"])
+        wait("the key is refused", lambda: nilas("ls", env=shell, status=None).returncode == 4)
+
+
 def test_a_missing_program_is_refused_before_anything_is_created(tmp_path):
     command = with_scripts(tmp_path / "bin", {})
     (tmp_path / "bin/nilas-query").unlink()
@@ -245,6 +267,7 @@ def test_under_cargo_the_servers_are_built_first(tmp_path):
     variables = environment(CARGO="echo", CARGO_PKG_NAME="nilas-tools", PATH="/usr/bin:/bin")
     (tmp_path / "notes.txt").touch()
     assert nilas("up", tmp_path, env=variables, status=2).stdout.split() == ["build", *(f"--bin={name}" for name in SERVERS)]
+    assert "this is a debug build" in nilas("up", tmp_path, env=variables, status=2).stderr
     assert "did not build" in nilas("up", tmp_path, env=variables | {"CARGO": "false"}, status=1).stderr
 
 

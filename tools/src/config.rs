@@ -25,6 +25,12 @@ impl ConfigSource {
         ConfigSource { config: Some(file.to_owned()), server_flags }
     }
 
+    /// Whether the user has named a file or given flags.
+    pub(crate) fn is_given(&self) -> bool {
+        let has_file = self.config.is_some() || std::env::var_os("NILAS_CONFIG").is_some();
+        has_file || !self.server_flags.is_empty()
+    }
+
     /// The configuration, or all of its errors.
     pub(crate) fn load(&self) -> Result<Box<Config>, Vec<String>> {
         self.load_without(&|_| false)

@@ -53,6 +53,9 @@ pub(crate) struct DoctorArguments {
 
 impl DoctorArguments {
     pub(crate) fn run(mut self, json: bool) -> Result<Report, Failure> {
+        if self.directory.is_none() && !self.source.is_given() {
+            self.directory = crate::up::variables::exported_directory();
+        }
         if let Some(directory) = &self.directory {
             self.source = crate::up::enter_configuration(directory)?;
         }

@@ -5,6 +5,7 @@
 mod bucket;
 pub(crate) mod child;
 mod directory;
+mod leftovers;
 mod log;
 pub(crate) mod offline;
 mod ports;
@@ -85,7 +86,7 @@ impl UpArguments {
             failure = supervisor.keep_running() => Err(failure),
             not_ready = announce => not_ready,
         };
-        supervisor.stop().await;
+        supervisor.stop(config.platform().path.as_deref()).await;
         outcome
     }
 

@@ -6,6 +6,7 @@ use rustix::fs::{Access, access};
 
 use crate::exit::Failure;
 use crate::launch::{cargo, is_under_cargo};
+use crate::output;
 
 /// Each depends on those before it.
 const NAMES: [&str; 3] = ["nilas-server", "nilas-query", "nilas-platform"];
@@ -24,6 +25,11 @@ pub(super) fn find() -> Result<Vec<Program>, Failure> {
         std::env::var("CARGO_PKG_NAME").is_ok_and(|it| it == env!("CARGO_PKG_NAME"));
     if is_under_cargo() && is_own_package {
         build()?;
+        if cfg!(debug_assertions) {
+            output::warn(
+                "nilas: this is a debug build, which is many times slower; for real work, install Nilas as the README describes",
+            );
+        }
     }
     NAMES.into_iter().map(locate).collect()
 }

@@ -10,11 +10,11 @@ use nilas_base::{Clock, human_duration};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Child;
 
-use super::child;
 use super::directory::CONFIG_FILE;
 use super::log::{self, Log};
 use super::programs::Program;
 use super::variables::proxy_exceptions;
+use super::{child, leftovers};
 use crate::exit::{Failure, interruption};
 use crate::output;
 
@@ -58,7 +58,8 @@ impl Supervisor {
     }
 
     /// Stops each server before those that it depends on. Another signal kills them at once.
-    pub(super) async fn stop(mut self) {
+    pub(super) async fn stop(mut self, platform_path: Option<&Path>) {
+        let mut children = self.children();
         let in_order = async {
             for server in self.servers.iter_mut().rev() {
                 server.stop().await;
@@ -72,10 +73,18 @@ impl Supervisor {
             () = in_order => {}
             _ = second_signal => {}
         }
+        children.extend(self.children());
         for server in self.servers.iter_mut().rev() {
             let _ = server.process.kill().await;
             server.log.finish().await;
         }
+        leftovers::wait(&children, platform_path).await;
+    }
+
+    /// The processes that the running servers have started.
+    fn children(&self) -> Vec<u32> {
+        let running = self.servers.iter().filter_map(|server| server.process.id());
+        running.flat_map(leftovers::children).collect()
     }
 }
 

@@ -36,6 +36,8 @@ const CONFLICTING: [&str; 5] = [
     "NILAS_SQL_TOKEN",
     "NILAS_TOKEN",
 ];
+/// Tells `nilas doctor` the lake. Servers of earlier releases would refuse a new name that begins with `NILAS_`.
+const DIRECTORY_VARIABLE: &str = "NILASUP_DIRECTORY";
 const LOOPBACK: &str = "127.0.0.1";
 
 #[derive(Args)]
@@ -52,7 +54,9 @@ impl EnvArguments {
     pub(crate) async fn run(self, json: bool) -> Result<Report, Failure> {
         let running = self.wait().await?;
         let exceptions = proxy_exceptions();
+        let directory = self.directory.canonicalize().unwrap_or_default();
         let mut variables = exported(&running);
+        variables.insert(DIRECTORY_VARIABLE, directory.to_str().unwrap_or_default());
         variables.extend(exceptions.iter().map(|(name, hosts)| (*name, hosts.as_str())));
         if json {
             return Ok(json_text(&variables).into());
@@ -123,6 +127,11 @@ pub(crate) fn exported_key() -> Option<Key> {
     let access_key =
         variable("AWS_ACCESS_KEY_ID").filter(|it| it.starts_with(ACCESS_KEY_PREFIX))?;
     Some(Key { access_key, secret_key: variable("AWS_SECRET_ACCESS_KEY")? })
+}
+
+/// The lake's directory, in the shell of `nilas env`.
+pub(crate) fn exported_directory() -> Option<PathBuf> {
+    variable(DIRECTORY_VARIABLE).map(PathBuf::from)
 }
 
 /// An empty variable counts as unset.
