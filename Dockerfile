@@ -10,12 +10,12 @@ RUN apt-get update \
 WORKDIR /build
 COPY . .
 ARG BUILD_COMMIT
-RUN cargo build --locked --release \
-    --package nilas-engine --bin nilas-server --package nilas-tools --bin nilas
+# Without --package, these two and nilas-platform have the same features, and share their libraries.
+RUN cargo build --locked --release --bin nilas-server --bin nilas
 ARG QUERY
 RUN [ "$QUERY" != 1 ] || cargo build --locked --profile release-query --package nilas-query
 ARG PLATFORM
-RUN [ "$PLATFORM" != 1 ] || cargo build --locked --release --package nilas-platform
+RUN [ "$PLATFORM" != 1 ] || cargo build --locked --release --bin nilas-platform
 
 FROM debian:bookworm-slim
 LABEL org.opencontainers.image.title="Nilas" org.opencontainers.image.licenses="Apache-2.0"

@@ -35,6 +35,7 @@ CLUSTER_SECRETS = {**SECRETS, "cluster-secret": "0123456789abcdef" * 4 + "\n"}
 WAIT_SECONDS_MAX = 60
 SMALL = {f"NILAS_{key.replace('.', '_').upper()}": value for key, value in {**LEAST, "server.shards": "2"}.items()}
 CONDA = {
+    "actionlint": "actionlint=1.7.12",
     "cargo-deny": "cargo-deny=0.19.0",
     "coredns": "coredns=1.8.4",
     "docker-compose": "docker-compose=5.5.1",
