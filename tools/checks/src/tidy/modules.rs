@@ -31,6 +31,7 @@ const PROGRAMS: [(&str, &[&str]); 2] = [
             "write",
             "scan",
             "service",
+            "operators",
             "lakehouse",
             "memory text",
             "error type_names",
