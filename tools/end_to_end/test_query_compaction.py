@@ -240,7 +240,8 @@ def test_the_hot_partition_comes_first_and_its_hot_column_is_read_before_the_com
         with urllib.request.urlopen(urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})) as response:
             return any(column["name"] == "id" for each in json.load(response)["tables"] for column in each["columns"])
 
-    with query.start(catalogs=catalogs, node_keys={"server.admin_token": token}) as watched:
+    # The node counts reads only once it knows the table, by when the column would be cached.
+    with query.start({"query.column_cache_bytes": 0}, catalogs=catalogs, node_keys={"server.admin_token": token}) as watched:
         until("the node has counted the reads", is_hot, 120)
         traffic, seen = Recorder(watched.node.endpoint, tmp_path), []
         try:
