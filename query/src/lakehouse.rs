@@ -45,7 +45,7 @@ pub use listing::{RelationKind, unless_hidden, unless_unreadable};
 pub use name::{NameDefaults, TableName};
 pub use new_file::NewFile;
 pub use schema_history::{avro_name, may_have_false_nulls, promote, schemas_newest_first};
-pub use store::is_missing_file;
+pub use store::{is_missing_file, is_stale_read};
 pub use table::Table;
 pub(crate) use transaction::TableChange;
 pub use view::{DIALECT, ViewDefinition};

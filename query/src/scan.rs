@@ -17,6 +17,7 @@ mod lineage;
 mod mapping;
 mod metadata_tables;
 mod opener;
+mod overwrites;
 mod packed;
 mod packed_rows;
 mod plan;

@@ -35,6 +35,12 @@ def counting(process, **options):
     return name
 
 
+def overwrite(process, table, old, new):
+    bucket, key = old.file_path.removeprefix("s3://").split("/", 1)
+    with table.io.new_input(new.file_path).open() as source:
+        process.node.endpoint.boto3().put_object(Bucket=bucket, Key=key, Body=source.read())
+
+
 def test_results_are_the_same_with_none_some_or_all_columns_cached(process):
     types = {"price": pyarrow.decimal128(12, 2), "kind": pyarrow.string(), "tags": pyarrow.list_(pyarrow.int32())}
     name, table = create(process, n=pyarrow.int64(), **types, padding=pyarrow.binary())
@@ -86,11 +92,18 @@ def test_a_new_file_with_the_path_and_size_of_a_removed_one_has_its_own_rows(pro
     raw.commit(table, old)
     assert [numbers(process, name) for _ in range(3)] == [[1, 4, 9]] * 3
     process.sql(f"DELETE FROM {name}", headers=NO_CACHE)
-    bucket, key = old.file_path.removeprefix("s3://").split("/", 1)
-    with table.io.new_input(new.file_path).open() as source:
-        process.node.endpoint.boto3().put_object(Bucket=bucket, Key=key, Body=source.read())
+    overwrite(process, table, old, new)
     raw.commit(table.refresh(), old)
     assert numbers(process, name) == [1, 5, 9]
+
+
+def test_cached_columns_are_not_mixed_with_those_of_an_overwritten_file(process):
+    name, table = create(process, n=pyarrow.int64(), m=pyarrow.int64())
+    old, new = (raw.data(table, [{"n": n, "m": n} for n in (1, middle, 9)], compression="none") for middle in (4, 5))
+    raw.commit(table, old)
+    assert bytes_read(process, f"SELECT sum(n) FROM {name}", 3)[-1] == 0
+    overwrite(process, table, old, new)
+    assert [process.sql(f"SELECT sum(n), sum(m) FROM {name}") for _ in range(3)] == [[[15, 15]]] * 3
 
 
 def test_single_scans_lookups_and_compaction_cache_nothing(process):

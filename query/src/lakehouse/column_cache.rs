@@ -20,6 +20,7 @@ use std::time::Duration;
 use foldhash::fast::FixedState;
 use nilas_base::{Clock, HashMap, Monotonic};
 
+use super::TableName;
 use super::cache::{CacheStatistics, Counters, ENTRY_OVERHEAD_BYTES, FileKey};
 use crate::memory;
 
@@ -38,6 +39,8 @@ pub(crate) struct FileIdentity {
     pub(super) footer: FileKey,
     /// The snapshot ID and sequence number, which tell it from a later file of the same path and size.
     pub(super) added_by: (Option<i64>, Option<i64>),
+    /// The ETag of the footer, and of the responses from which the chunks were decoded.
+    pub(super) etag: String,
 }
 
 /// One top-level column of one row group, in batches of one size.
@@ -175,6 +178,14 @@ impl ColumnCache {
                 }
                 state.evict(&key);
             }
+        });
+    }
+
+    pub(super) fn evict_table(&self, table: &TableName) {
+        self.locked(|state| {
+            let keys = state.entries.keys().filter(|key| *key.file.footer.table == *table);
+            let keys: Vec<ChunkKey> = keys.cloned().collect();
+            keys.iter().for_each(|key| state.evict(key));
         });
     }
 

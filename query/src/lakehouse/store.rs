@@ -29,6 +29,8 @@ const DELETES_IN_FLIGHT_MAX: usize = 16;
 /// Ends the message for a missing file, which stays recognisable when other errors quote it.
 const MISSING_FILE: &str =
     "does not exist; if its snapshot has just expired, run the statement again";
+const OVERWRITTEN_FILE: &str =
+    "was overwritten after its columns were cached; run the statement again";
 
 /// The node that serves the files.
 pub(super) struct Node {
@@ -100,6 +102,17 @@ impl TableStore {
             return Err(too_short(path));
         }
         Ok(bytes)
+    }
+
+    /// As much of the range as the file has, and the file's ETag, which is empty if the node sends none.
+    pub(super) async fn read_tagged(
+        &self,
+        path: &Path,
+        range: Range<u64>,
+    ) -> object_store::Result<(Bytes, String)> {
+        let response = self.get_opts(path, GetOptions::new().with_range(Some(range))).await?;
+        let etag = response.meta.e_tag.clone().unwrap_or_default();
+        Ok((response.bytes().await?, etag))
     }
 
     /// The index of the key for a path, and the path's bucket and key.
@@ -228,13 +241,23 @@ pub fn is_missing_file(error: &QueryError) -> bool {
     error.kind == ErrorKind::Internal && error.message.contains(MISSING_FILE)
 }
 
+/// Whether a read may succeed once outdated entries have left the caches.
+pub fn is_stale_read(error: &QueryError) -> bool {
+    is_missing_file(error)
+        || (error.kind == ErrorKind::Unavailable && error.message.contains(OVERWRITTEN_FILE))
+}
+
+pub(super) fn overwritten(path: &Path) -> QueryError {
+    ErrorKind::Unavailable.error(format!("the file {path} {OVERWRITTEN_FILE}"))
+}
+
 pub(super) fn not_served(location: &str) -> QueryError {
     ErrorKind::Unsupported.error(format!(
         "the location {location} is not in a bucket that the node serves; check buckets.allow"
     ))
 }
 
-fn too_short(path: &Path) -> QueryError {
+pub(super) fn too_short(path: &Path) -> QueryError {
     ErrorKind::Internal.error(format!("the file {path} is shorter than the table's metadata says"))
 }
 

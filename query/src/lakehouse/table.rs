@@ -21,13 +21,14 @@ use roaring::RoaringTreemap;
 use super::cache::{Content, FileCaches, FileKey};
 use super::column_cache::{ColumnCache, FileIdentity};
 use super::derived::DerivedCache;
+use super::footer::Footer;
 use super::manifest::ManifestList;
 use super::metadata::ParsedMetadata;
 use super::ownership::Ownership;
 use super::schema_history::FieldTypes;
-use super::store::TableStore;
+use super::store::{TableStore, overwritten};
 use super::{TableName, footer, manifest, metadata};
-use crate::error::Result;
+use crate::error::{QueryError, Result};
 
 /// The largest entry of the `file` cache.
 const CACHED_FILE_BYTES_MAX: usize = 8 << 20;
@@ -145,7 +146,11 @@ impl Table {
     }
 
     /// A data file's name in the column cache, unless that is off. Fails unless the caller may read the file.
-    pub(crate) fn file_identity(&self, entry: &ManifestEntry) -> Result<Option<Arc<FileIdentity>>> {
+    pub(crate) fn file_identity(
+        &self,
+        entry: &ManifestEntry,
+        etag: &str,
+    ) -> Result<Option<Arc<FileIdentity>>> {
         if !self.column_cache().is_enabled() {
             return Ok(None);
         }
@@ -153,6 +158,7 @@ impl Table {
         Ok(Some(Arc::new(FileIdentity {
             footer: self.files.key(&path, Content::Footer { length: entry.file_size_in_bytes() }),
             added_by: (entry.snapshot_id(), entry.sequence_number()),
+            etag: etag.to_owned(),
         })))
     }
 
@@ -220,10 +226,37 @@ impl Table {
 
     /// The footer and page indexes of a Parquet file whose manifest gives it `size` bytes.
     pub async fn footer(&self, location: &str, size: u64) -> Result<Arc<ParquetMetaData>> {
+        Ok(self.tagged_footer(location, size).await?.metadata.clone())
+    }
+
+    /// The same, with the file's ETag.
+    pub(crate) async fn tagged_footer(&self, location: &str, size: u64) -> Result<Arc<Footer>> {
         let path = self.own_path(location).await?;
         let key = self.files.key(&path, Content::Footer { length: size });
         let load = || footer::load(self.files.store.clone(), path.clone(), size);
         self.files.caches.footers.get(key, load).await
+    }
+
+    /// A range of a data file, and the file's ETag. It bypasses the caches.
+    pub(crate) async fn read_tagged(
+        &self,
+        path: &Path,
+        range: Range<u64>,
+    ) -> object_store::Result<(Bytes, String)> {
+        self.files.store.read_tagged(path, range).await
+    }
+
+    /// Drops the footer of a file that was overwritten. The next one has another ETag, and so finds no old columns.
+    pub(crate) async fn forget_footer(&self, path: &Path, size: u64) {
+        let key = self.files.key(path, Content::Footer { length: size });
+        self.files.caches.footers.remove(&key).await;
+    }
+
+    /// The error of a scan that has used cached columns of an overwritten file. All the table's columns are dropped,
+    /// so that the next attempt does not fail at another file.
+    pub(crate) fn reject_cached_columns(&self, path: &Path) -> QueryError {
+        self.column_cache().evict_table(&self.files.name);
+        overwritten(path)
     }
 
     /// The positions that `compare` finds in some files, which `digest` identifies. Unlike a load, it is not shared

@@ -132,7 +132,8 @@ impl FileColumns {
     fn find(&self, group: usize, root: usize, may_fill: bool) -> Chunk {
         let Some(key) = self.key(group, root) else { return Chunk::Decoded };
         if let Some(batches) = self.cache().get(&key) {
-            return Chunk::Cached(batches);
+            let is_current = self.reader.overwrites.try_use_cache();
+            return if is_current { Chunk::Cached(batches) } else { Chunk::Decoded };
         }
         let fill = if may_fill { self.cache().begin_fill(key) } else { None };
         fill.map_or(Chunk::Decoded, |fill| Chunk::Filling(fill, Vec::new()))
@@ -213,6 +214,9 @@ impl GroupRows {
     }
 
     fn finish(&mut self, file: &FileColumns) {
+        if file.reader.overwrites.is_overwritten() {
+            return;
+        }
         let share = self.selected_rows as f32 / file.rows_in(self.group) as f32;
         for (chunk, &root) in self.chunks.drain(..).zip(&file.roots) {
             match (chunk, file.key(self.group, root)) {

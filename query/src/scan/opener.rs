@@ -27,6 +27,7 @@ use futures::stream::{self, BoxStream};
 use super::chunks::{FileColumns, GroupRows};
 use super::deletes::{Deletes, PendingDeletes};
 use super::mapping::FileMapping;
+use super::overwrites::OverwriteCheck;
 use super::packed::PACKED_ROWS_MAX;
 use super::packed_rows::{PackedExpr, PackedRows};
 use super::plan::{LiveFile, damaged};
@@ -43,6 +44,7 @@ pub(super) struct ScannedFile {
     /// Whether its byte ranges stand for shares of its rows, and not for whole row groups. That spreads a cached file
     /// evenly over the cores. The first range to be opened decides for all, so each row is read exactly once.
     pub is_divided: OnceLock<bool>,
+    pub overwrites: Arc<OverwriteCheck>,
 }
 
 /// Opens the files of one partition.
@@ -94,29 +96,22 @@ impl Opener {
         }
         let (storage, entry) = (&self.source.storage, &file.data.entry);
         storage.count(u64::from(part.range().0 == 0), 0);
-        let footer = storage.table.footer(entry.file_path(), entry.file_size_in_bytes()).await?;
-        // Row counts come from the manifest, so a file that differs would give inconsistent results.
-        let rows = footer.file_metadata().num_rows();
-        if u64::try_from(rows) != Ok(entry.record_count()) {
-            let reason =
-                format!("it has {rows} rows, but its manifest says {}", entry.record_count());
-            return Err(damaged(entry.file_path(), reason).into());
-        }
+        let (reader, etag) = self.reader(&file, &part).await?;
+        let footer = reader.footer.clone();
         let deletes = file.deletes.load(&file.data).await?;
         let mapping = storage.mapping(&file.data, &footer)?;
         let layout = self.layout(&file, &deletes, &mapping)?;
         let options = ArrowReaderOptions::new().with_schema(mapping.schema.clone());
         let mut columns = FileColumns {
-            reader: DataReader {
-                storage: storage.clone(),
-                path: part.path().clone(),
-                footer: footer.clone(),
-            },
+            reader,
             metadata: ArrowReaderMetadata::try_new(footer, options)?,
             roots: layout.roots,
             has_positions: layout.has_positions,
             batch_rows: self.source.batch_size.clamp(1, PACKED_ROWS_MAX),
-            cached_as: storage.table.file_identity(entry)?.filter(|_| self.source.uses_cache),
+            cached_as: storage
+                .table
+                .file_identity(entry, &etag)?
+                .filter(|_| self.source.uses_cache),
             is_divided: false,
             needs_authorisation: storage.table.has_vended_key(part.path()),
         };
@@ -135,7 +130,7 @@ impl Opener {
             let new = Pruner::new(predicate, &columns.metadata, part.path().as_ref(), metrics)?;
             plan = pruner.insert(new).prune(plan);
         }
-        self.row_filter.prepare(rows as usize);
+        self.row_filter.prepare(entry.record_count() as usize);
         let deletes = (!file.deletes.is_empty()).then_some(deletes);
         let outputs = layout.outputs;
         let open = OpenFile {
@@ -149,6 +144,33 @@ impl Opener {
             _file: file.clone(),
         };
         Ok(open.into_stream())
+    }
+
+    /// Loads the footer, and also returns its ETag.
+    async fn reader(
+        &self,
+        file: &ScannedFile,
+        part: &PartitionedFile,
+    ) -> Result<(DataReader, String)> {
+        let (storage, entry) = (&self.source.storage, &file.data.entry);
+        let stated_bytes = entry.file_size_in_bytes();
+        let footer = storage.table.tagged_footer(entry.file_path(), stated_bytes).await?;
+        // Row counts come from the manifest, so a file that differs would give inconsistent results.
+        let rows = footer.metadata.file_metadata().num_rows();
+        if u64::try_from(rows) != Ok(entry.record_count()) {
+            let reason =
+                format!("it has {rows} rows, but its manifest says {}", entry.record_count());
+            return Err(damaged(entry.file_path(), reason).into());
+        }
+        let reader = DataReader {
+            storage: storage.clone(),
+            path: part.path().clone(),
+            footer: footer.metadata.clone(),
+            stated_bytes,
+            overwrites: file.overwrites.clone(),
+        };
+        reader.check_etag(&footer.etag).await?;
+        Ok((reader, footer.etag.clone()))
     }
 
     /// Whether a dynamic filter excludes the file by its manifest entry, which saves its footer.

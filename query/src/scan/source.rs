@@ -64,7 +64,12 @@ pub(super) fn execution_plan(
         let mut file = PartitionedFile::new("", task.data.entry.file_size_in_bytes().max(1));
         file.object_meta.location = scan.table.path(task.data.entry.file_path())?;
         let group = index % groups.len();
-        let scanned = ScannedFile { data: task.data.clone(), deletes, is_divided: OnceLock::new() };
+        let scanned = ScannedFile {
+            data: task.data.clone(),
+            deletes,
+            is_divided: OnceLock::new(),
+            overwrites: Arc::default(),
+        };
         groups[group].push(file.with_extension(Arc::new(scanned)));
     }
 

@@ -22,10 +22,12 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use iceberg::spec::{DataContentType, DataFileFormat, MappedField, NestedFieldRef};
 use object_store::path::Path;
+use object_store::{OBJECT_STORE_COALESCE_DEFAULT, coalesce_ranges};
 
 use super::conversion::{Conversion, Member};
 use super::earlier_names::mapping_in;
 use super::mapping::{FileMapping, name_mapping};
+use super::overwrites::OverwriteCheck;
 use super::plan::{LiveFile, damaged};
 use crate::error::ErrorKind;
 use crate::lakehouse::Table;
@@ -157,6 +159,31 @@ pub(super) struct DataReader {
     pub storage: Arc<Storage>,
     pub path: Path,
     pub footer: Arc<ParquetMetaData>,
+    /// The file's size in its manifest.
+    pub stated_bytes: u64,
+    pub overwrites: Arc<OverwriteCheck>,
+}
+
+impl DataReader {
+    /// Fails if the scan has used cached columns, and has seen more than one ETag.
+    pub async fn check_etag(&self, etag: &str) -> ParquetResult<()> {
+        self.overwrites.record(etag);
+        if self.overwrites.is_overwritten() {
+            self.storage.table.forget_footer(&self.path, self.stated_bytes).boxed().await;
+            if self.overwrites.has_used_cache() {
+                let error = self.storage.table.reject_cached_columns(&self.path);
+                return Err(ParquetError::External(Box::new(error)));
+            }
+        }
+        Ok(())
+    }
+
+    async fn read(&self, range: Range<u64>) -> ParquetResult<Bytes> {
+        let response = self.storage.table.read_tagged(&self.path, range).await;
+        let (bytes, etag) = response.map_err(|error| ParquetError::External(Box::new(error)))?;
+        self.check_etag(&etag).await?;
+        Ok(bytes)
+    }
 }
 
 impl AsyncFileReader for DataReader {
@@ -169,8 +196,8 @@ impl AsyncFileReader for DataReader {
         ranges: Vec<Range<u64>>,
     ) -> BoxFuture<'_, ParquetResult<Vec<Bytes>>> {
         Box::pin(async move {
-            let parts = self.storage.table.store().get_ranges(&self.path, &ranges).await;
-            let parts = parts.map_err(|error| ParquetError::External(Box::new(error)))?;
+            let read = |range: Range<u64>| self.read(range);
+            let parts = coalesce_ranges(&ranges, read, OBJECT_STORE_COALESCE_DEFAULT).await?;
             self.storage.count(0, parts.iter().map(|part| part.len() as u64).sum());
             Ok(parts)
         })

@@ -7,20 +7,20 @@ use futures::future::BoxFuture;
 
 use super::Query;
 use crate::error::{QueryError, Result};
-use crate::lakehouse::is_missing_file;
+use crate::lakehouse::{is_missing_file, is_stale_read};
 
 /// Maintenance can expire the next snapshot too. A file that is missing after that is damage.
 const RETRIES_MAX: usize = 2;
 
 impl Query {
-    /// [`Query::run`] for a read, which is repeated on the current tables if one of its files is gone.
+    /// [`Query::run`] for a read, which is repeated on the current tables if one of its files is gone or overwritten.
     pub async fn read<'a, T>(
         &self,
         attempt: &(dyn Fn() -> BoxFuture<'a, Result<T>> + Sync),
     ) -> Result<T> {
         for _ in 0..RETRIES_MAX {
             match self.run(attempt()).await {
-                Err(error) if is_missing_file(&error) => {}
+                Err(error) if is_stale_read(&error) => {}
                 outcome => return outcome,
             }
         }

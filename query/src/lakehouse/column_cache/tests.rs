@@ -4,7 +4,6 @@
 use std::ops::Range;
 
 use super::*;
-use crate::lakehouse::TableName;
 use crate::lakehouse::cache::Content;
 
 const CHUNK_BYTES: usize = 1000;
@@ -17,7 +16,7 @@ fn key(group: usize) -> ChunkKey {
     let table = Arc::new(TableName { catalog: "c".into(), namespace: vec![], table: "t".into() });
     let content = Content::Footer { length: 1 };
     let footer = FileKey { table, uuid: uuid::Uuid::nil(), location: String::new(), content };
-    let file = Arc::new(FileIdentity { footer, added_by: (None, None) });
+    let file = Arc::new(FileIdentity { footer, added_by: (None, None), etag: String::new() });
     ChunkKey { file, group, column: 0, batch_rows: 1 }
 }
 
