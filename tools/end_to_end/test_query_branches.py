@@ -33,9 +33,9 @@ def head(table, name="main"):
     return table.load().refs()[name].snapshot_id
 
 
-def compact(table):
+def compact(table, process=None):
     body = {"namespace": [table.namespace], "is_idle": True}
-    return table.query.request("POST", f"/v1/tables/{table}/maintenance/compact", body).checked().json()["commits"]
+    return (process or table.query).request("POST", f"/v1/tables/{table}/maintenance/compact", body).checked().json()["commits"]
 
 
 def test_every_write_goes_to_the_branch_until_it_is_published(query):
@@ -94,6 +94,29 @@ def test_automatic_compaction_keeps_main_an_ancestor_of_the_branch(query):
     table.alter("FAST FORWARD TO audit")
     assert compact(table) == 1
     assert head(table, "audit") == head(table)
+
+
+def test_a_forgotten_branch_stops_holding_up_compaction(query, seaweed):
+    table = ChangedTable(query, "(id INT)")
+    for number in range(4):
+        table.insert(f"({number})")
+    table.alter("CREATE BRANCH audit")
+    [[_, forgotten]] = query.sql(f"INSERT INTO {branch(table)} VALUES (4)")
+
+    def backdate(_, forward):
+        status, headers, body = forward()
+        if b'"snapshots"' not in body:
+            return status, headers, body
+        document = json.loads(body)
+        [snapshot] = [it for it in document["metadata"]["snapshots"] if it["snapshot-id"] == int(forgotten)]
+        snapshot["timestamp-ms"] -= 4 * 86_400_000
+        return status, headers, json.dumps(document).encode()
+
+    with CatalogRelay(seaweed) as relay, query.start(catalog_url=relay.url) as relayed:
+        relay.intercept = backdate
+        assert compact(table, relayed) == 1
+    table.alter("FAST FORWARD TO audit")
+    assert ids(query, table) == [0, 1, 2, 3, 4]
 
 
 def test_a_fast_forward_passes_compaction_and_expiry_and_delta_continues(query):

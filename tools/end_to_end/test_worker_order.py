@@ -125,6 +125,20 @@ def test_a_failed_commit_stops_its_subscription_until_it_is_retried_or_skipped(l
     assert flow.settled() == [1, 3] and not lake.stopped(flow.name)
 
 
+def test_a_subscriber_gets_a_branch_when_it_is_published_also_past_a_compaction(lake, flow):
+    flow.deploy()
+    flow.insert(1)
+    lake.sql(f"ALTER TABLE {flow.source} CREATE BRANCH audit")
+    for published, new, is_compacted in [([1], [2], False), ([1, 2], [3, 4], True)]:
+        for id in new:
+            lake.sql(f'INSERT INTO shop."{flow.name}_in@audit" VALUES ({id})')
+        if is_compacted:
+            assert lake.sql(f"OPTIMIZE TABLE {flow.source}")[0][1]
+        assert flow.settled() == published
+        lake.sql(f"ALTER TABLE {flow.source} FAST FORWARD TO audit")
+    assert (flow.settled(), flow.resets()) == ([1, 2, 3, 4], 0)
+
+
 def test_a_subscriber_continues_after_an_undeploy_and_a_rename(lake, flow):
     flow.deploy()
     flow.change("pause")

@@ -48,6 +48,8 @@ struct FileCounts {
     data_files: u64,
     small_files: u64,
     is_due: bool,
+    /// Until when compaction waits for a branch.
+    waits_until_ms: Option<i64>,
 }
 
 struct Pass<'a> {
@@ -239,6 +241,9 @@ impl Pass<'_> {
         self.record.is_unsettled = files.is_due || !is_idle;
         if self.record.is_unsettled {
             self.record.make_due_by(if files.is_due { self.began_ms } else { quiet_from_ms });
+        }
+        if let Some(end_ms) = files.waits_until_ms {
+            self.record.make_due_by(end_ms);
         }
         if let Some(conflict) = conflict {
             self.record.problems.push(format!("compaction is starved by writers: {conflict}"));

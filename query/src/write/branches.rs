@@ -2,7 +2,7 @@
 //!
 //! Other engines fast-forward only to a descendant of the current snapshot, so a compaction of `main` would block them.
 //! Automatic compaction therefore waits while a branch is ahead of `main`, and takes along the branches that are level
-//! with it. The wait is harmless, since it ends with the next write to `main`. A compaction can still come between, by
+//! with it. The wait ends with the next write to `main`, or after some days. A compaction can also come between by
 //! a race or by `OPTIMIZE`. It changes no row, so our own fast-forward abandons it.
 
 use std::sync::Arc;
@@ -14,6 +14,10 @@ use nilas_base::HashSet;
 use super::alter::references::check_readable;
 use crate::error::Result;
 use crate::lakehouse::Table;
+use crate::service::Query;
+
+/// From a branch's first unpublished commit. A check may take a weekend, but the branch may also have been forgotten.
+const WAIT_MS_MAX: i64 = 3 * 86_400_000;
 
 /// The table on a branch that can be written.
 pub(super) async fn open(table: Arc<Table>, branch: Option<&str>) -> Result<Arc<Table>> {
@@ -53,11 +57,19 @@ pub(super) fn commits_ahead(
     ancestor_ids(metadata, head).position(|id| with_same_rows.contains(&id))
 }
 
-/// Whether a branch has commits on top of the current snapshot of `main`.
-pub(super) fn is_any_ahead(table: &Table) -> bool {
-    let main = table.metadata.current_snapshot_id();
-    others(table)
-        .any(|(_, head)| ancestor_ids(&table.metadata, head).skip(1).any(|id| Some(id) == main))
+/// The end of the wait for the branches that have commits on top of the current snapshot of `main`. It may be past.
+pub(super) fn wait_end_ms(table: &Table) -> Option<i64> {
+    let (metadata, main) = (&table.metadata, table.metadata.current_snapshot_id()?);
+    let first_commits = others(table).filter_map(|(_, head)| {
+        let mut commits = ancestor_ids(metadata, head).filter_map(|id| metadata.snapshot_by_id(id));
+        commits.find(|it| it.parent_snapshot_id() == Some(main))
+    });
+    first_commits.map(|it| it.timestamp_ms().saturating_add(WAIT_MS_MAX)).max()
+}
+
+/// The same, if automatic compaction still waits.
+pub(super) fn waits_until_ms(query: &Query, table: &Table) -> Option<i64> {
+    wait_end_ms(table).filter(|end_ms| *end_ms > query.service.clock.wall().0.cast_signed())
 }
 
 /// The other branches whose head is that of `main`.

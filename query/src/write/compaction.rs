@@ -46,6 +46,9 @@ pub(crate) struct FileCounts {
     pub manifests: u64,
     /// Whether [`compact_due`] has work, even if the table is not idle.
     pub is_due: bool,
+    /// Until when it leaves the table alone for the sake of a branch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waits_until_ms: Option<i64>,
 }
 
 /// What a compaction has rewritten.
@@ -99,13 +102,15 @@ pub(crate) async fn file_counts(query: &Query, table: &Table) -> Result<FileCoun
     let sizes = Sizes::of(query, table)?;
     let deletes: HashSet<_> =
         tasks.iter().flat_map(|task| &task.deletes).map(plan::identity).collect();
+    let waits_until_ms = branches::waits_until_ms(query, table);
     Ok(FileCounts {
         data_files: tasks.len() as u64,
         small_files: tasks.iter().filter(|task| sizes.is_small(bytes(task))).count() as u64,
         delete_files: deletes.len() as u64,
         data_bytes: tasks.iter().map(bytes).sum(),
         manifests: list.len() as u64,
-        is_due: !branches::is_any_ahead(table)
+        waits_until_ms,
+        is_due: waits_until_ms.is_none()
             && (plan::are_manifests_due(table, &list)
                 || !plan::due(table, &tasks, sizes, 0).is_empty()),
     })

@@ -19,7 +19,8 @@ pub(crate) async fn is_still_valid(
     removed: &Removal,
 ) -> Result<bool> {
     let is_automatic = matches!(removed.extent, Extent::Piece { is_automatic: true });
-    if !is_defined_alike(base, current) || is_automatic && branches::is_any_ahead(current) {
+    let must_wait = is_automatic && branches::wait_end_ms(current) > branches::wait_end_ms(base);
+    if !is_defined_alike(base, current) || must_wait {
         return Ok(false);
     }
     if base.head_id() == current.head_id() {
