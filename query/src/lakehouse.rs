@@ -7,6 +7,7 @@ mod cache;
 mod catalog;
 mod change;
 mod column_cache;
+mod create_only;
 mod creation;
 mod derived;
 mod footer;

@@ -83,9 +83,9 @@ impl NewFile {
         }
     }
 
-    /// Starts an upload in parts. The file appears only when that is completed.
+    /// Starts an upload in parts. The file appears only when that is completed, which fails if the key is taken.
     pub async fn start_upload(&self) -> Result<Box<dyn MultipartUpload>> {
-        let store = &self.bucket.store;
+        let store = self.bucket.store.create_only();
         Ok(store.put_multipart(&store.path(&self.bucket.url(&self.key))?).await?)
     }
 

@@ -16,12 +16,14 @@ use nilas_config::Mode;
 use nilas_http::Transport;
 use nilas_origin::SigningKey;
 use object_store::aws::AmazonS3;
+use object_store::client::HttpClient;
 use object_store::path::Path;
 use object_store::{
     CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, PutResult, UploadPart,
 };
 
+use super::create_only::CreateOnly;
 use crate::caller::NodeKey;
 use crate::error::{ErrorKind, QueryError, Result};
 
@@ -55,6 +57,7 @@ pub(super) struct TableStore {
     /// The first that covers a path is used.
     keys: Arc<[StorageKey]>,
     clients: Arc<Mutex<Clients>>,
+    is_create_only: bool,
 }
 
 /// By the index of the key, and the bucket.
@@ -62,7 +65,12 @@ type Clients = HashMap<(usize, String), AmazonS3>;
 
 impl TableStore {
     pub(super) fn new(node: Arc<Node>, keys: Vec<StorageKey>) -> TableStore {
-        TableStore { node, keys: keys.into(), clients: Arc::default() }
+        TableStore { node, keys: keys.into(), clients: Arc::default(), is_create_only: false }
+    }
+
+    /// The same store, whose multipart uploads replace no object.
+    pub(super) fn create_only(&self) -> TableStore {
+        TableStore { clients: Arc::default(), is_create_only: true, ..self.clone() }
     }
 
     /// The path of a location in table metadata.
@@ -154,6 +162,10 @@ impl TableStore {
             .with_disable_bulk_delete(true);
         if let Some(token) = session_token {
             builder = builder.with_token(token);
+        }
+        if self.is_create_only {
+            let transport = HttpClient::new(self.node.transport.clone());
+            builder = builder.with_http_connector(CreateOnly(transport));
         }
         let client = builder.build()?;
         clients.insert(slot, client.clone());

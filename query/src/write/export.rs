@@ -106,9 +106,12 @@ pub(crate) async fn export(
     let bytes = (sent_bytes + output.len()) as u64;
     match upload {
         Some(upload) => {
-            // The completion of an upload takes no condition in `object_store`.
+            // Not every origin enforces the condition of a completion.
             file.check_absent().await?;
-            upload.complete(output, reservation(query, MEMORY_PURPOSE)).await?;
+            if let Err(error) = upload.complete(output, reservation(query, MEMORY_PURPOSE)).await {
+                let taken = file.check_absent().await.err();
+                return Err(taken.filter(|it| it.kind == ErrorKind::Conflict).unwrap_or(error));
+            }
         }
         None => file.put(output).await?,
     }
