@@ -74,6 +74,7 @@ mod temporal;
 mod tokens;
 mod unnest_names;
 mod using;
+mod uuid_columns;
 mod vacuum;
 mod vector_search;
 mod views;
@@ -177,6 +178,7 @@ async fn plan_select(
     let planner = Planner::with_tables(query, parameters, &mut select, Changed::Nothing).await?;
     let plan = planner.query(select)?;
     planner.bare_names.check(&plan)?;
+    query.uuids.set_traced(uuid_columns::trace(&plan)?);
     Ok((planner, plan))
 }
 

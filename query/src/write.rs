@@ -65,7 +65,7 @@ pub use self::alter::{
 };
 pub(crate) use self::alter::{alter_table, rename_table};
 pub use self::cast::parse_uuids;
-pub use self::columns::{assign, cast};
+pub use self::columns::{assign, assign_to, cast, default_value};
 use self::commit::{Statement, Work};
 pub(crate) use self::compaction::{
     Compacted, FileCounts, compact_due, file_counts, is_automatic, optimize,

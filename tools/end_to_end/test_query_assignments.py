@@ -2,6 +2,10 @@
 
 import json
 
+from pyiceberg.schema import Schema
+from pyiceberg.table.update import AddSchemaUpdate, SetCurrentSchemaUpdate
+from pyiceberg.types import IntegerType, NestedField, StructType
+
 from lakehouse.query_definitions import ChangedTable, refusal
 
 KEY = "f79c3e09-677c-4bbd-a479-3f349cb785e7"
@@ -39,6 +43,21 @@ def test_every_write_stores_the_default_of_a_column_that_it_leaves_out(query):
     assert table.rows() == [(number, "new" if number < 10 else None) for number in range(13)]
 
 
+def test_every_write_stores_the_default_that_another_engine_gave_to_a_member(query):
+    members = StructType(NestedField(3, "a", IntegerType()), NestedField(4, "b", IntegerType(), initial_default=6, write_default=7))
+    table = f"{query.namespace()}.t"
+    created = query.catalog.create_table(table, Schema(NestedField(1, "id", IntegerType())), properties={"format-version": "3"})
+    schema = Schema(*created.schema().fields, NestedField(2, "s", members), schema_id=1)
+    query.catalog.commit_table(created, (), (AddSchemaUpdate(schema=schema), SetCurrentSchemaUpdate(schema_id=-1)))
+    query.sql(f"INSERT INTO {table} VALUES (0, {{'a': 0, 'b': NULL}}), (1, {{'a': 1}}), (2, NULL)")
+    query.sql(f"UPDATE {table} SET s = {{'a': id}} WHERE id = 2")
+    query.sql(f"MERGE INTO {table} t USING (SELECT 3 AS id, {{'a': 3}} AS s) n ON t.id = n.id WHEN NOT MATCHED THEN INSERT *")
+    query.sql(f"INSERT INTO {table} SELECT 4, {{'a': 4}}")
+    for text in ['{"id": 5, "s": {"a": 5}}\n', 'id,s\n6,"{""a"": 6}"\n']:
+        query.request("POST", f"/v1/ingest/{table}", text).checked()
+    assert query.sql(f"SELECT s FROM {table} ORDER BY id") == [[{"a": n, "b": 7 if n else None}] for n in range(7)]
+
+
 def test_old_rows_keep_the_default_with_which_their_column_was_added(query):
     table = ChangedTable(query, "(id INT, x DOUBLE, at TIMESTAMPTZ)", "(1, NULL, NULL)")
     table.refuses("ADD COLUMN n INT DEFAULT 7", 400, "'format-version' = 3")
@@ -70,8 +89,8 @@ def test_a_default_of_any_type_equals_the_inserted_value_and_is_shown(query):
 def test_sql_rounds_numbers_and_uploads_do_not(query):
     table = ChangedTable(query, "(id INT, total DECIMAL(4, 2), x REAL)", "(0.5, 19.99, 0.123456789012e0), (-2.5, '-1.005', 16777217)")
     query.sql(f"UPDATE {table} SET total = total * 1.1 WHERE id = 1")
-    query.sql(f"INSERT INTO {table} (id, total) SELECT 5.0 / 2, 0.3015 / 0.3 UNION ALL SELECT 4, 1e-300")
-    rows = [[-3, "-1.01", 16777216], [1, "21.99", 0.12345679], [3, "1.01", None], [4, "0.00", None]]
+    query.sql(f"INSERT INTO {table} (id, total) SELECT 2.5::DOUBLE, 0.3015 / 0.3 UNION ALL SELECT 3.5::DOUBLE, 1e-300")
+    rows = [[-3, "-1.01", 16777216], [1, "21.99", 0.12345679], [2, "1.01", None], [4, "0.00", None]]
     assert query.sql(f"SELECT * FROM {table} ORDER BY id") == rows
     for change in ["total = 99.995", "total = 'NaN'::DOUBLE", "total = ''", "total = 1e300", "id = 2147483647.5", "x = 1e300"]:
         assert "does not fit" in refusal(query.sql, f"UPDATE {table} SET {change}").message, change
@@ -108,3 +127,9 @@ def test_uuids_become_text_in_sql_and_on_request(query):
     table.alter("ADD COLUMN digest FIXED(16)")
     query.sql(f"UPDATE {table} SET digest = id")
     assert query.sql(f"SELECT id, digest FROM {table}", headers=AS_TEXT) == [[KEY, digits]]
+    for select in [
+        f"SELECT id AS digest, digest AS id FROM {table}",
+        f"WITH w AS MATERIALIZED (SELECT id AS a, digest AS b FROM {table}) SELECT first_value(a), b FROM w GROUP BY b",
+        f"SELECT (SELECT others[1] FROM {table}), digest FROM {table} UNION SELECT note::UUID, digest FROM {table}",
+    ]:
+        assert query.sql(select, headers=AS_TEXT) == [[KEY, digits]], select

@@ -82,11 +82,21 @@ def test_a_with_query_on_a_random_view_has_one_result(sql):
     assert sql("WITH w AS (SELECT r FROM nested) SELECT count(*) FROM w a JOIN w b USING (r)") == [[3]]
 
 
+def test_a_view_keeps_its_columns_when_its_table_gains_or_moves_one(sql):
+    sql("CREATE VIEW star AS SELECT DISTINCT * FROM t")
+    sql("CREATE VIEW pairs AS SELECT count(*) FROM t a NATURAL JOIN t b")
+    sql("ALTER TABLE t ADD COLUMN word VARCHAR FIRST")
+    sql("ALTER TABLE t ALTER COLUMN n FIRST")
+    sql("INSERT INTO t (id, n, word) VALUES (1, 10, 'a')")
+    assert sql("SELECT * FROM star ORDER BY id") == [[1, 10], [2, 20], [3, 30]]
+    assert sql("SELECT * FROM pairs") == [[6]]
+
+
 def test_each_use_checks_columns_and_cycles(sql):
     sql("CREATE VIEW star (a, b) AS SELECT * FROM t")
     sql("CREATE VIEW named AS SELECT n FROM t")
     for change, view, problem in [
-        ("ALTER COLUMN n FIRST", "star", "n in place of id"),
+        ("RENAME COLUMN id TO code", "star", "code in place of id"),
         ("ADD COLUMN word VARCHAR", "star", "3 columns instead of 2"),
         ("DROP COLUMN n", "named", "in the view"),
         ("RENAME COLUMN word TO n", "named", "varchar instead of bigint"),

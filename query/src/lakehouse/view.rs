@@ -19,6 +19,8 @@ use crate::error::{ErrorKind, Result};
 pub const DIALECT: &str = "nilas";
 /// In a version's summary: [`ViewDefinition::query_columns`] as a JSON array.
 const QUERY_COLUMNS: &str = "nilas.query-columns";
+/// The same for [`ViewDefinition::source_columns`].
+const SOURCE_COLUMNS: &str = "nilas.source-columns";
 
 /// A view as its catalog has it.
 pub struct StoredView {
@@ -45,6 +47,8 @@ pub struct ViewDefinition {
     pub schema: Schema,
     /// What the query calls these columns, if the view renames them.
     pub query_columns: Option<Vec<String>>,
+    /// The columns that each table, view or file in the query had when it was defined. Other engines store none.
+    pub source_columns: Vec<Vec<String>>,
     /// The view's properties, such as `comment`.
     pub properties: BTreeMap<String, String>,
 }
@@ -132,6 +136,7 @@ impl Metadata {
         let catalog = version.default_catalog.as_ref().filter(|it| !it.is_empty());
         let namespace = version.default_namespace.as_ref().filter(|it| !it.is_empty());
         let query_columns = version.summary[QUERY_COLUMNS].as_str();
+        let source_columns = version.summary[SOURCE_COLUMNS].as_str().unwrap_or_default();
         Ok(ViewDefinition {
             name: name.clone(),
             dialect,
@@ -143,6 +148,7 @@ impl Metadata {
             schema: serde_json::from_str(&schema.to_string())
                 .map_err(|error| format!("its schema is not supported ({error})"))?,
             query_columns: query_columns.and_then(|names| serde_json::from_str(names).ok()),
+            source_columns: serde_json::from_str(source_columns).unwrap_or_default(),
             properties: self.properties.clone().unwrap_or_default(),
         })
     }
@@ -177,6 +183,7 @@ impl ViewDefinition {
         if let Some(names) = &self.query_columns {
             version["summary"][QUERY_COLUMNS] = json!(names).to_string().into();
         }
+        version["summary"][SOURCE_COLUMNS] = json!(self.source_columns).to_string().into();
         version
     }
 }

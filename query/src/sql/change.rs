@@ -12,7 +12,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use iceberg::spec::NestedFieldRef;
 
-use super::insert::{Columns, assign, check_count};
+use super::insert::{Columns, check_count};
 use super::planner::{Planner, plan_error};
 use super::spelling::column_index;
 use super::{located, parse};
@@ -224,9 +224,9 @@ impl Change<'_> {
 
     /// For `INSERT *` and `UPDATE SET *`: the source's column of the same name for each of the target's.
     fn copied(&self, source: &DFSchema) -> Result<Vec<Expr>> {
-        let values = self.columns.fields.iter().map(|field| {
+        let values = self.columns.fields.iter().enumerate().map(|(target, field)| {
             let position = column_index(source.fields(), &Ident::with_quote('"', field.name()))?;
-            assign(column(source, position), field)
+            self.columns.assign(column(source, position), target)
         });
         values.collect()
     }

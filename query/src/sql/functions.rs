@@ -1,5 +1,6 @@
 //! Scalar functions that planning inserts into expressions. SQL cannot call them by name.
 
+use std::hash::{Hash, Hasher};
 use std::sync::{Arc, LazyLock};
 
 use datafusion::arrow::array::{ArrayRef, AsArray, Datum};
@@ -15,7 +16,9 @@ use datafusion::logical_expr::{
     Signature, Volatility,
 };
 use datafusion::physical_expr_common::datum::apply;
+use iceberg::spec::NestedFieldRef;
 
+use crate::scan::arrow_type;
 use crate::write;
 
 /// One of the functions.
@@ -29,8 +32,27 @@ pub enum Function {
     Inexact,
     /// A value as the type of a column, or an error if it does not fit.
     Assign(FieldRef),
+    /// The same for a column whose members can have defaults.
+    AssignNested(NestedColumn),
     /// A call that an expression planner replaces.
     Marker(&'static str),
+}
+
+/// A table's column that is a struct, list or map.
+#[derive(Debug, PartialEq, Eq)]
+pub struct NestedColumn(pub NestedFieldRef);
+
+impl Hash for NestedColumn {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.0.id.hash(state);
+    }
+}
+
+impl NestedColumn {
+    /// A constant as the type of this column.
+    pub fn assign(&self, value: &ScalarValue) -> crate::error::Result<ScalarValue> {
+        Ok(ScalarValue::try_from_array(&write::assign_to(&value.to_array()?, &self.0)?, 0)?)
+    }
 }
 
 impl Function {
@@ -70,7 +92,7 @@ impl ScalarUDFImpl for Function {
             Self::Checked(_) => "multiply",
             Self::Quotient => "divide",
             Self::Inexact => "inexact",
-            Self::Assign(_) => "assign",
+            Self::Assign(_) | Self::AssignNested(_) => "assign",
             Self::Marker(name) => name,
         }
     }
@@ -97,6 +119,7 @@ impl ScalarUDFImpl for Function {
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
         match (self, types.first()) {
             (Self::Assign(column), _) => Ok(column.data_type().clone()),
+            (Self::AssignNested(column), _) => Ok(arrow_type(&column.0.field_type)?),
             (Self::Marker(name), _) => plan_err!("there is no function {name}"),
             (_, Some(first)) => Ok(first.clone()),
             (_, None) => internal_err!("{} has no argument", self.name()),
@@ -133,6 +156,12 @@ impl ScalarUDFImpl for Function {
             }
             (Self::Assign(column), [ColumnarValue::Array(values)]) => {
                 Ok(ColumnarValue::Array(write::assign(values, column.data_type(), column.name())?))
+            }
+            (Self::AssignNested(column), [ColumnarValue::Scalar(value)]) => {
+                Ok(ColumnarValue::Scalar(column.assign(value)?))
+            }
+            (Self::AssignNested(column), [ColumnarValue::Array(values)]) => {
+                Ok(ColumnarValue::Array(write::assign_to(values, &column.0)?))
             }
             _ => internal_err!("{} was called with {} arguments", self.name(), call.args.len()),
         }

@@ -3,14 +3,15 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
+use datafusion::arrow::datatypes::{DataType, Field, Fields, Schema};
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::expr::Placeholder;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Values, lit};
 use datafusion::sql::sqlparser::ast::{self, Ident, ObjectName, SetExpr, Spanned};
 use datafusion::sql::sqlparser::tokenizer::Span;
+use iceberg::spec::NestedFieldRef;
 
-use super::functions::{Function, assign_value};
+use super::functions::{Function, NestedColumn, assign_value};
 use super::labels::Labels;
 use super::located;
 use super::overwrite::Constant;
@@ -20,6 +21,7 @@ use crate::error::{ErrorKind, Result};
 use crate::lakehouse::Table;
 use crate::scan::arrow_schema;
 use crate::text::uuids::UUID;
+use crate::write::default_value;
 
 /// Which columns get the values of an `INSERT`.
 pub enum Filled {
@@ -79,7 +81,7 @@ impl<'a> Columns<'a> {
         value: ast::Expr,
         schema: &DFSchema,
     ) -> Result<Expr> {
-        let (column, span) = (&self.fields[position], value.span());
+        let span = value.span();
         let planned = match value {
             ast::Expr::Identifier(word)
                 if word.quote_style.is_none() && word.value.eq_ignore_ascii_case("default") =>
@@ -88,30 +90,39 @@ impl<'a> Columns<'a> {
             }
             value => planner.expression(value, schema),
         };
-        planned.and_then(|value| assign(value, column)).map_err(|error| located(error, span))
+        planned.and_then(|value| self.assign(value, position)).map_err(|error| located(error, span))
     }
 
     /// The default of each column, or null.
     pub fn defaults(&self) -> Result<Vec<Expr>> {
-        let fields = self.fields.iter().enumerate();
-        fields.map(|(position, field)| assign(self.default(position)?, field)).collect()
+        (0..self.fields.len())
+            .map(|position| self.assign(self.default(position)?, position))
+            .collect()
+    }
+
+    /// `value` as the type of a column. A constant is converted at once, so that its error has a position.
+    pub fn assign(&self, value: Expr, position: usize) -> Result<Expr> {
+        let column = &self.fields[position];
+        let nested =
+            column.data_type().is_nested().then(|| NestedColumn(self.definition(position)));
+        Ok(match (value, nested) {
+            (Expr::Literal(value, _), Some(nested)) => lit(nested.assign(&value)?),
+            (Expr::Literal(value, _), None) => lit(assign_value(&value, column)?),
+            (Expr::Placeholder(Placeholder { id, field: None }), _) => {
+                Expr::Placeholder(Placeholder::new_with_field(id, Some(Arc::clone(column))))
+            }
+            (value, Some(nested)) => Function::AssignNested(nested).call(vec![value]),
+            (value, None) => Function::Assign(Arc::clone(column)).call(vec![value]),
+        })
     }
 
     fn default(&self, position: usize) -> Result<Expr> {
-        let column = &self.table.metadata.current_schema().as_struct().fields()[position];
-        Ok(lit(crate::scan::literal_value(column.write_default.as_ref(), &column.field_type)?))
+        Ok(lit(ScalarValue::try_from_array(&default_value(&self.definition(position))?, 0)?))
     }
-}
 
-/// `value` as the type of `column`. A constant is converted at once, so that its error has a position.
-pub fn assign(value: Expr, column: &FieldRef) -> Result<Expr> {
-    Ok(match value {
-        Expr::Literal(value, _) => lit(assign_value(&value, column)?),
-        Expr::Placeholder(Placeholder { id, field: None }) => {
-            Expr::Placeholder(Placeholder::new_with_field(id, Some(Arc::clone(column))))
-        }
-        value => Function::Assign(Arc::clone(column)).call(vec![value]),
-    })
+    fn definition(&self, position: usize) -> NestedFieldRef {
+        Arc::clone(&self.table.metadata.current_schema().as_struct().fields()[position])
+    }
 }
 
 /// Fails unless there is one value for each column.
@@ -184,14 +195,14 @@ fn assign_all(
     for (given, &position) in rows.schema().iter().zip(positions) {
         let (mut value, field) = (Expr::Column(given.into()), &columns.fields[position]);
         if is_rounded(field.data_type()) || *given.1.data_type() == UUID {
-            value = assign(value, field)?;
+            value = columns.assign(value, position)?;
         }
         values.push(value.alias(field.name()));
     }
     Ok(LogicalPlanBuilder::from(rows).project(values)?.build()?)
 }
 
-/// A struct is left to the writer, which knows the defaults of its members.
+/// A struct is left to the writer, which converts its members exactly.
 fn is_rounded(data_type: &DataType) -> bool {
     match data_type {
         DataType::List(element) => is_rounded(element.data_type()),

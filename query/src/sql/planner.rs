@@ -196,7 +196,7 @@ impl Planner {
             files::take_calls(node, Constants { evaluate, is_bound }, providers.len())?
         };
         providers.extend(Box::pin(files::providers(query, file_calls)).await?);
-        providers.iter_mut().for_each(|(name, _)| sources.mark_scan(name));
+        sources.adapt_to_view(&mut providers)?;
         let mut columns: Vec<_> =
             providers.iter().map(|(_, provider)| provider.schema().fields().clone()).collect();
         if let Changed::Appended(table, _) = changed {

@@ -52,7 +52,7 @@ pub fn provider<'a>(
             Changed::Rows(table, reads) => Changed::Appended(table, reads),
             other => other,
         };
-        sources.enter(&view.name, &view.defaults)?;
+        sources.enter(&view.name, &view.defaults, view.source_columns.clone())?;
         let (plan, columns) = plan(query, select, changed, sources).await.map_err(in_view)?;
         sources.leave();
         if let Some(change) = changed_columns(view, &columns) {
@@ -123,8 +123,7 @@ async fn plan(
     Ok((plan, select.labels.apply(analyzed.schema().as_arrow())))
 }
 
-/// How the columns of the query differ from the stored ones. Leaving out a new column would not undo its effect on
-/// `SELECT DISTINCT *`, so that counts too.
+/// How the columns of the query differ from the stored ones.
 fn changed_columns(view: &ViewDefinition, found: &Schema) -> Option<String> {
     let (stored, found) = (view.schema.as_struct().fields(), found.fields());
     if stored.len() != found.len() {

@@ -1,7 +1,8 @@
 //! Tells UUIDs from other values of 16 bytes, and writes them as text.
 //!
 //! Within a plan both are plain bytes, because Arrow's mark for a UUID is lost in most expressions. So a result's values
-//! of this width are UUIDs, unless the statement also reads a `FIXED(16)`. Then only the names of columns can decide.
+//! of this width are UUIDs, unless the statement also reads a `FIXED(16)`. Then the origin of each column decides,
+//! and its name where that is unclear.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -25,6 +26,7 @@ const EXTENSION: &str = "arrow.uuid";
 pub struct Sources {
     tables: Mutex<HashMap<Uuid, TableMetadataRef>>,
     files: Mutex<Vec<SchemaRef>>,
+    traced: Mutex<Vec<Option<bool>>>,
 }
 
 impl Sources {
@@ -36,6 +38,11 @@ impl Sources {
         self.files.lock().unwrap_or_else(PoisonError::into_inner).push(schema);
     }
 
+    /// Notes for each column of the result whether its values of 16 bytes are UUIDs, if the plan shows that.
+    pub fn set_traced(&self, columns: Vec<Option<bool>>) {
+        *self.traced.lock().unwrap_or_else(PoisonError::into_inner) = columns;
+    }
+
     /// The columns of a result, with Arrow's mark on each UUID.
     pub fn mark(&self, schema: &Schema) -> Schema {
         if schema.flattened_fields().iter().all(|field| *field.data_type() != UUID) {
@@ -43,13 +50,17 @@ impl Sources {
         }
         let names = self.names();
         let has_only_uuids = names.values().all(|is_uuid| *is_uuid);
-        edit_leaves(schema, &|field| {
-            if *field.data_type() == UUID
-                && (has_only_uuids || names.get(field.name()) == Some(&true))
-            {
-                field.metadata_mut().insert(EXTENSION_KEY.to_owned(), EXTENSION.to_owned());
-            }
-        })
+        let traced = self.traced.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let columns = schema.fields().iter().enumerate().map(|(index, column)| {
+            let known = traced.get(index).copied().flatten();
+            edited(column, &|field| {
+                let is_likely = has_only_uuids || names.get(field.name()) == Some(&true);
+                if *field.data_type() == UUID && known.unwrap_or(is_likely) {
+                    field.metadata_mut().insert(EXTENSION_KEY.to_owned(), EXTENSION.to_owned());
+                }
+            })
+        });
+        Schema::new(columns.collect::<Fields>())
     }
 
     /// For each name of fields of 16 bytes, whether they are all UUIDs.

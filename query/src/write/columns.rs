@@ -19,7 +19,7 @@ use super::cast::{Misfit, cast_exactly};
 use super::rounding::cast_rounding;
 use super::{arrow58, schema};
 use crate::error::{ErrorKind, QueryError, Result};
-use crate::scan::literal_value;
+use crate::scan::{arrow_type, literal_value};
 
 /// How much of a refused value an error message quotes.
 const QUOTED_CHARACTERS_MAX: usize = 100;
@@ -32,6 +32,21 @@ pub fn cast(array: &ArrayRef, to: &DataType, column: &str) -> Result<ArrayRef> {
 /// The same for values that SQL assigns, whose numbers are rounded.
 pub fn assign(array: &ArrayRef, to: &DataType, column: &str) -> Result<ArrayRef> {
     convert(array, to, column, cast_rounding)
+}
+
+/// [`assign`] for a table's column. The members that its structs lack get their defaults.
+pub fn assign_to(array: &ArrayRef, column: &NestedFieldRef) -> Result<ArrayRef> {
+    let to = arrow_type(&column.field_type)?;
+    if *array.data_type() == to {
+        return Ok(array.clone());
+    }
+    let table = Arc::new(Schema::builder().with_fields([Arc::clone(column)]).build()?);
+    Columns { table, rows_before: None, cast: cast_rounding }.values(array, column, &to)
+}
+
+/// The one value that a column gets if a write leaves it out.
+pub fn default_value(column: &NestedFieldRef) -> Result<ArrayRef> {
+    assign_to(&default(column, 1)?, column)
 }
 
 /// Converts values that are not nested.

@@ -10,7 +10,7 @@ use datafusion::arrow::datatypes::{DataType, Float32Type, Float64Type};
 use super::cast::{Misfit, cast_exactly, lost, refuse};
 use crate::text::uuids::{self, UUID};
 
-/// Like [`cast_exactly`], but rounds numbers. In a decimal or an integer, halves go away from zero.
+/// Like [`cast_exactly`], but rounds numbers. Halves go away from zero, but from a float to the even integer.
 pub fn cast_rounding(source: &ArrayRef, to: &DataType) -> Result<ArrayRef, Misfit> {
     let rounded: ArrayRef = match (source.data_type(), to) {
         (from, _) if from == to => source.clone(),
@@ -26,7 +26,9 @@ pub fn cast_rounding(source: &ArrayRef, to: &DataType) -> Result<ArrayRef, Misfi
         }
         (from, _) if from.is_floating() && to.is_integer() => {
             let doubles = cast(source, &DataType::Float64)?;
-            Arc::new(doubles.as_primitive::<Float64Type>().unary::<_, Float64Type>(f64::round))
+            Arc::new(
+                doubles.as_primitive::<Float64Type>().unary::<_, Float64Type>(f64::round_ties_even),
+            )
         }
         (from, _) if from.is_integer() && to.is_floating() => cast(source, to)?,
         (DataType::Float64, DataType::Float32) => {

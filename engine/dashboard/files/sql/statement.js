@@ -19,7 +19,12 @@ export const newIdempotencyKey = () => crypto.getRandomValues(new Uint32Array(4)
  */
 export async function execute(sql, params, signal) {
   // A browser repeats a request by itself if a connection that it reused closes without a response.
-  const headers = { "content-type": "application/json", "cache-control": "no-cache", "idempotency-key": newIdempotencyKey() };
+  const headers = {
+    accept: "application/json; uuids=text",
+    "content-type": "application/json",
+    "cache-control": "no-cache",
+    "idempotency-key": newIdempotencyKey(),
+  };
   return readResult(await request("v1/query", { method: "POST", headers, body: JSON.stringify({ sql, params }), signal }));
 }
 

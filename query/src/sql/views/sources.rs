@@ -4,6 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use datafusion::catalog::TableProvider;
+use datafusion::common::TableReference;
+use datafusion::datasource::{ViewTable, provider_as_source};
+use datafusion::logical_expr::{LogicalPlanBuilder, ident};
 use futures::future::try_join_all;
 
 use crate::error::{ErrorKind, Result};
@@ -38,6 +42,8 @@ struct ViewUse {
     name: TableName,
     defaults: NameDefaults,
     number: usize,
+    /// See [`ViewDefinition::source_columns`].
+    source_columns: Vec<Vec<String>>,
 }
 
 impl Sources {
@@ -104,14 +110,43 @@ impl Sources {
         }
     }
 
-    /// DataFusion takes scans with the same name for the same rows, and each text numbers its scans from 1.
-    pub fn mark_scan(&self, name: &mut TableName) {
-        if let Some(view) = self.open.last() {
+    /// Shows a view its sources with the columns that they had when it was defined, or notes those of a new view.
+    /// Leaving a new column out of the result would not undo its effect on `DISTINCT *`, `UNION` or `NATURAL JOIN`.
+    pub fn adapt_to_view(
+        &mut self,
+        providers: &mut [(TableName, Arc<dyn TableProvider>)],
+    ) -> Result<()> {
+        let Some(view) = self.open.last_mut() else { return Ok(()) };
+        for (index, (name, provider)) in providers.iter_mut().enumerate() {
+            // DataFusion takes scans with the same name for the same rows, and each text numbers its scans from 1.
             name.table += &format!(" in view {}", view.number);
+            let current: Vec<String> =
+                provider.schema().fields().iter().map(|it| it.name().clone()).collect();
+            let Some(stored) = view.source_columns.get(index) else {
+                view.source_columns.push(current);
+                continue;
+            };
+            // If a column is missing, one that seems new may be the same under another name.
+            if *stored != current && stored.iter().all(|it| current.contains(it)) {
+                let scanned = TableReference::bare(format!("{name} #{}", index + 1));
+                let scan = LogicalPlanBuilder::scan(
+                    scanned,
+                    provider_as_source(Arc::clone(provider)),
+                    None,
+                )?;
+                let plan = scan.project(stored.iter().map(ident))?.build()?;
+                *provider = Arc::new(ViewTable::new(plan, None));
+            }
         }
+        Ok(())
     }
 
-    pub(super) fn enter(&mut self, name: &TableName, defaults: &NameDefaults) -> Result<()> {
+    pub(super) fn enter(
+        &mut self,
+        name: &TableName,
+        defaults: &NameDefaults,
+        source_columns: Vec<Vec<String>>,
+    ) -> Result<()> {
         self.uses += 1;
         if self.open.len() >= DEPTH_MAX || self.uses > USES_MAX {
             return Err(ErrorKind::InvalidSql.error(format!(
@@ -123,12 +158,14 @@ impl Sources {
             name: name.clone(),
             defaults: defaults.clone(),
             number: self.uses,
+            source_columns,
         });
         Ok(())
     }
 
-    pub(super) fn leave(&mut self) {
-        self.open.pop();
+    /// Returns the view's [`ViewDefinition::source_columns`].
+    pub(super) fn leave(&mut self) -> Vec<Vec<String>> {
+        self.open.pop().map(|view| view.source_columns).unwrap_or_default()
     }
 }
 

@@ -14,7 +14,7 @@ use crate::lakehouse::{DIALECT, NameDefaults, ViewDefinition};
 use crate::service::Query;
 use crate::sql::planner::Changed;
 use crate::sql::show_create::{lines, quoted, string};
-use crate::sql::{alter, names};
+use crate::sql::{alter, names, uuid_columns};
 use crate::write;
 
 /// Carries out the statement.
@@ -66,9 +66,11 @@ async fn define(query: &Arc<Query>, statement: &CreateView) -> Result<ViewDefini
     defaults.schema.get_or_insert_with(|| name.namespace.join("."));
     query.read_current_snapshots();
     let mut sources = Sources::new(query);
-    sources.enter(&name, &defaults)?;
-    let (_, columns) =
+    sources.enter(&name, &defaults, Vec::new())?;
+    let (rows, columns) =
         plan(query, statement.select.clone(), Changed::Nothing, &mut sources).await?;
+    query.uuids.set_traced(uuid_columns::trace(&rows)?);
+    let columns = query.uuids.mark(&columns);
     let query_columns = columns.fields().iter().map(|field| field.name().clone()).collect();
     Ok(ViewDefinition {
         name,
@@ -77,6 +79,7 @@ async fn define(query: &Arc<Query>, statement: &CreateView) -> Result<ViewDefini
         defaults,
         schema: schema(columns.fields(), &statement.columns)?,
         query_columns: (!statement.columns.is_empty()).then_some(query_columns),
+        source_columns: sources.leave(),
         properties: statement.properties.clone(),
     })
 }
