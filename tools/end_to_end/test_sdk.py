@@ -160,11 +160,14 @@ def test_nested_types_are_converted_at_every_depth(client):
     assert list(row.values()) == [value for _, value in expressions]
 
 
+def test_python_rows_number_repeated_names(client):
+    assert client.sql("SELECT 1 AS x, 2 AS x, 3 AS x_2, 4 AS x") == [{"x": 1, "x_3": 2, "x_2": 3, "x_4": 4}]
+
+
 def test_python_mistakes_are_explained(client):
     for call, kind, phrase in [
         (lambda: client.sql("SELECT * FROM shop.absent"), nilas.NilasError, "absent"),
         (lambda: client.sql("SELECT $1", "a"), TypeError, "must be a list"),
-        (lambda: client.sql("SELECT a.x, b.x FROM (SELECT 1 x) a, (SELECT 2 x) b"), ValueError, "rename one"),
         (lambda: client.table("shop.absent").append([(1, 2)]), TypeError, "must be a dictionary"),
         (lambda: client.queue("absent").send({"id": 1}), TypeError, "list of messages"),
     ]:

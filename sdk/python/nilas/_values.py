@@ -26,12 +26,15 @@ _FIELD = rf"(?s)(.*?) (?=array<|map<|struct<|{_SCALAR})"
 
 
 def decode(result: dict[str, Any]) -> list[Row]:
-    """The rows of a result, as dictionaries."""
+    """The rows of a result, as dictionaries. A second column `id` becomes `id_2`, or the next such name that is free."""
+    written = {column["name"] for column in result["columns"]}
     columns: dict[str, Convert] = {}
     for column in result["columns"]:
-        if column["name"] in columns:
-            raise ValueError(f"the result has two columns called {column['name']}; rename one with AS")
-        columns[column["name"]] = _parse(column["type"])[0]
+        name, number = column["name"], 1
+        while name in columns or (number > 1 and name in written):
+            number += 1
+            name = f"{column['name']}_{number}"
+        columns[name] = _parse(column["type"])[0]
     return [{name: _apply(convert, value) for (name, convert), value in zip(columns.items(), row)} for row in result["rows"]]
 
 

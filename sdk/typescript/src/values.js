@@ -22,14 +22,18 @@ const CONVERSIONS = {
 };
 
 /**
- * The rows of a result, as objects.
+ * The rows of a result, as objects. A second column `id` becomes `id_2`, or the next such name that is free.
  * @param {Result} result
  * @returns {Row[]}
  */
 export function decode({ columns, rows }) {
   const names = columns.map((column) => column.name);
-  const repeated = names.find((name, index) => names.indexOf(name) !== index);
-  if (repeated !== undefined) throw new Error(`the result has two columns called ${repeated}; rename one with AS`);
+  names.forEach((name, index) => {
+    if (names.indexOf(name) === index) return;
+    let number = 2;
+    while (names.includes(`${name}_${number}`)) number += 1;
+    names[index] = `${name}_${number}`;
+  });
   const conversions = columns.map((column) => parseType(column.type)[0]);
   return rows.map((row) => Object.fromEntries(row.map((value, index) => [names[index], apply(conversions[index], value)])));
 }
