@@ -4,6 +4,7 @@
 //! `planner` (to a logical plan), then `decorrelate`, `conversions`, `duplicates`, `comparisons`,
 //! `overflow`, `frames`, `optimize` and `run` (to rows).
 
+mod aliases;
 mod alter;
 mod ambiguity;
 mod buckets;
@@ -60,6 +61,7 @@ mod refusals;
 mod relations;
 mod restate;
 mod rewrite;
+mod row_counts;
 mod run;
 mod select_items;
 mod selects;
@@ -72,6 +74,7 @@ mod sum;
 mod templates;
 mod temporal;
 mod tokens;
+mod typed_aliases;
 mod unnest_names;
 mod using;
 mod uuid_columns;

@@ -29,6 +29,8 @@ SAME_AS_DUCKDB = {
         f"SELECT n, sum(total) FROM (SELECT * FROM {TOTALS} UNION ALL SELECT 1, 'z', 9) GROUP BY n",
         "SELECT DISTINCT CASE WHEN n <> coalesce(CAST(id AS INT), 2) THEN n ELSE 1 END FROM t",
         "SELECT DISTINCT ON (1) n FROM t",
+        "SELECT DISTINCT ON (2) * FROM t ORDER BY 2, id",
+        "SELECT * FROM u GROUP BY 1, ROLLUP (id)",
     ],
     "calls": [
         "SELECT any_value(s ORDER BY n DESC, id DESC), any_value(s ORDER BY id) FROM t",
@@ -60,6 +62,10 @@ SAME_AS_DUCKDB = {
         "SELECT DISTINCT t.id, u.id FROM t, u ORDER BY u.id DESC, t.id LIMIT 2",
         "SELECT t.id, u.id, count(*) FROM t, u GROUP BY t.id, u.id ORDER BY -u.id, t.id LIMIT 2",
         "SELECT a, * FROM (SELECT 1 AS a, 2 AS a) v",
+        "SELECT -t.id AS id FROM t ORDER BY t.id LIMIT 2",
+        "SELECT -t.id AS n FROM t ORDER BY t.n + 1, n LIMIT 1",
+        "SELECT s, sum(id) AS id FROM t GROUP BY s HAVING id > 2 AND min(id) < 3",
+        "SELECT count(*) AS n FROM t GROUP BY n HAVING n = 1",
     ],
     "using": [
         *(f"SELECT *, id, t.id, u.* FROM t {kind} JOIN u USING (id)" for kind in ["INNER", "LEFT", "RIGHT", "FULL"]),
@@ -71,14 +77,31 @@ SAME_AS_DUCKDB = {
         "SELECT id, (SELECT max(u.id) FROM u), (SELECT count(*) FROM t v WHERE v.n = u.id) FROM t FULL JOIN u USING (id)",
         "SELECT k, b.k FROM t, unnest([n]) a(k) JOIN (SELECT 1 AS k) b USING (k)",
         "SELECT * FROM (t FULL JOIN u USING (id)) j",
+        "SELECT * FROM (SELECT id + 1 AS k, s FROM t) FULL JOIN (SELECT id + 1 AS k, m FROM u) USING (k)",
+        "SELECT t.s FROM t JOIN (SELECT id FROM t WHERE n = 1) USING (id)",
     ],
+}
+
+# Queries that DuckDB refuses or reads differently, and their rows.
+BEYOND_DUCKDB = {
+    "SELECT n + 1 AS n FROM t GROUP BY 1 HAVING n + 1 = 2": [[2]],
+    "SELECT count(t.*), count(*) FROM t LEFT JOIN u ON false": [[4, 4]],
+    "SELECT array_agg(DISTINCT n ORDER BY 1 DESC) FROM t WHERE id < 4": [[[2, 1]]],
+    "SELECT sum(n) IGNORE NULLS OVER (ORDER BY id) FROM t ORDER BY id": [[1], [2], [4], [4]],
+    "SELECT * FROM unnest([1]) v(k VARCHAR)": [["1"]],
+    "WITH w (k VARCHAR, j) AS (SELECT 1, 2) SELECT * FROM w": [["1", 2]],
+    "WITH RECURSIVE w (k INT) AS (SELECT 1 UNION ALL SELECT k + 1 FROM w WHERE k < 3) SELECT sum(k) FROM w": [[6]],
+    "WITH RECURSIVE w (k) AS (SELECT 1 UNION ALL SELECT k + 1 FROM w WHERE k < 9 ORDER BY 1 DESC LIMIT 2) SELECT sum(k) FROM w": [[17]],
+    "WITH RECURSIVE w AS (SELECT 1 k UNION BY NAME SELECT k + 1 k FROM w WHERE k < 3) SELECT sum(k) FROM w": [[6]],
+    "SELECT count(*) FROM t, LATERAL generate_series(start => 1, stop => 2)": [[8]],
+    "SELECT u.id, count(*) FROM t JOIN u USING (id) GROUP BY id ORDER BY 1": [[1, 1], [3, 1]],
 }
 
 # A query, and a part of its error.
 REFUSED = {
     "SELECT n, s FROM t GROUP BY n, s GROUPING SETS ((n), (s))": "GROUPING SETS",
     "SELECT n FROM t GROUP BY ROLLUP (n, 2)": "position",
-    "SELECT array_agg(s ORDER BY 1) FROM t": "position",
+    "SELECT array_agg(s ORDER BY 2) FROM t": "position",
     "SELECT nth_value(DISTINCT n, 2 ORDER BY n) FROM t": "DISTINCT",
     "SELECT approx_percentile_cont(DISTINCT n, 0.5) FROM t": "DISTINCT",
     "SELECT lag(DISTINCT n) OVER (ORDER BY id) FROM t": "DISTINCT",
@@ -92,10 +115,10 @@ REFUSED = {
     "SELECT * REPLACE (1 AS nothing) FROM t": "REPLACE",
     "SELECT u.* FROM t": "no table",
     "SELECT id AS a, n AS a FROM t ORDER BY a": "ambiguous",
-    "SELECT * FROM unnest([1]) v(k VARCHAR)": "CAST",
+    "SELECT * FROM t, LATERAL range(3) v(k VARCHAR)": "CAST",
     "SELECT * FROM t, LATERAL range(stop => 3, start => 1)": "named argument",
-    "WITH w (k VARCHAR) AS (SELECT 1) SELECT * FROM w": "CAST",
-    "WITH RECURSIVE w (k) AS (SELECT 1 UNION ALL SELECT k + 1 FROM w WHERE k < 9 LIMIT 2) SELECT * FROM w": "LIMIT",
+    "SELECT (SELECT count(t.*) FROM t RIGHT JOIN u ON false) FROM t": "name a column",
+    "WITH RECURSIVE w AS (SELECT 1 a, 2 b UNION BY NAME SELECT b, a FROM w) SELECT * FROM w": "BY NAME",
     "CREATE TABLE twice AS SELECT id, * FROM t": "two columns",
 }
 
@@ -128,6 +151,23 @@ def test_a_clause_that_would_have_no_effect_is_refused(query, namespace):
         if response.status != 400 or part not in response.json()["message"]:
             wrong.append(f"{text}: {response.status} {response.body[:150]}")
     assert not wrong, "\n".join(wrong)
+
+
+@pytest.mark.parametrize("text", BEYOND_DUCKDB)
+def test_clauses_of_other_engines_take_effect(query, namespace, text):
+    assert query.sql(text, schema=namespace) == BEYOND_DUCKDB[text]
+
+
+def test_a_write_reads_the_own_keys_of_its_joins(query, namespace):
+    joined = "t LEFT JOIN u USING (id)"
+    for text, rows in [
+        ("CREATE TABLE changed AS SELECT id AS k, n AS v FROM t WHERE id < 4", [[1, 1], [2, 1], [3, 2]]),
+        (f"UPDATE changed SET v = u.id FROM {joined} WHERE k = id", [[1, 1], [2, None], [3, 3]]),
+        (f"MERGE INTO changed USING ({joined}) ON k = u.id WHEN MATCHED AND u.id > 1 THEN UPDATE SET v = -u.id", [[1, 1], [2, None], [3, -3]]),
+        (f"DELETE FROM changed USING {joined} WHERE k = t.id AND u.id IS NULL", [[1, 1], [3, -3]]),
+    ]:
+        query.sql(text, schema=namespace)
+        assert query.sql("SELECT * FROM changed ORDER BY k", schema=namespace) == rows, text
 
 
 def test_a_union_keeps_its_limit_beside_recursive_queries(query):

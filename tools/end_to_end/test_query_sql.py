@@ -86,7 +86,9 @@ SAME_AS_DUCKDB = [
         for left, right in [("a.s, a.n FROM t a, t b", "s, 1.0 * n FROM t"), ("n FROM t", "1"), ("DISTINCT s FROM t", "s FROM t")]
     ),
     "SELECT count(*) FROM (SELECT a.s FROM t a, t b EXCEPT ALL SELECT s FROM t EXCEPT ALL SELECT 'a') WHERE s = 'a'",
+    "SELECT id FROM t WHERE EXISTS (SELECT s FROM t u WHERE u.id > t.id EXCEPT ALL SELECT 'a') ORDER BY id",
     # Other clauses and names.
+    "SELECT id FROM t WHERE id IN (SELECT u.id FROM t u WHERE u.s = t.s ORDER BY u.id DESC LIMIT 1) ORDER BY id",
     "SELECT DISTINCT CAST(d AS INT), CAST(id AS VARCHAR) AS v FROM t ORDER BY CAST(d AS INT), CAST(id AS VARCHAR)",
     "SELECT id FROM t WHERE EXISTS (SELECT 1 FROM t a, t b WHERE a.id = t.id AND b.id = a.id + 1) ORDER BY id",
     "SELECT id FROM (SELECT id FROM t ORDER BY id DESC) LIMIT 1",
@@ -120,7 +122,6 @@ REFUSED = {
     "SELECT * FROM t JOIN t u": "CROSS JOIN",
     "DELETE FROM t WHERE EXISTS (SELECT 1 FROM t a, t b WHERE id = 1)": "ambiguous",
     "SELECT t.id FROM t WHERE EXISTS (SELECT 1 FROM t a JOIN t b ON a.n = b.n WHERE id = t.id)": "ambiguous",
-    "SELECT id FROM t WHERE id IN (SELECT u.id FROM t u WHERE u.s = t.s LIMIT 1)": "rewrite it with a join",
     "SELECT lag(id, 1, 0.5) OVER (ORDER BY id) FROM t": "cast both",
     "SELECT lead(d, 1, 1e-3) OVER (ORDER BY id) FROM t": "cast both",
     "SELECT date_format(at_time, 'yyyy-MM') FROM t": "%Y-%m",

@@ -3,6 +3,7 @@
 
 use datafusion::common::{DFSchema, ScalarValue, not_impl_err};
 use datafusion::error::Result;
+use datafusion::logical_expr::expr::NullTreatment;
 use datafusion::logical_expr::planner::{RawAggregateExpr, RawWindowExpr};
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Expr, WindowFunctionDefinition, lit, when};
@@ -10,8 +11,6 @@ use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 
 /// The aggregates that count duplicates in spite of `DISTINCT`.
 const WITHOUT_DISTINCT: [&str; 2] = ["nth_value", "approx_percentile_cont"];
-/// The window functions that can skip nulls.
-const WITH_NULL_TREATMENT: [&str; 5] = ["lag", "lead", "first_value", "last_value", "nth_value"];
 
 /// Checks a call without `OVER`.
 pub fn aggregate(call: &RawAggregateExpr) -> Result<()> {
@@ -27,21 +26,17 @@ pub fn aggregate(call: &RawAggregateExpr) -> Result<()> {
 /// Checks a call with `OVER`.
 pub fn window(call: &mut RawWindowExpr) -> Result<()> {
     let name = call.func_def.name();
-    let (is_aggregate, treats_nulls) = match &call.func_def {
-        WindowFunctionDefinition::AggregateUDF(function) => {
-            (true, function.supports_null_handling_clause())
-        }
-        WindowFunctionDefinition::WindowUDF(_) => (false, WITH_NULL_TREATMENT.contains(&name)),
-    };
-    if call.distinct && (!is_aggregate || WITHOUT_DISTINCT.contains(&name)) {
+    let is_aggregate = matches!(call.func_def, WindowFunctionDefinition::AggregateUDF(_));
+    // Duplicates cannot change the first value.
+    if call.distinct && name != "first_value" && (!is_aggregate || WITHOUT_DISTINCT.contains(&name))
+    {
         return not_impl_err!(
             "DISTINCT is not supported in {name}; use SELECT DISTINCT in a subquery"
         );
     }
-    if call.null_treatment.is_some() && !treats_nulls {
-        return not_impl_err!(
-            "IGNORE NULLS or RESPECT NULLS is not supported for {name}; leave it out"
-        );
+    // The other functions apply the clause, or have the same result with and without it.
+    if name == "any_value" && call.null_treatment == Some(NullTreatment::RespectNulls) {
+        return not_impl_err!("RESPECT NULLS is not supported for any_value; use first_value");
     }
     if let ("lag" | "lead", [value, offset, ..]) = (name, &call.args[..]) {
         match constant(offset) {

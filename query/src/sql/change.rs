@@ -15,7 +15,7 @@ use iceberg::spec::NestedFieldRef;
 use super::insert::{Columns, check_count};
 use super::planner::{Planner, plan_error};
 use super::spelling::column_index;
-use super::{located, parse};
+use super::{located, parse, selects, using};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::Table;
 use crate::scan::{FILE_COLUMN, POSITION_COLUMN, lineage_fields};
@@ -54,7 +54,7 @@ pub fn plan(planner: &Planner, table: &Table, statement: Statement) -> Result<Lo
     let change = Change { planner, columns: Columns::of(table)?, lineage };
     match statement {
         Statement::Delete(delete) => change.delete(delete),
-        Statement::Update(update) => {
+        Statement::Update(mut update) => {
             let mut from = vec![update.table];
             if let Some(
                 UpdateTableFromKind::BeforeSet(more) | UpdateTableFromKind::AfterSet(more),
@@ -63,6 +63,7 @@ pub fn plan(planner: &Planner, table: &Table, statement: Statement) -> Result<Lo
                 from.extend(more);
             }
             let rows = change.rows(from, update.selection)?;
+            using::rename_own_keys(&mut update.assignments, rows.schema());
             let values = change.updated(update.assignments, rows.schema(), rows.schema())?;
             change.finish(rows, lit(true), values)
         }
@@ -100,7 +101,15 @@ fn extend(plan: LogicalPlan, value: Expr, name: &str) -> Result<LogicalPlanBuild
 
 impl Change<'_> {
     /// All columns of `FROM from WHERE selection`.
-    fn rows(&self, from: Vec<TableWithJoins>, selection: Option<ast::Expr>) -> Result<LogicalPlan> {
+    fn rows(
+        &self,
+        mut from: Vec<TableWithJoins>,
+        mut selection: Option<ast::Expr>,
+    ) -> Result<LogicalPlan> {
+        if using::has_merges(&from) {
+            from = selects::with_own_keys(from);
+            using::rename_own_keys(&mut selection, self.rows(from.clone(), None)?.schema());
+        }
         let (mut query, _) = parse::whole("SELECT 1", |parser| Ok(parser.parse_query()?))?;
         if let SetExpr::Select(select) = &mut *query.body {
             (select.from, select.selection) = (from, selection);
@@ -239,7 +248,9 @@ impl Change<'_> {
         let target = rows(&merge.table)?;
         let source = extend(rows(&merge.source)?, lit(true), SOURCE_COLUMN)?.build()?;
         let both = target.schema().join(source.schema())?;
-        let on = self.planner.expression((*merge.on).clone(), &both)?;
+        let mut on = (*merge.on).clone();
+        using::rename_own_keys(&mut on, &both);
+        let on = self.planner.expression(on, &both)?;
         let has = |kind| merge.clauses.iter().any(|clause| clause.clause_kind == kind);
         let keeps_source =
             has(MergeClauseKind::NotMatched) || has(MergeClauseKind::NotMatchedByTarget);
@@ -253,8 +264,9 @@ impl Change<'_> {
         joined.and_then(|plan| plan.build()).map_err(plan_error)
     }
 
-    fn merge(&self, merge: Merge) -> Result<LogicalPlan> {
+    fn merge(&self, mut merge: Merge) -> Result<LogicalPlan> {
         let joined = self.join(&merge)?;
+        using::rename_own_keys(&mut merge.clauses, joined.schema());
         let (both, count) = (Arc::clone(joined.schema()), self.columns.fields.len());
         let side = |positions: std::ops::Range<usize>| {
             let fields = both.iter().take(positions.end).skip(positions.start);

@@ -197,12 +197,7 @@ fn mark_input_columns(select: &Select, order_by: &mut OrderBy) {
 /// The structures of the computed grouping keys that have the name of a different sort key or earlier grouping key.
 fn colliding_keys(select: &Select, order_by: Option<&OrderBy>) -> Vec<String> {
     let GroupByExpr::Expressions(written, _) = &select.group_by else { return Vec::new() };
-    let keys = written.iter().flat_map(|key| match key {
-        ast::Expr::Rollup(sets) | ast::Expr::Cube(sets) | ast::Expr::GroupingSets(sets) => {
-            sets.iter().flatten().collect()
-        }
-        key => vec![key],
-    });
+    let keys = written.iter().flat_map(members);
     let is_computed = |key: &&ast::Expr| {
         !matches!(key, ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_))
     };
@@ -223,8 +218,18 @@ fn colliding_keys(select: &Select, order_by: Option<&OrderBy>) -> Vec<String> {
     colliding
 }
 
+/// The keys in one item of `GROUP BY`.
+pub fn members(item: &ast::Expr) -> Vec<&ast::Expr> {
+    match item {
+        ast::Expr::Rollup(sets) | ast::Expr::Cube(sets) | ast::Expr::GroupingSets(sets) => {
+            sets.iter().flatten().collect()
+        }
+        key => vec![key],
+    }
+}
+
 /// The select item that a grouping key names by its position or alias.
-fn selected<'a>(select: &'a Select, key: &ast::Expr) -> Option<&'a ast::Expr> {
+pub fn selected<'a>(select: &'a Select, key: &ast::Expr) -> Option<&'a ast::Expr> {
     let position = match key {
         ast::Expr::Identifier(name) => return aliased(select, name),
         ast::Expr::Value(value) => value.to_string().parse::<usize>().ok()?,
@@ -237,7 +242,7 @@ fn selected<'a>(select: &'a Select, key: &ast::Expr) -> Option<&'a ast::Expr> {
 }
 
 /// The text of `key` without what DataFusion leaves out of a name.
-fn name_of(key: &ast::Expr) -> String {
+pub fn name_of(key: &ast::Expr) -> String {
     let mut bare = key.clone();
     walk::edit_expressions(&mut bare, &mut |expr| {
         let null = || ast::Expr::value(Value::Null);

@@ -17,6 +17,17 @@ const LISTED_ITEMS_MAX: usize = 12;
 
 type Sets = Vec<Vec<Expr>>;
 
+/// Whether a key may be the position of a column of `*`, so that `selects` has to expand that first.
+pub fn needs_columns(select: &Select) -> bool {
+    let is_wildcard = |item: &SelectItem| {
+        matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..))
+    };
+    let has_keys = matches!(&select.group_by, GroupByExpr::Expressions(keys, _) if !keys.is_empty())
+        || matches!(&select.distinct, Some(Distinct::On(keys))
+            if keys.iter().any(|key| matches!(key, Expr::Value(_))));
+    has_keys && select.projection.iter().any(is_wildcard)
+}
+
 /// Rewrites one `SELECT`.
 pub fn restate(select: &mut Select) -> Result<()> {
     if let Some(Distinct::On(keys)) = &mut select.distinct {
@@ -115,8 +126,7 @@ fn resolve_position(key: &mut Expr, items: &[SelectItem]) -> Result<()> {
     });
     let index = digits.parse::<usize>().ok().and_then(|position| position.checked_sub(1));
     let Some(selected) = index.and_then(|index| known.nth(index)) else {
-        let message =
-            format!("{digits} is not the position of a select item before any *; name the column");
+        let message = format!("{digits} is not the position of a select item; name the column");
         return Err(located(ErrorKind::InvalidSql.error(message), key.span()));
     };
     *key = selected.clone();

@@ -34,10 +34,6 @@ pub fn query(query: &Query) -> Result<()> {
     refuse(
         query,
         &[
-            (
-                query.with.iter().flat_map(|with| &with.cte_tables).any(|it| has_types(&it.alias)),
-                TYPED,
-            ),
             (!query.locks.is_empty(), "locking with FOR UPDATE or FOR SHARE"),
             (query.for_clause.is_some(), "FOR XML, FOR JSON or FOR BROWSE"),
             (
@@ -114,13 +110,22 @@ pub fn table(table: &TableFactor) -> Result<()> {
             refuse(table, &[(sample.is_some(), SAMPLE), (is_typed(alias), TYPED)])
         }
         TableFactor::Function { with_ordinality, alias, args, .. } => {
-            let has_names = args.iter().any(|it| !matches!(it, FunctionArg::Unnamed(_)));
+            // DataFusion takes each argument by its position.
+            let is_misplaced = args.iter().enumerate().any(|(at, argument)| match argument {
+                FunctionArg::Named { name, .. } => {
+                    ["start", "stop", "step"]
+                        .get(at)
+                        .is_none_or(|own| !name.value.eq_ignore_ascii_case(own))
+                        && !(args.len() == 1 && name.value.eq_ignore_ascii_case("stop"))
+                }
+                other => !matches!(other, FunctionArg::Unnamed(_)),
+            });
             refuse(
                 table,
                 &[
                     (*with_ordinality, "WITH ORDINALITY"),
                     (is_typed(alias), TYPED),
-                    (has_names, "a named argument after LATERAL"),
+                    (is_misplaced, "this named argument after LATERAL; give them by position"),
                 ],
             )
         }
@@ -152,7 +157,7 @@ pub fn expression(expr: &Expr) -> Result<()> {
             refuse(
                 expr,
                 &[
-                    (list.args.iter().any(is_row), "table.* as an argument; name a column"),
+                    (list.args.iter().any(is_row), "table.* as an argument here; name a column"),
                     (
                         list.clauses.iter().any(sorts_by_position),
                         "a position in an aggregate's ORDER BY; name the column",
@@ -168,11 +173,11 @@ pub fn expression(expr: &Expr) -> Result<()> {
     }
 }
 
-/// DataFusion would sort by that column of the table.
+/// DataFusion would sort by that column of the table. `restate` replaces the position 1.
 fn sorts_by_position(clause: &FunctionArgumentClause) -> bool {
     let FunctionArgumentClause::OrderBy(keys) = clause else { return false };
     keys.iter()
-        .any(|key| matches!(&key.expr, Expr::Value(it) if matches!(it.value, Value::Number(..))))
+        .any(|key| matches!(&key.expr, Expr::Value(it) if matches!(&it.value, Value::Number(digits, _) if digits != "1")))
 }
 
 /// DataFusion drops the clauses of aggregates from a call of a scalar function.

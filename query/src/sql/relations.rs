@@ -41,6 +41,7 @@ impl RelationPlanner for Relations {
             let plan = match self.parts.get(mark) {
                 Some(plan) => plan,
                 None if mark == selects::MARK => self.parts.plan(query, context)?,
+                None if mark == selects::TABLES => self.parts.plan_tables(query, context)?,
                 None => self.results.plan(query, mark, context)?,
             };
             return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, None))));

@@ -73,6 +73,7 @@ pub fn expression(expr: &mut Expr) -> Result<()> {
     match expr {
         Expr::Function(function) => {
             let name = function.name.to_string().to_lowercase();
+            sort_by_argument(function);
             if AGGREGATES.contains(&name.as_str()) {
                 aggregate(&name, function)?;
             } else if name == "any_value" {
@@ -140,6 +141,20 @@ fn is_literal(expr: &Expr) -> bool {
     match expr {
         Expr::UnaryOp { expr, .. } => is_literal(expr),
         other => matches!(other, Expr::Value(_)),
+    }
+}
+
+/// In an aggregate, `ORDER BY 1` means the first argument, as in MySQL. DataFusion would take the table's first column.
+fn sort_by_argument(function: &mut Function) {
+    let FunctionArguments::List(list) = &mut function.args else { return };
+    for clause in &mut list.clauses {
+        if let FunctionArgumentClause::OrderBy(keys) = clause
+            && let Some(first) = list.args.first().and_then(unnamed)
+        {
+            for key in keys.iter_mut().filter(|key| key.expr.to_string() == "1") {
+                key.expr = Expr::Nested(Box::new(first.clone()));
+            }
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use datafusion::sql::sqlparser::ast::{
     CastKind, DataType, Distinct, ExactNumberInfo, Expr, Ident, LimitClause, ObjectName, OrderBy,
     OrderByKind, Query, Select, SelectItem, SetExpr, Spanned, Statement, TableFactor,
-    UnaryOperator, Update, UpdateTableFromKind, Value, ValueWithSpan, Values, VisitMut, VisitorMut,
+    UnaryOperator, Value, ValueWithSpan, Values, VisitMut, VisitorMut,
 };
 use datafusion::sql::sqlparser::tokenizer::Span;
 use nilas_base::HashSet;
@@ -14,7 +14,10 @@ use nilas_base::HashSet;
 use super::restate::{self, call};
 use super::tokens::STRING_MARK;
 use super::walk::{self, flow};
-use super::{collisions, group_keys, located, refusals, shorthands, unnest_names, using};
+use super::{
+    collisions, group_keys, located, refusals, row_counts, shorthands, typed_aliases, unnest_names,
+    using,
+};
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// The function that stands for a parameter, until planning replaces it with the value.
@@ -34,28 +37,22 @@ impl VisitorMut for Rewriter {
     type Break = QueryError;
 
     fn pre_visit_statement(&mut self, statement: &mut Statement) -> ControlFlow<QueryError> {
-        match statement {
-            Statement::Delete(delete) => delete.using.iter_mut().flatten().for_each(using::mark),
-            Statement::Update(Update {
-                from:
-                    Some(UpdateTableFromKind::BeforeSet(from) | UpdateTableFromKind::AfterSet(from)),
-                ..
-            }) => from.iter_mut().for_each(using::mark),
-            Statement::Merge(merge) => using::mark_nested(&mut merge.source),
-            _ => {}
-        }
         flow(refusals::statement(statement))
     }
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
         flow(refusals::query(query))?;
+        flow(typed_aliases::cast_definitions(query))?;
         sort_distinct_by_alias(query);
         let mut bodies = vec![(&mut *query.body, query.order_by.as_mut())];
-        while let Some((body, order_by)) = bodies.pop() {
+        while let Some((body, mut order_by)) = bodies.pop() {
             match body {
                 SetExpr::Select(select) => {
                     flow(using::check_conditions(select))?;
-                    flow(group_keys::restate(select))?;
+                    row_counts::restate(select, order_by.as_deref_mut());
+                    if !group_keys::needs_columns(select) {
+                        flow(group_keys::restate(select))?;
+                    }
                     collisions::separate(select, order_by);
                 }
                 SetExpr::SetOperation { left, right, .. } => {
@@ -89,6 +86,7 @@ impl VisitorMut for Rewriter {
             using::mark_nested(table);
         }
         restate::table(table);
+        typed_aliases::cast_lists(table);
         flow(refusals::table(table))
     }
 

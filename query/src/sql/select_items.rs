@@ -118,7 +118,8 @@ fn item_for(column: &Column) -> SelectItem {
     SelectItem::UnnamedExpr(Expr::CompoundIdentifier(table.chain([name]).collect()))
 }
 
-fn name_of(item: &SelectItem) -> Option<(&Expr, &Ident)> {
+/// The value and the name of an item that has one.
+pub fn name_of(item: &SelectItem) -> Option<(&Expr, &Ident)> {
     match item {
         SelectItem::ExprWithAlias { expr, alias: name }
         | SelectItem::UnnamedExpr(expr @ Expr::Identifier(name)) => Some((expr, name)),

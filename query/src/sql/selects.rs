@@ -12,16 +12,18 @@ use datafusion::error::Result;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::logical_expr::planner::RelationPlannerContext;
 use datafusion::sql::sqlparser::ast::{
-    Ident, Query, Select, SelectItem, SetExpr, TableAlias, TableFactor, TableWithJoins, VisitMut,
-    VisitorMut,
+    Ident, OrderBy, Query, Select, SelectItem, SetExpr, TableAlias, TableFactor, TableWithJoins,
+    VisitMut, VisitorMut,
 };
 
 use super::walk::{self, flow};
-use super::{parse, select_items, using};
+use super::{aliases, group_keys, parse, select_items, using};
 use crate::error::QueryError;
 
 /// The alias of a `SELECT` that is planned here.
 pub const MARK: &str = "$select";
+/// The alias of a `SELECT` of which only `FROM` is wanted.
+pub const TABLES: &str = "$from";
 /// Starts the alias of a part that has been planned.
 const PLANNED: &str = "$planned";
 
@@ -60,6 +62,11 @@ fn alone(relation: TableFactor) -> TableWithJoins {
     TableWithJoins { relation, joins: Vec::new() }
 }
 
+/// The tables of a write as one, which has their own keys of `USING` as hidden columns.
+pub fn with_own_keys(from: Vec<TableWithJoins>) -> Vec<TableWithJoins> {
+    vec![alone(subquery(select_one(from), Some(TABLES)))]
+}
+
 /// Turns `query` into `SELECT * FROM (query) AS mark`.
 pub fn wrap(query: &mut Query, mark: &str) {
     let inner = std::mem::replace(query, select_one(Vec::new()));
@@ -80,7 +87,8 @@ impl VisitorMut for Marker {
     type Break = QueryError;
 
     fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
-        if matches!(&*query.body, SetExpr::Select(select) if needs_columns(select)) {
+        if matches!(&*query.body, SetExpr::Select(select) if needs_columns(select, query.order_by.as_ref()))
+        {
             let with = query.with.take();
             wrap(query, MARK);
             query.with = with;
@@ -88,7 +96,7 @@ impl VisitorMut for Marker {
         }
         let mut bodies = vec![(&mut *query.body, query.order_by.as_mut())];
         while let Some((body, order_by)) = bodies.pop() {
-            if matches!(&*body, SetExpr::Select(select) if needs_columns(select)) {
+            if matches!(&*body, SetExpr::Select(select) if needs_columns(select, None)) {
                 let mut operand = query_of(body.clone());
                 wrap(&mut operand, MARK);
                 *body = *operand.body;
@@ -109,7 +117,7 @@ impl VisitorMut for Marker {
     }
 }
 
-fn needs_columns(select: &Select) -> bool {
+fn needs_columns(select: &Select, order_by: Option<&OrderBy>) -> bool {
     let is_expanded_here = |item: &SelectItem| match item {
         SelectItem::Wildcard(options) => {
             select.projection.len() > 1 || *options != Default::default()
@@ -117,7 +125,10 @@ fn needs_columns(select: &Select) -> bool {
         other => matches!(other, SelectItem::QualifiedWildcard(..)),
     };
     !select.from.is_empty()
-        && (using::has_merges(select) || select.projection.iter().any(is_expanded_here))
+        && (using::has_merges(&select.from)
+            || group_keys::needs_columns(select)
+            || !aliases::contested(select, order_by).is_empty()
+            || select.projection.iter().any(is_expanded_here))
 }
 
 /// The parts of one statement that have been planned. Planning them again would double the time at each level of nesting.
@@ -146,10 +157,48 @@ impl Parts {
         let SetExpr::Select(select) = &mut *query.body else {
             return internal_err!("a marked query is not a SELECT");
         };
+        using::name_subqueries(select, &query.order_by);
+        let are_inner = using::are_inner(&select.from);
+        let rows = self.join_tables(std::mem::take(&mut select.from), context)?;
+        using::rename_own_keys(&mut **select, rows.schema());
+        using::rename_own_keys(&mut query.order_by, rows.schema());
+        select.from = vec![alone(self.add(rows.clone()))];
+        let has_positions = group_keys::needs_columns(select);
+        select.projection = select_items::expand(std::mem::take(&mut select.projection), &rows)?;
+        if has_positions {
+            group_keys::restate(select)?;
+        }
+        if are_inner {
+            using::group_own_keys(select);
+        }
+        select_items::separate(&mut select.projection, query.order_by.as_mut())?;
+        let has_hidden = aliases::hide(select, &mut query.order_by, rows.schema());
+        let plan = using::restore_names(context.plan(subquery(query, None))?)?;
+        if has_hidden { aliases::restore(plan) } else { Ok(plan) }
+    }
+
+    /// Plans a query that has the mark [`TABLES`].
+    pub fn plan_tables(
+        &self,
+        query: Query,
+        context: &mut dyn RelationPlannerContext,
+    ) -> Result<LogicalPlan> {
+        let SetExpr::Select(mut select) = *query.body else {
+            return internal_err!("a marked query is not a SELECT");
+        };
+        using::name_subqueries(&mut select, &None);
+        self.join_tables(select.from, context)
+    }
+
+    fn join_tables(
+        &self,
+        from: Vec<TableWithJoins>,
+        context: &mut dyn RelationPlannerContext,
+    ) -> Result<LogicalPlan> {
         // The items of `FROM` so far, as one. A lateral item can refer to them.
         let mut earlier = Vec::new();
         let mut rows = LogicalPlan::default();
-        for mut table in std::mem::take(&mut select.from) {
+        for mut table in from {
             using::mark(&mut table);
             using::rename_own_keys(&mut table, rows.schema());
             while let Some(merged) = self.plan_next_merge(&earlier, &mut table, context)? {
@@ -159,12 +208,7 @@ impl Parts {
             rows = plan_from(earlier, context)?;
             earlier = vec![alone(self.add(rows.clone()))];
         }
-        using::rename_own_keys(&mut **select, rows.schema());
-        using::rename_own_keys(&mut query.order_by, rows.schema());
-        select.from = earlier;
-        select.projection = select_items::expand(std::mem::take(&mut select.projection), &rows)?;
-        select_items::separate(&mut select.projection, query.order_by.as_mut())?;
-        using::restore_names(context.plan(subquery(query, None))?)
+        Ok(rows)
     }
 
     /// Plans the first join with `USING` that is left in `table`, and returns its columns.

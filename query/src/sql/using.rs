@@ -10,11 +10,11 @@ use datafusion::error::Result as PlanResult;
 use datafusion::functions::core::expr_fn::coalesce;
 use datafusion::logical_expr::{self as logical, JoinType, LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::sqlparser::ast::{
-    Expr, Join, JoinConstraint, JoinOperator, Query, Select, SelectItem, SetExpr, Spanned,
-    TableFactor, TableWithJoins, VisitMut, VisitorMut,
+    Expr, GroupByExpr, Ident, Join, JoinConstraint, JoinOperator, OrderBy, Query, Select,
+    SelectItem, SetExpr, Spanned, TableAlias, TableFactor, TableWithJoins, VisitMut, VisitorMut,
 };
 
-use super::select_items::belongs_to;
+use super::select_items::{belongs_to, name_of};
 use super::{located, unnest_names, walk};
 use crate::error::{ErrorKind, QueryError, Result};
 
@@ -50,11 +50,82 @@ fn all_joins<'a>(table: &'a TableWithJoins, joins: &mut Vec<&'a Join>) {
     }
 }
 
-/// Whether `select` has a join with `USING` or `NATURAL`.
-pub fn has_merges(select: &Select) -> bool {
+/// Whether `from` has a join with `USING` or `NATURAL`.
+pub fn has_merges(from: &[TableWithJoins]) -> bool {
     let mut joins = Vec::new();
-    select.from.iter().for_each(|table| all_joins(table, &mut joins));
+    from.iter().for_each(|table| all_joins(table, &mut joins));
     joins.into_iter().any(merges)
+}
+
+/// Whether each table's own key equals the merged one.
+pub fn are_inner(from: &[TableWithJoins]) -> bool {
+    let mut joins = Vec::new();
+    from.iter().for_each(|table| all_joins(table, &mut joins));
+    joins.into_iter().all(|join| {
+        !merges(join)
+            || matches!(join.join_operator, JoinOperator::Join(_) | JoinOperator::Inner(_))
+    })
+}
+
+/// Lets `SELECT b.id ... GROUP BY id` group by the hidden key too. The joins must be inner ones.
+pub fn group_own_keys(select: &mut Select) {
+    let GroupByExpr::Expressions(keys, _) = &mut select.group_by else { return };
+    for (expr, name) in select.projection.iter().filter_map(name_of) {
+        let is_merged =
+            |key: &Expr| matches!(key, Expr::Identifier(it) if it.value == key_name(&name.value));
+        if name.value.contains(OWN) && keys.iter().any(is_merged) && !keys.contains(expr) {
+            keys.push(expr.clone());
+        }
+    }
+}
+
+/// Gives an alias to the subqueries in merging joins, whose keys could otherwise not be told apart. DataFusion lets a
+/// query name the tables within a subquery that has no alias, so one that is used in that way stays as it is.
+pub fn name_subqueries(select: &mut Select, order_by: &Option<OrderBy>) {
+    if !has_merges(&select.from) {
+        return;
+    }
+    let mut from = std::mem::take(&mut select.from);
+    let mut used: Vec<String> = Vec::new();
+    let mut note = |expr: &Expr| -> Result<()> {
+        if let Expr::CompoundIdentifier(parts) = expr {
+            used.extend(parts.iter().rev().skip(1).map(|part| part.value.clone()));
+        }
+        Ok(())
+    };
+    let _ = walk::expressions(&*select, &mut note);
+    let _ = walk::expressions(order_by, &mut note);
+    for join in from.iter().flat_map(|table| &table.joins) {
+        let _ = walk::expressions(&join.join_operator, &mut note);
+    }
+    let own = table_names(&from);
+    used.retain(|name| !own.contains(name));
+    let (mut tables, mut count): (Vec<&mut TableWithJoins>, usize) = (from.iter_mut().collect(), 0);
+    while let Some(TableWithJoins { relation, joins }) = tables.pop() {
+        for factor in joins.iter_mut().map(|join| &mut join.relation).chain([relation]) {
+            match factor {
+                TableFactor::NestedJoin { table_with_joins, .. } => {
+                    tables.push(&mut **table_with_joins)
+                }
+                TableFactor::Derived { subquery, alias, .. } => {
+                    let is_used = matches!(&*subquery.body, SetExpr::Select(inner)
+                        if table_names(&inner.from).iter().any(|name| used.contains(name)));
+                    if alias.is_none() && !is_used {
+                        count += 1;
+                        let name = Ident::with_quote('"', format!("$subquery{count}"));
+                        *alias = Some(TableAlias {
+                            explicit: true,
+                            name,
+                            columns: Vec::new(),
+                            at: None,
+                        });
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+    select.from = from;
 }
 
 /// Refuses a join without a condition.

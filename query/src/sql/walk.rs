@@ -37,6 +37,50 @@ pub fn edit_expressions(node: &mut impl VisitMut, change: &mut dyn FnMut(&mut as
     let _ = edit(node, &mut Changes(change));
 }
 
+/// Calls `change` on each expression outside of subqueries and of those for which `is_skipped` holds, outer ones first.
+pub fn edit_outside(
+    node: &mut impl VisitMut,
+    is_skipped: &dyn Fn(&ast::Expr) -> bool,
+    change: &mut dyn FnMut(&mut ast::Expr),
+) {
+    let _ = edit(node, &mut Outside { is_skipped, change, depth: 0 });
+}
+
+struct Outside<'a> {
+    is_skipped: &'a dyn Fn(&ast::Expr) -> bool,
+    change: &'a mut dyn FnMut(&mut ast::Expr),
+    /// How deep the visit is within a skipped node.
+    depth: usize,
+}
+
+impl VisitorMut for Outside<'_> {
+    type Break = QueryError;
+
+    fn pre_visit_query(&mut self, _: &mut ast::Query) -> Flow {
+        self.depth += 1;
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _: &mut ast::Query) -> Flow {
+        self.depth -= 1;
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> Flow {
+        if self.depth > 0 || (self.is_skipped)(expr) {
+            self.depth += 1;
+        } else {
+            (self.change)(expr);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, _: &mut ast::Expr) -> Flow {
+        self.depth = self.depth.saturating_sub(1);
+        ControlFlow::Continue(())
+    }
+}
+
 struct Changes<'a>(&'a mut dyn FnMut(&mut ast::Expr));
 
 impl VisitorMut for Changes<'_> {

@@ -22,7 +22,7 @@ use datafusion::sql::sqlparser::ast::{
 use super::materialized::Materialized;
 use super::tokens::MATERIALIZED;
 use super::walk::{self, flow};
-use super::{located, parse, selects};
+use super::{located, parse, select_items, selects};
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// The marks of a query whose result is stored, without and with an order.
@@ -130,7 +130,7 @@ impl VisitorMut for Rewriter<'_> {
             }
             readers.uses.extend(contents.uses);
             if is_recursive {
-                flow(check_recursive(&cte))?;
+                flow(check_recursive(&cte).and_then(|()| move_clauses(&mut cte)))?;
                 cte.materialized = is_stored.then_some(CteAsMaterialized::Materialized);
             } else if is_stored {
                 flow(self.mark(&mut cte, &mut with.cte_tables))?;
@@ -170,17 +170,42 @@ impl Rewriter<'_> {
 /// Refuses the clauses that DataFusion would drop.
 fn check_recursive(cte: &Cte) -> Result<()> {
     use SetQuantifier::{AllByName, ByName, DistinctByName};
-    let Query { with, body, order_by, limit_clause, .. } = &*cte.query;
-    let is_by_name = matches!(
-        **body,
-        SetExpr::SetOperation { set_quantifier: ByName | AllByName | DistinctByName, .. }
-    );
-    if with.is_none() && order_by.is_none() && limit_clause.is_none() && !is_by_name {
+    let is_reordered = match &*cte.query.body {
+        SetExpr::SetOperation {
+            set_quantifier: ByName | AllByName | DistinctByName,
+            left,
+            right,
+            ..
+        } => column_names(left).is_none() || column_names(left) != column_names(right),
+        _ => false,
+    };
+    if cte.query.with.is_none() && !is_reordered {
         return Ok(());
     }
-    let message = "WITH, ORDER BY, LIMIT, OFFSET or BY NAME on the UNION of a recursive query is not supported; \
-                   move it to the query that reads the result";
+    let message = "WITH, or BY NAME with different lists of columns, is not supported on the UNION of a recursive query; \
+                   define other queries before it, and list the columns in the same order";
     Err(located(ErrorKind::Unsupported.error(message), cte.alias.name.span))
+}
+
+fn column_names(side: &SetExpr) -> Option<Vec<&String>> {
+    let SetExpr::Select(select) = side else { return None };
+    select.projection.iter().map(|item| Some(&select_items::name_of(item)?.1.value)).collect()
+}
+
+/// DataFusion would drop `ORDER BY` and `LIMIT` from a recursive `UNION`, so they move to a query around it.
+fn move_clauses(cte: &mut Cte) -> Result<()> {
+    if cte.query.order_by.is_none() && cte.query.limit_clause.is_none() {
+        return Ok(());
+    }
+    let text = format!("WITH RECURSIVE w AS (SELECT 1) SELECT * FROM {}", cte.alias.name);
+    let (mut outer, _) = parse::whole(&text, |parser| Ok(parser.parse_query()?))?;
+    outer.order_by = cte.query.order_by.take();
+    outer.limit_clause = cte.query.limit_clause.take();
+    if let Some(with) = &mut outer.with {
+        with.cte_tables = vec![cte.clone()];
+    }
+    cte.query = outer;
+    Ok(())
 }
 
 /// The stored results of the queries that are being planned. DataFusion's own `AS MATERIALIZED` has no effect on a
