@@ -109,7 +109,7 @@ pub fn table(table: &TableFactor) -> Result<()> {
         TableFactor::Derived { sample, alias, .. } => {
             refuse(table, &[(sample.is_some(), SAMPLE), (is_typed(alias), TYPED)])
         }
-        TableFactor::Function { with_ordinality, alias, args, .. } => {
+        TableFactor::Function { with_ordinality, args, .. } => {
             // DataFusion takes each argument by its position.
             let is_misplaced = args.iter().enumerate().any(|(at, argument)| match argument {
                 FunctionArg::Named { name, .. } => {
@@ -124,14 +124,11 @@ pub fn table(table: &TableFactor) -> Result<()> {
                 table,
                 &[
                     (*with_ordinality, "WITH ORDINALITY"),
-                    (is_typed(alias), TYPED),
                     (is_misplaced, "this named argument after LATERAL; give them by position"),
                 ],
             )
         }
-        TableFactor::UNNEST { alias, .. } | TableFactor::NestedJoin { alias, .. } => {
-            refuse(table, &[(is_typed(alias), TYPED)])
-        }
+        TableFactor::UNNEST { .. } | TableFactor::NestedJoin { .. } => Ok(()),
         TableFactor::Pivot { .. } | TableFactor::Unpivot { .. } => {
             refuse(table, &[(true, "PIVOT or UNPIVOT")])
         }
@@ -165,10 +162,6 @@ pub fn expression(expr: &Expr) -> Result<()> {
                 ],
             )
         }
-        Expr::Trim { trim_characters: Some(characters), .. } => refuse(
-            expr,
-            &[(characters.len() > 1, "a third argument of trim; put all characters in one string")],
-        ),
         _ => Ok(()),
     }
 }

@@ -15,7 +15,7 @@ use datafusion::sql::sqlparser::ast::{TableAliasColumnDef, TableFactor};
 
 use super::names::reference_number;
 use super::spelling::Spellings;
-use super::{selects, unnest_names, using, with_queries};
+use super::{selects, typed_aliases, unnest_names, using, with_queries};
 use crate::lakehouse::TableName;
 
 /// The tables of one statement.
@@ -45,6 +45,10 @@ impl RelationPlanner for Relations {
                 None => self.results.plan(query, mark, context)?,
             };
             return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, None))));
+        }
+        if let Some(alias) = typed_aliases::take_types(&mut relation) {
+            let planned = typed_aliases::plan(relation, alias, context)?;
+            return Ok(RelationPlanning::Planned(Box::new(planned)));
         }
         if using::take_mark(&mut relation) {
             let plan = using::merge_keys(context.plan(relation)?, false)?;

@@ -90,6 +90,11 @@ pub fn expression(expr: &mut Expr) -> Result<()> {
                 *expr = replacement;
             }
         }
+        // DataFusion would ignore all but the first.
+        Expr::Trim { trim_characters: Some(characters), .. } if characters.len() > 1 => {
+            let others = call("concat", characters.split_off(1));
+            characters[0] = binary(characters[0].clone(), BinaryOperator::StringConcat, others);
+        }
         Expr::Interval(interval)
             if interval.leading_field.is_some() && !is_literal(&interval.value) =>
         {

@@ -137,7 +137,18 @@ struct Named {
     is_alias: bool,
 }
 
-/// Renames each item that has the name of an earlier one. A sort key that names an item becomes its position.
+/// DataFusion tells `t.a` from `u.a`. An outer query can read the latter as `u.a`, or through an alias as `z."a:1"`.
+fn differ_in_table(left: &Expr, right: &Expr) -> bool {
+    let table = |expr: &Expr| match expr {
+        Expr::CompoundIdentifier(parts) => {
+            parts.iter().nth_back(1).map(|it| it.value.to_lowercase())
+        }
+        _ => None,
+    };
+    table(left).zip(table(right)).is_some_and(|(left, right)| left != right)
+}
+
+/// Renames each item whose name clashes with an earlier one. A sort key that names an item becomes its position.
 pub fn separate(items: &mut [SelectItem], order_by: Option<&mut OrderBy>) -> Result<()> {
     // A wildcard may have brought the repeats of a subquery.
     let taken = items
@@ -150,7 +161,8 @@ pub fn separate(items: &mut [SelectItem], order_by: Option<&mut OrderBy>) -> Res
         let Some((expr, name)) = name_of(item) else { continue };
         let (expr, name) = (expr.clone(), using::key_name(&name.value).to_owned());
         let namesakes = by_name.entry(name.clone()).or_default();
-        if !namesakes.is_empty() {
+        if !namesakes.iter().all(|it| !is_alias && !it.is_alias && differ_in_table(&it.expr, &expr))
+        {
             repeats += 1;
             let alias = Ident::with_quote('"', format!("{name}{REPEAT}{repeats}"));
             *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };

@@ -63,7 +63,8 @@ impl Dialect for Sql {
     /// Elsewhere, `x ISNULL` is a test. As an alias without `AS`, it would return `x`.
     fn is_select_item_alias(&self, explicit: bool, word: &Keyword, parser: &mut Parser) -> bool {
         let is_test =
-            ["ISNULL", "NOTNULL"].iter().any(|it| is_word(parser.get_current_token(), it));
+            ["ISNULL", "NOTNULL"].iter().any(|it| is_word(parser.get_current_token(), it))
+                && !follows_non_null(parser);
         explicit || !is_test && self.is_column_alias(word, parser)
     }
 
@@ -81,6 +82,29 @@ impl Dialect for Sql {
         supports_values_as_table_factor
         allow_extract_custom allow_extract_single_quotes
     }
+}
+
+/// Whether the current token follows `IS [NOT] NULL`, or `count(...)`. Neither is ever null, so no test is meant.
+fn follows_non_null(parser: &Parser) -> bool {
+    let earlier = (0..parser.get_current_index()).rev().map(|at| &parser.token_at(at).token);
+    let earlier = earlier.filter(|token| !matches!(token, Token::Whitespace(_)));
+    let words: Vec<Keyword> = earlier.clone().take(3).map(keyword).collect();
+    if matches!(
+        words[..],
+        [Keyword::NULL, Keyword::IS, _] | [Keyword::NULL, Keyword::NOT, Keyword::IS]
+    ) {
+        return true;
+    }
+    let (mut depth, mut is_call) = (0, false);
+    for token in earlier {
+        match token {
+            Token::RParen => (depth, is_call) = (depth + 1, true),
+            Token::LParen => depth -= 1,
+            _ if depth > 0 || keyword(token) == Keyword::FILTER => {}
+            _ => return is_call && keyword(token) == Keyword::COUNT,
+        }
+    }
+    false
 }
 
 /// The tokens of `text`, and how many parameters it takes.

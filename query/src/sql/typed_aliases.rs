@@ -1,6 +1,8 @@
 //! DataFusion ignores the types in an alias such as `w (id BIGINT)`.
-//! They become casts for `WITH` queries and `UNNEST`; `refusals` rejects those that are left.
+//! They become casts for `WITH` queries, `UNNEST`, lateral functions and joins; `refusals` rejects those that are left.
 
+use datafusion::logical_expr::LogicalPlanBuilder;
+use datafusion::logical_expr::planner::{PlannedRelation, RelationPlannerContext};
 use datafusion::sql::sqlparser::ast::{
     ArrayElemTypeDef, CastKind, DataType, Expr, Ident, Query, SelectItem, SetExpr, TableAlias,
     TableFactor,
@@ -25,6 +27,37 @@ pub fn cast_lists(table: &mut TableFactor) {
             }
         }
     }
+}
+
+/// Removes the types from the alias of `table`, if it has any, and returns the alias as it was.
+pub fn take_types(table: &mut TableFactor) -> Option<TableAlias> {
+    let (TableFactor::Function { alias: Some(alias), .. }
+    | TableFactor::NestedJoin { alias: Some(alias), .. }
+    | TableFactor::UNNEST { alias: Some(alias), .. }) = table
+    else {
+        return None;
+    };
+    let typed = alias.columns.iter().any(|it| it.data_type.is_some()).then(|| alias.clone());
+    for column in &mut alias.columns {
+        column.data_type = None;
+    }
+    typed
+}
+
+/// Plans `table` with casts to the types that [`take_types`] removed.
+pub fn plan(
+    table: TableFactor,
+    alias: TableAlias,
+    context: &mut dyn RelationPlannerContext,
+) -> datafusion::error::Result<PlannedRelation> {
+    let rows = context.plan(table)?;
+    let mut items = Vec::new();
+    for (index, column) in alias.columns.iter().enumerate() {
+        let value = Expr::Identifier(column.name.clone());
+        let value = column.data_type.iter().cloned().fold(value, cast);
+        items.push(context.sql_to_expr(value, rows.schema())?.alias(format!("$typed{index}")));
+    }
+    Ok(PlannedRelation::new(LogicalPlanBuilder::from(rows).project(items)?.build()?, Some(alias)))
 }
 
 /// Casts the columns of the definitions in the query's `WITH`.

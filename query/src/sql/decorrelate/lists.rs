@@ -114,6 +114,10 @@ impl Left<'_> {
             LogicalPlan::Unnest(own) if !only_renames => {
                 let mut options = own.options.clone();
                 if self.is_outer {
+                    // Each empty list within a list would get a row too.
+                    if own.list_type_columns.iter().any(|(_, list)| list.depth > 1) {
+                        return Ok(None);
+                    }
                     options.null_handling = NullHandling::PreserveAndExpandEmpty;
                 }
                 let input = LogicalPlanBuilder::from(input);

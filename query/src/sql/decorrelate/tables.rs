@@ -54,11 +54,14 @@ fn with_plain_names(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
     for reference in plan.all_out_ref_exprs() {
         let generated = reference.schema_name().to_string();
         if let Expr::OuterReferenceColumn(_, outer) = reference
-            && names.iter().all(|column| column.name != outer.name)
             && let Some(position) = names.iter().position(|column| column.name == generated)
         {
             // Without a qualifier, the column could not stand beside the outer one.
             let table = names[position].relation.clone().unwrap_or_else(|| "$selected".into());
+            let mut namesakes = names.iter().filter(|column| column.name == outer.name);
+            if namesakes.any(|column| column.relation.as_ref().is_none_or(|own| *own == table)) {
+                continue;
+            }
             exprs[position] = exprs[position].clone().alias_qualified(Some(table), &outer.name);
             names[position].name = outer.name;
         }
