@@ -1,4 +1,5 @@
-//! Scalar functions that planning inserts into expressions. SQL cannot call them by name.
+//! Scalar functions that planning inserts into expressions, such as checked arithmetic and the conversion of a value
+//! to its column. SQL cannot call them by name.
 
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, LazyLock};
