@@ -76,7 +76,7 @@ def call_runs(call):
     chosen = {"backfill": True, "from": waiting["id"]}
     assert call("cancelRuns", NAME, chosen | {"state": "waiting"})["runs"]
     assert call("retryRuns", NAME, chosen | {"state": "cancelled", "force": True})["runs"]
-    assert call("listSubscriptions")["subscriptions"] and call("skipCommits", NAME) == {"skipped": 0}
+    assert call("listSubscriptions")["subscriptions"] and call("skipCommits", NAME) == {"skipped": 0, "dismissed": 0}
     assert call("summariseRuns")["deployments"] and call("listSchedules", DEPLOYMENT)["schedules"]
 
 
