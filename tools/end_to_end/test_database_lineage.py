@@ -1,5 +1,6 @@
 """A database does not go back in time when its directory, its bucket or its node's store is copied or put back."""
 
+import contextlib
 import pathlib
 import shutil
 import subprocess
@@ -202,5 +203,13 @@ def test_a_block_level_snapshot_of_a_crashed_server_is_refused_and_its_own_disk_
         disk.unmount()
         disk.image = original
         disk.mount()
+
+        def wakes() -> bool:
+            """A refusal is repeated for a moment before the next wake is tried."""
+            with contextlib.suppress(psycopg.OperationalError), database.connect():
+                return True
+            return False
+
+        wait_until(wakes, database.status)
         assert database.numbers() == [1]
         database.wait_for("asleep")
