@@ -16,4 +16,4 @@ pub use self::files::{create_private, remove_tree, unless_missing};
 pub use self::images::{Image, Images};
 pub use self::placement::{Handle, Instance, Launcher, Suspension, Usage};
 pub use self::sandbox::snapshot::{discard_snapshot, snapshot_label};
-pub use self::spec::{Mount, Spec, VOLUME_VARIABLE};
+pub use self::spec::{Mount, Spec, VOLUME_FOLDER, VOLUME_VARIABLE};

@@ -9,6 +9,8 @@ use crate::{Image, kubernetes};
 
 /// Tells a command where its volume is.
 pub const VOLUME_VARIABLE: &str = "NILAS_VOLUME";
+/// The folder that holds the volume, within the directory of a stateful sandbox.
+pub const VOLUME_FOLDER: &str = "volume";
 
 /// What to run, and what it may use besides its read-only root.
 #[derive(Clone, Default, Serialize, Deserialize)]

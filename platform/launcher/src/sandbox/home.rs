@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::directory::Directory;
 use super::{ID_PREFIX, Launcher};
-use crate::files;
+use crate::{VOLUME_FOLDER, files};
 
 const LOCK_FILE: &str = "lock";
 /// Enough for a sandbox that is being removed.
@@ -76,7 +76,7 @@ impl Home {
     }
 
     pub(super) fn volume(&self) -> io::Result<PathBuf> {
-        let volume = self.path.join("volume");
+        let volume = self.path.join(VOLUME_FOLDER);
         if !volume.try_exists()? {
             files::create_private(&volume)?;
             // What the instance flushes must be found after a power loss, also if the home and its parent are new.

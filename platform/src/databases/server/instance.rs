@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use nilas_base::MIB;
 use nilas_launcher::postgres::{USER, installations};
-use nilas_launcher::{Handle, Launcher, Mount, Spec};
+use nilas_launcher::{Handle, Launcher, Mount, Spec, VOLUME_FOLDER};
 use nilas_service::access::PrefixGrant;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
@@ -236,7 +236,8 @@ fn spec(
         let nilas = Mount::read_only(tools::find_nilas()?, "/nilas/nilas");
         assignment.address = Ipv4Addr::LOCALHOST.into();
         assignment.nilas = Some(launcher.path_of(&nilas).to_owned());
-        assignment.disk = Some(supervisor::disk::disk_id(&home(databases, record).join("volume")));
+        assignment.disk =
+            Some(supervisor::disk::disk_id(&home(databases, record).join(VOLUME_FOLDER)));
         spec.mounts.push(nilas);
         spec.leaves_root = true;
         add_postgres(&mut spec);
