@@ -1050,6 +1050,7 @@ components:
         cpu: {type: number}
         attempts: {type: integer}
         concurrency: {type: integer}
+        follow_redo: {type: boolean, description: Present if it is true}
         triggers: {type: array, items: {$ref: "#/components/schemas/Trigger"}}
         outputs: {type: object, additionalProperties: {$ref: "#/components/schemas/Output"}}
         grants: {$ref: "#/components/schemas/Grants"}

@@ -39,6 +39,13 @@ def backfill(lake, name, first, last, **flags):
     return lake.call("POST", f"/v1/deployments/{name}/backfill", {"from": f"2025-03-0{first}", "to": f"2025-03-0{last + 1}", **flags})
 
 
+def expire_keys(lake, table):
+    """Also adds the ID 2."""
+    lake.sql(f"ALTER TABLE {table} SET TBLPROPERTIES ('history.expire.max-snapshot-age-ms' = '1')")
+    lake.sql(f"INSERT INTO {table} (id) VALUES (2)")
+    lake.sql(f"VACUUM {table}")
+
+
 def states(lake, name, count):
     return [run["state"] for run in sdk.finished_runs(lake, name, count)]
 
@@ -98,10 +105,11 @@ def test_scheduled_readers_follow_a_redo_through_a_subscriber_or_show_that_they_
     copy = runs.deploy(lake, python("ctx.outputs['rows'].append(ctx.changes())"), on_commit("shop.source") + output("shop.copy") + MERGE)
     reading = DAILY + 'grants.read = ["shop.copy"]\n'
     program = python("ctx.outputs['rows'].append(ctx.client.sql('SELECT * FROM shop.copy'))")
-    report = runs.deploy(lake, program, reading + output("shop.report") + MERGE)
+    report = runs.deploy(lake, program, reading + "follow_redo = true\n" + output("shop.report") + MERGE)
+    total = runs.deploy(lake, shell(""), reading + output("shop.total") + MERGE)
     appender = runs.deploy(lake, shell(""), reading + output("shop.appended"))
     lake.change(copy, "pause")
-    for name in ("source", report, appender):
+    for name in ("source", report, total, appender):
         backfill(lake, name, 2, 2)
         assert states(lake, name, 1) == ["succeeded"]
     deploy_source("right")
@@ -114,6 +122,20 @@ def test_scheduled_readers_follow_a_redo_through_a_subscriber_or_show_that_they_
     lake.until(lambda: f"nilas backfill {appender} --from 2025-03-02T00:00:00Z --to 2025-03-03T00:00:00Z" in incomplete(lake, appender))
     backfill(lake, appender, 2, 2, redo=True, force=True)
     assert not incomplete(lake, appender)
+    lake.until(lambda: "if it keeps a running total" in incomplete(lake, total))
+    assert len(lake.runs(total)) == 1
+    lake.deploy_script(total, "", DAILY + 'grants.read = ["shop.total"]\n' + output("shop.total") + MERGE)
+    with pytest.raises(QueryFailed, match="could count twice"):
+        backfill(lake, total, 2, 2, redo=True)
+
+
+def test_a_message_whose_retry_cannot_start_still_marks_its_worker(lake):
+    script = 'grep -q good "$NILAS_TRIGGER" && exit 0; [ $NILAS_ATTEMPT = 1 ] && exit 65; exit 78'
+    name = runs.deploy(lake, shell(script), 'trigger = [{queue = "aside", batch = 1}]')
+    sdk.connect(lake).queue("aside").send(["bad", "good"])
+    assert states(lake, name, 2) == ["failed", "succeeded"]
+    lake.change(name, "retry")
+    assert states(lake, name, 2) == ["failed", "succeeded"] and "could not start" in incomplete(lake, name)
 
 
 def test_a_restore_is_shown_and_repeats_no_write(lake):
@@ -129,20 +151,84 @@ def test_a_restore_is_shown_and_repeats_no_write(lake):
     for name, state in [(direct, "failed"), (keyless, "succeeded")]:
         lake.change(name, "resume")
         assert states(lake, name, 1) == [state]
-    lake.sql("ALTER TABLE shop.keyless SET TBLPROPERTIES ('history.expire.max-snapshot-age-ms' = '1')")
-    lake.sql("INSERT INTO shop.keyless (id) VALUES (2)")
-    lake.sql("VACUUM shop.keyless")
+    expire_keys(lake, "shop.keyless")
     assert "restored" not in incomplete(lake, direct)
     lake.replace_postgres(backup)
     assert states(lake, direct, 1) == ["failed"] and "an unfinished run may have written" in lake.stopped(direct)
     assert "keys may have expired" in lake.finished(run)["error"]
     for table in ("direct", "keyless"):
         assert lake.sql(f"SELECT id FROM shop.{table} ORDER BY id") == [[1], [2]]
-    assert "Postgres was restored, so the messages" in incomplete(lake, direct) and not incomplete(lake, keyless)
+    assert "Postgres was restored or has failed over, so the messages" in incomplete(lake, direct) and not incomplete(lake, keyless)
     lake.sql("DELETE FROM shop.direct")
     lake.call("POST", f"/v1/deployments/{direct}/retry")
     assert states(lake, direct, 1) == ["succeeded"] and lake.sql("SELECT id FROM shop.direct") == [[1]]
     assert lake.change(direct, "skip")["dismissed"] == 1 and not incomplete(lake, direct)
+
+
+@pytest.mark.parametrize("call", ["queue('sent').send([1])", pytest.param("emit('emitted', 1)", marks=pytest.mark.long)])
+def test_a_run_that_a_restore_repeats_sends_only_by_force_and_a_lost_redo_is_shown(lake, call):
+    trigger = 'queue = "sent"' if "queue" in call else 'event = "emitted"'
+    receiver = runs.deploy(lake, shell(""), f"trigger = [{{{trigger}}}]")
+    sender = runs.deploy(lake, python(f"ctx.client.{call}"), 'grants.queues = ["sent"]')
+    daily = runs.deploy(lake, shell(""), DAILY)
+    lake.change(sender, "pause")
+    run = lake.start_run(sender)
+    backup = lake.back_up_postgres()
+    lake.change(sender, "resume")
+    backfill(lake, daily, 1, 1, redo=True)
+    assert states(lake, receiver, 1) == ["succeeded"]
+    lake.replace_postgres(backup)
+    assert f"nilas retry {run} --force" in str(runs.finished(lake, run)) and not lake.runs(receiver)
+    assert "backfills and redos since" in incomplete(lake, daily)
+    lake.call("POST", f"/v1/runs/{run}/retry", {"force": True})
+    lake.start_run(sender)
+    assert states(lake, sender, 2) == ["succeeded"] * 2
+
+
+@pytest.mark.parametrize("fault", ["retry", *(pytest.param(it, marks=pytest.mark.long) for it in ("restore", "loss"))])
+def test_a_subscriber_repeats_no_direct_write_whose_key_has_expired(lake, fault):
+    source, table = f"shop.before_{fault}", f"shop.after_{fault}"
+    lake.sql(f"CREATE TABLE {source} (id bigint)")
+    program = python(f"ctx.client.table('{table}').append(dict(id=1)); raise ValueError")
+    name = runs.deploy(lake, program, on_commit(source) + output(table))
+    backup = lake.back_up_postgres() if fault == "restore" else None
+    lake.sql(f"INSERT INTO {source} VALUES (1)")
+    assert states(lake, name, 1) == ["failed"]
+    expire_keys(lake, table)
+    if fault != "retry":
+        lake.replace_postgres(backup)
+    lake.change(name, "retry" if fault == "retry" else "resume")
+    lake.until(lambda: lake.stopped(name))
+    assert lake.sql(f"SELECT id FROM {table} ORDER BY id") == [[1], [2]] and "keys may have expired" in lake.stopped(name)
+    lake.deploy_script(name, ONE_ROW, on_commit(source) + output(table))
+    lake.change(name, "retry")
+    lake.settle(name, source)
+    assert lake.sql(f"SELECT count(*) FROM {table}") == [[3]]
+
+
+@pytest.mark.long
+def test_a_batch_with_other_bounds_sends_nothing_again_after_a_restore(lake):
+    program = python("ctx.client.queue('relayed').send(ctx.messages); assert 3 not in ctx.messages")
+    name = runs.deploy(lake, program, 'trigger = [{queue = "relay"}]\ngrants.queues = ["relayed"]')
+    lake.change(name, "pause")
+    sdk.connect(lake).queue("relay").send([1, 2])
+    backup = lake.back_up_postgres()
+    send(lake, "queue", "relay", 3)
+    lake.change(name, "resume")
+    assert states(lake, name, 1) == ["failed"]
+    lake.replace_postgres(backup)
+    assert states(lake, name, 1) == ["failed"] and "may have sent its messages" in incomplete(lake, name)
+    send(lake, "queue", "relay", 4)
+    assert states(lake, name, 2) == ["failed", "succeeded"]
+    assert lake.postgres("SELECT body FROM queue_messages WHERE queue = 'relayed'") == "4"
+
+
+def test_a_failover_is_shown_although_the_counter_has_not_gone_back(lake):
+    name = runs.deploy(lake, shell(""), 'trigger = [{webhook = "HOOK"}]')
+    lake.server.kill()
+    (lake.server.data / "standby.signal").touch()
+    lake.server.start().promote()
+    lake.until(lambda: "failed over" in lake.postgres(f"SELECT cause FROM incomplete_deployments WHERE deployment = '{name}'"))
 
 
 @pytest.mark.long

@@ -177,7 +177,7 @@ def test_an_old_interval_does_not_overwrite_a_newer_one(workers, name, mode):
 @pytest.mark.long
 def test_a_redo_names_each_reader_after_its_writers(workers):
     for name, read in [("top", []), ("middle", ["steps.top"]), ("bottom", ["steps.top", "steps.middle"])]:
-        workers.deploy_script(name, settings=f"{DAILY}grants.read = {read}\n" + output(f"steps.{name}") + MERGE)
+        workers.deploy_script(name, settings=f"{DAILY}follow_redo = true\ngrants.read = {read}\n" + output(f"steps.{name}") + MERGE)
     assert "follow: middle, bottom." in backfill(workers, "top", "--redo")
 
 

@@ -267,6 +267,7 @@ def test_batches_run_in_order_and_a_failed_message_is_set_aside_and_can_be_retri
         expire(lake, "jobs", 7)
         gate.deploy("batches", settings)
         assert next_batch() == (["young"], 1)
+        assert "expired before batches got them" in lake.call("GET", "/v1/deployments/batches")["incomplete"]
         lake.call("POST", f"/v1/runs/{failed['id']}/retry")
         assert next_batch() == ([1], 0)
         # After Postgres is restored from a backup, other messages get the same offsets.

@@ -58,6 +58,9 @@ pub struct Record {
     pub attempts: u32,
     /// The most jobs that run at once, over all processes.
     pub concurrency: u32,
+    /// Its author's word that an interval can run twice, so that it may follow a redo of what it reads.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follow_redo: bool,
     /// At most one is a schedule, and at most one a webhook.
     pub triggers: Vec<Trigger>,
     pub outputs: BTreeMap<String, Output>,
@@ -202,6 +205,7 @@ impl Record {
             cpu: 1.0,
             attempts: ATTEMPTS_DEFAULT,
             concurrency: 1,
+            follow_redo: false,
             triggers: Vec::new(),
             outputs: BTreeMap::new(),
             grants: Grants::default(),

@@ -2,6 +2,7 @@
 //! Jobs come through [`run`]. A check builds an [`Attempt`] itself, and has no job.
 
 mod assignment;
+pub mod forgotten;
 pub mod keys;
 pub mod late;
 mod outage;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use nilas_launcher::Spec;
 use tokio_util::sync::CancellationToken;
 
+use self::keys::DirectWrites;
 use crate::shared::harness::{Failure, Position};
 use crate::shared::logs::{self, Kind, Log};
 use crate::shared::pods;
@@ -129,15 +131,24 @@ impl Attempt<'_> {
 
     /// Executes a job's attempt, unless that could repeat a write or undo a later one.
     pub(super) async fn execute_checked(&self) -> Result<(), Failure> {
-        keys::check_retry(self).await?;
-        keys::check_restored(self).await?;
+        let writes = keys::check(self).await?;
         late::check(self).await?;
         schedule::order::check(self).await?;
-        self.execute().await
+        let mut result = self.execute_with(writes).await;
+        if let (Err(failure), DirectWrites::Refused(since)) = (&mut result, writes) {
+            let refusal = keys::refusal(self.run_id, since);
+            failure.message =
+                format!("{}; if a write was refused, that is because {refusal}", failure.message);
+        }
+        result
     }
 
     /// Runs the program and commits its outputs.
     pub async fn execute(&self) -> Result<(), Failure> {
+        self.execute_with(DirectWrites::Allowed).await
+    }
+
+    async fn execute_with(&self, writes: DirectWrites) -> Result<(), Failure> {
         let Attempt { workers, deployed, log, stop, .. } = *self;
         let program = Program { context: workers, deployed, log, stop };
         let mut spec = Spec::default();
@@ -149,7 +160,9 @@ impl Attempt<'_> {
             }
             // The credentials come second, since an installation can take longer than they last.
             let code = program.add_code(&mut spec).await?;
-            assignment::build(self, &code, &mut spec).await.map(|assignment| (assignment, code))
+            assignment::build(self, &code, writes, &mut spec)
+                .await
+                .map(|assignment| (assignment, code))
         };
         let prepared = stop.run_until_cancelled(Box::pin(prepare)).await;
         let (assignment, _code) = prepared.ok_or_else(stopped)?.map_err(Failure::before_start)?;

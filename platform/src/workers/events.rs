@@ -27,6 +27,7 @@ use crate::shared::error::{ErrorKind, Result};
 use crate::shared::postgres::in_time;
 use crate::shared::request;
 use crate::workers::Workers;
+use crate::workers::attempt::forgotten;
 use crate::workers::jobs::{self, Enqueued, Trigger};
 
 /// An event trigger. What it names must match exactly.
@@ -118,6 +119,9 @@ async fn store(workers: &Workers, caller: &Caller, events: &[CloudEvent]) -> Res
     }
     let jobs = publish_all(&transaction, &others).await?;
     repeats::refuse_other_content(&transaction, caller, events, &jobs).await?;
+    if jobs.iter().any(|job| job.is_new) {
+        forgotten::check_send(&transaction, caller).await?;
+    }
     if let Some(hops) = hops {
         emitted::count(&transaction, &jobs, hops).await?;
     }

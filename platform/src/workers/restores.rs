@@ -1,9 +1,9 @@
-//! Notices that Postgres has gone back in time, and marks the workers whose messages and events may be lost.
+//! Notices that Postgres may have gone back in time, and marks the workers that depend on what it has lost.
 //!
 //! A counter rises in Postgres and is then copied to the bucket: at each start, and at intervals while jobs or messages
-//! arrive. A database whose counter is behind the copy was restored. So was one whose tables have other OIDs, which
-//! shows a dump however recent it is. No sender waits for the bucket, so a failover or a disk snapshot that loses less
-//! than one interval can go unnoticed. The registry recognises a database that is new altogether.
+//! arrive. A database whose counter is behind the copy was restored. No sender waits for the bucket, so the counter
+//! misses a loss of less than one interval. Two signs do not depend on the time: a loaded dump has other OIDs, and a
+//! promoted server has another timeline. A disk snapshot has neither. The registry recognises a new database.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,18 +26,14 @@ const REVISIONS_PAUSE: Duration = Duration::from_millis(200);
 const DETECT: &str = "
     WITH restored AS (
         UPDATE continuity SET counter = greatest(counter, $1), table_oid = tableoid::bigint,
-            lost_since = counted_at, lost_until = now()
-        WHERE counter < $1 OR table_oid <> tableoid::bigint RETURNING lost_since
-    ), marked AS (
-        INSERT INTO losses SELECT deployment, lost_since FROM receivers, restored ON CONFLICT DO NOTHING
-    ) SELECT lost_since FROM restored";
+            timeline = current_timeline()
+        WHERE counter < $1 OR table_oid <> tableoid::bigint OR timeline IS DISTINCT FROM current_timeline()
+        RETURNING counted_at
+    ) SELECT counted_at, (
+        SELECT count(note_lost_period(name, counted_at)) FROM (SELECT DISTINCT name FROM revisions) AS known
+    ) FROM restored";
 const COUNT: &str = "UPDATE continuity SET counter = counter + 1, counted_at = now()
     WHERE EXISTS (SELECT FROM deployments) OR EXISTS (SELECT FROM queues) RETURNING counter";
-/// Commits and batches have a position, and a redo has new keys anyway.
-const FORGOTTEN_START: &str = "
-    SELECT greatest(lost_since, coalesce(interval_end, created_at)) FROM jobs, continuity
-    WHERE id = $1 AND NOT is_forced AND stream IS NULL AND trigger <> 'queue'
-        AND (created_at < lost_until OR interval_end BETWEEN lost_since AND lost_until AND event NOT LIKE '%Z/redo/%')";
 
 /// The database's epoch in which this process last compared the counters.
 #[derive(Default)]
@@ -55,28 +51,33 @@ impl Format for Stored {
 pub(super) async fn run(workers: Arc<Workers>) {
     let what = "checking whether Postgres was restored";
     tokio::join!(
+        // The others may be in their pause at a reconnect, and new jobs are in doubt until the comparison.
+        workers.repeat(what, "restores", || compare_after_connect(&workers)),
         workers.repeat(what, jobs::TOPIC, || count(&workers)),
         workers.repeat(what, queues::TRIGGERS_TOPIC, || count(&workers)),
     );
 }
 
-/// Marks a worker that has returned in a new database, if it may have lost events.
+/// Marks a worker that has returned in a new database.
 pub(super) async fn mark_lost(transaction: &impl GenericClient, name: &str) -> Result<()> {
-    let insert =
-        "INSERT INTO losses SELECT deployment, '-infinity' FROM receivers WHERE deployment = $1
-        ON CONFLICT (deployment) DO UPDATE SET since = excluded.since";
-    transaction.execute(insert, &[&name]).await?;
+    transaction.execute("SELECT note_lost_period($1, '-infinity')", &[&name]).await?;
     Ok(())
 }
 
-/// The earliest time at which the job may have had an attempt that a restore has erased.
-pub(super) async fn forgotten_start(workers: &Workers, job: i64) -> Result<Option<Timestamp>> {
+/// Looks for a restore, unless this process has done so since it last connected.
+pub(super) async fn ensure_compared(workers: &Workers) -> Result<()> {
     let is_compared = *workers.compared.0.borrow() == Some(workers.database.epoch());
     if !is_compared {
         compare(workers).await?;
     }
-    let row = workers.database.client().await?.query_opt(FORGOTTEN_START, &[&job]).await?;
-    Ok(row.map(|row| row.get(0)))
+    Ok(())
+}
+
+async fn compare_after_connect(workers: &Workers) -> Result<Option<Duration>> {
+    if !workers.journal.freshness.is_confirmed(workers.database.epoch()) {
+        return Ok(Some(REVISIONS_PAUSE));
+    }
+    ensure_compared(workers).await.map(|()| None)
 }
 
 async fn count(workers: &Workers) -> Result<Option<Duration>> {
@@ -114,8 +115,8 @@ async fn compare(workers: &Workers) -> Result<Document<'_, Stored>> {
     if let Some(row) = client.query_opt(DETECT, &[&copied]).await? {
         let since: Timestamp = row.get(0);
         tracing::warn!(
-            "Postgres was restored, so the messages, events, backfills and state since {since:.0} \
-             may be lost; see `nilas deployments`"
+            "Postgres was restored or has failed over, so the messages, events, backfills and state \
+             since {since:.0} may be lost; see `nilas deployments`"
         );
         notify(&client, jobs::TOPIC).await?;
     }

@@ -236,7 +236,7 @@ impl BackfillArguments {
         let commands = counts["next_commands"].as_array().into_iter().flatten();
         let commands: Vec<&str> = commands.filter_map(serde_json::Value::as_str).collect();
         if !commands.is_empty() {
-            text += "\nSome scheduled readers cannot follow by themselves. Run each command once the runs before it have finished:\n";
+            text += "\nSome scheduled readers do not follow by themselves (see follow_redo). Run each command once the runs before it have finished:\n";
             text += &commands.join("\n");
         }
         Ok(report(&counts, json, text))

@@ -20,6 +20,8 @@ use tokio_rustls::TlsConnector;
 /// The job queue relies on each statement seeing the latest commits. The timeout frees the locks of a frozen process.
 const SESSION: &str = "-c search_path=nilas -c default_transaction_isolation=read\\ committed \
     -c idle_in_transaction_session_timeout=30s -c client_min_messages=warning";
+/// With a server's `off`, a crash would lose accepted events unnoticed. The string's own options can override this.
+const DURABLE: &str = "-c synchronous_commit=on";
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 /// An idle process sends no statement, so only TCP can notice that the server is gone.
 const KEEPALIVE: Duration = Duration::from_secs(5);
@@ -69,7 +71,7 @@ fn settings(string: &ConnectionString) -> Config {
         .user(&string.user)
         .dbname(string.database.as_ref().unwrap_or(&string.user))
         .application_name(string.application_name.as_deref().unwrap_or("nilas-platform"))
-        .options(format!("{} {SESSION}", string.options.as_deref().unwrap_or_default()))
+        .options(format!("{DURABLE} {} {SESSION}", string.options.as_deref().unwrap_or_default()))
         .connect_timeout(string.connect_timeout.unwrap_or(CONNECT_TIME_MAX))
         .keepalives_idle(KEEPALIVE)
         .keepalives_interval(KEEPALIVE)

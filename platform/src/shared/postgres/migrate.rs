@@ -18,6 +18,7 @@ const MIGRATIONS: &[&str] = &[
     include_str!("../../../migrations/7_order.sql"),
     include_str!("../../../migrations/8_operations.sql"),
     include_str!("../../../migrations/9_gaps.sql"),
+    include_str!("../../../migrations/10_restores.sql"),
 ];
 
 /// `IF NOT EXISTS` would demand the right to create schemas from a user who already owns this one.

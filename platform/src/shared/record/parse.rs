@@ -20,7 +20,8 @@ const FILE_BYTES_MAX: u64 = 64 * KIB;
 /// The top-level keys of both workers and containers.
 const COMMON_KEYS: [&str; 10] =
     ["name", "kind", "main", "placement", "network", "secrets", "env", "memory", "cpu", "grants"];
-const WORKER_KEYS: [&str; 5] = ["timeout", "attempts", "concurrency", "trigger", "output"];
+const WORKER_KEYS: [&str; 6] =
+    ["timeout", "attempts", "concurrency", "follow_redo", "trigger", "output"];
 const PLACEMENTS: [(&str, Placement); 2] =
     [("local", Placement::Local), ("kubernetes", Placement::Kubernetes)];
 const NETWORKS: [(&str, Network); 2] = [("isolated", Network::Isolated), ("host", Network::Host)];
@@ -80,6 +81,7 @@ fn record(top: Entry<'_>) -> Result<Record> {
         concurrency: top
             .optional("concurrency", |it| it.count(CONCURRENCY))?
             .unwrap_or(default.concurrency),
+        follow_redo: top.optional("follow_redo", Entry::boolean)?.unwrap_or_default(),
         ..default
     })
 }

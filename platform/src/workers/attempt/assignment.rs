@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use nilas_config::Mode;
 use nilas_launcher::{Spec, kubernetes};
 use nilas_service::access::bearer_string;
 use serde_json::json;
 
+use super::keys::DirectWrites;
 use super::{Attempt, outputs};
 use crate::shared::harness::{self, Assignment, Failure};
 use crate::shared::record::Placement;
@@ -19,6 +21,7 @@ const START_ALLOWANCE: Duration = Duration::from_secs(5);
 pub(super) async fn build(
     attempt: &Attempt<'_>,
     code: &Code,
+    writes: DirectWrites,
     spec: &mut Spec,
 ) -> Result<Assignment, Failure> {
     let (workers, record) = (attempt.workers, &attempt.deployed.record);
@@ -27,7 +30,15 @@ pub(super) async fn build(
         lifetime += kubernetes::START_TIME_MAX;
     }
     let files = file_grants(workers, record)?;
-    let key = credentials(workers, table_modes(record), files, attempt.subject, lifetime).await?;
+    let mut key =
+        credentials(workers, table_modes(record), files, attempt.subject, lifetime).await?;
+    // The harness keeps the right to commit the outputs.
+    let token = bearer_string(&key);
+    if matches!(writes, DirectWrites::Refused(_)) {
+        let modes = table_modes(record).into_keys().map(|name| (name, Mode::ReadOnly)).collect();
+        let files = file_grants(workers, record)?;
+        key = credentials(workers, modes, files, attempt.subject, lifetime).await?;
+    }
     let mut access = Access::new(workers, record, &key, attempt.proxy).await?;
     access.confine(record, spec);
     access.set_aws_key(&key);
@@ -56,7 +67,7 @@ pub(super) async fn build(
         outputs: outputs::destinations(attempt)?,
         transaction_url: format!("{}/v1/transaction", access.sql_url),
         transaction_key: outputs::transaction_key(attempt),
-        token: bearer_string(&key),
+        token,
         output_bytes_max,
         // An output that this limit cuts short is still too large, so it is never committed.
         file_bytes_max: Some(record.memory_bytes.max(output_bytes_max + 1)),

@@ -1,20 +1,29 @@
 //! The idempotency keys of a job. All its attempts use the same ones, so each write takes effect once.
-//! An attempt that might not find the keys of an earlier one fails before its program starts.
+//! An attempt that might not find the keys of an earlier one fails before its program starts. If a position protects
+//! its outputs, it runs instead without the right to write to their tables directly.
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::Attempt;
+use super::{Attempt, forgotten};
 use crate::shared::error::Result;
 use crate::shared::harness::Failure;
 use crate::shared::record::Record;
 use crate::shared::registry::Revision;
 use crate::shared::runner::stopped;
 use crate::shared::tables::{History, TableName};
-use crate::workers::{Workers, queues, restores, subscribers};
+use crate::workers::{Workers, queues, subscribers};
 
 /// The SQL condition for jobs whose attempts have all committed a position with their outputs.
 pub const HAS_POSITION: &str =
     "((trigger = 'queue' OR stream IS NOT NULL) AND NOT precedes_positions)";
+
+/// Whether a program may write to its tables itself, and not only through its outputs.
+#[derive(Clone, Copy)]
+pub(super) enum DirectWrites {
+    Allowed,
+    /// The keys from this time on may have expired.
+    Refused(Timestamp),
+}
 
 impl Attempt<'_> {
     /// It leaves out the revision, so that a retry after a deploy repeats no write.
@@ -85,41 +94,31 @@ pub fn refusal(job: i64, since: Timestamp) -> String {
     )
 }
 
-/// Fails if this attempt could repeat a write of one that a restore of Postgres has erased.
-pub(super) async fn check_restored(attempt: &Attempt<'_>) -> Result<(), Failure> {
-    let (workers, record) = (attempt.workers, &attempt.deployed.record);
-    if attempt.positions.is_some() || record.written_tables().next().is_none() {
-        return Ok(());
-    }
-    let check = async {
-        if let Some(since) = restores::forgotten_start(workers, attempt.run_id).await?
-            && !are_kept_since(workers, record, since).await?
-        {
-            let cause = refusal(attempt.run_id, since);
-            return Err(Failure::fatal(format!("Postgres was restored, so {cause}")));
-        }
-        Ok::<(), Failure>(())
-    };
-    attempt.stop.run_until_cancelled(Box::pin(check)).await.ok_or_else(stopped)?
+/// Fails if this attempt could repeat a write of an earlier one, even of one that a restore of Postgres has erased.
+pub(super) async fn check(attempt: &Attempt<'_>) -> Result<DirectWrites, Failure> {
+    let checked = attempt.stop.run_until_cancelled(Box::pin(check_earlier_attempts(attempt)));
+    checked.await.ok_or_else(stopped)?
 }
 
-/// Fails if this attempt could repeat a write of an earlier one.
-pub(super) async fn check_retry(attempt: &Attempt<'_>) -> Result<(), Failure> {
-    if attempt.number == 1 {
-        return Ok(());
-    }
-    let check = async {
-        let since = first_start(attempt).await?;
-        let (workers, record) = (attempt.workers, &attempt.deployed.record);
-        let lacks_keys = !are_kept_since(workers, record, since).await?
-            || needs_expired_snapshots(attempt, since).await?;
-        if lacks_keys && !is_position_enough(workers, record, attempt.run_id, since).await? {
-            return Err(Failure::fatal(refusal(attempt.run_id, since)));
-        }
-        check_not_overtaken(attempt, since).await?;
-        check_output_names(attempt).await
+async fn check_earlier_attempts(attempt: &Attempt<'_>) -> Result<DirectWrites, Failure> {
+    let erased = forgotten::mark(attempt, None).await.map_err(Failure::before_start)?;
+    let known = if attempt.number > 1 { Some(first_start(attempt).await?) } else { None };
+    let Some(since) = erased.into_iter().chain(known).min() else {
+        return Ok(DirectWrites::Allowed);
     };
-    attempt.stop.run_until_cancelled(Box::pin(check)).await.ok_or_else(stopped)?
+    let (workers, record) = (attempt.workers, &attempt.deployed.record);
+    let are_kept = are_kept_since(workers, record, since).await?;
+    let lacks_keys = !are_kept || needs_expired_snapshots(attempt, since).await?;
+    if lacks_keys && !is_position_enough(workers, record, attempt.run_id, since).await? {
+        let context = if erased.is_some() { "Postgres was restored, so " } else { "" };
+        return Err(Failure::fatal(format!("{context}{}", refusal(attempt.run_id, since))));
+    }
+    // Without a known attempt, this would take each run that had finished for one that was overtaken.
+    if let Some(since) = known {
+        check_not_overtaken(attempt, since).await?;
+    }
+    check_output_names(attempt).await?;
+    Ok(if are_kept { DirectWrites::Allowed } else { DirectWrites::Refused(since) })
 }
 
 /// Whether a table may have a commit with one of the job's keys.

@@ -19,6 +19,7 @@ use crate::shared::error::{ErrorKind, Result};
 use crate::shared::postgres::{in_time, notify};
 use crate::shared::request;
 use crate::workers::Workers;
+use crate::workers::attempt::forgotten;
 
 const REQUEST_BYTES_MAX: usize = 16 << 20;
 const KEY_BYTES_MAX: usize = 255;
@@ -44,7 +45,7 @@ pub(super) async fn send(
         let mut client = workers.database.client().await?;
         let transaction = client.transaction().await?;
         super::authorise(&transaction, &caller, &queue).await?;
-        let response = append(&transaction, &queue, key, &bodies).await?;
+        let response = append(&transaction, &caller, &queue, key, &bodies).await?;
         transaction.commit().await?;
         Ok(response)
     })
@@ -78,6 +79,7 @@ fn parse(body: &[u8]) -> Result<Vec<Box<RawValue>>> {
 
 async fn append(
     transaction: &Transaction<'_>,
+    caller: &Caller,
     queue: &str,
     key: Option<&str>,
     bodies: &[&str],
@@ -105,6 +107,9 @@ async fn append(
         );
         let body = json!({"kind": ErrorKind::Conflict, "message": message, "first_offset": first});
         return Ok((StatusCode::CONFLICT, Json(body)));
+    }
+    if count > 0 {
+        forgotten::check_send(transaction, caller).await?;
     }
     let insert = "
         WITH moved AS (UPDATE queues SET last_offset = $2::bigint + cardinality($3::text[]) WHERE name = $1)

@@ -53,7 +53,7 @@ pub(crate) async fn after_failure(
     is_fatal: bool,
 ) -> Result<Option<String>> {
     let select =
-        "SELECT event, created_at, first_started_at, is_part, failures + 1 >= attempts AS is_last
+        "SELECT event, created_at, first_started_at, forgotten_since, is_part, failures + 1 >= attempts AS is_last
         FROM jobs JOIN deployments ON name = deployment WHERE id = $1 AND trigger = 'queue' AND NOT stops_queue";
     let row = workers.database.client().await?.query_opt(select, &[&job.run.job]).await?;
     let Some(row) = row else { return Ok(None) };
@@ -85,6 +85,10 @@ pub(crate) async fn after_failure(
 }
 
 async fn has_effects(workers: &Workers, job: &Job, record: &Record, row: &Row) -> Result<bool> {
+    // The halves would not know of an attempt that a restore has erased.
+    if row.get::<_, Option<Timestamp>>("forgotten_since").is_some() {
+        return Ok(true);
+    }
     let prefix = format!("{}/{}/", record.name, job.identity);
     let created_at: Timestamp = row.get("created_at");
     let since = row.get::<_, Option<Timestamp>>("first_started_at").unwrap_or(created_at);

@@ -91,9 +91,11 @@ async fn start(transaction: Transaction<'_>, deployment: &str, queue: &str) -> R
     let (Some(first), Some(last)) = (messages.first(), messages.last()) else { return Ok(()) };
     let missed = first.offset - position - 1;
     if missed > 0 {
-        tracing::warn!(
-            "{missed} messages of the queue {queue} expired before {deployment} got them"
-        );
+        let cause =
+            format!("{missed} messages of the queue {queue} expired before {deployment} got them");
+        tracing::warn!("{cause}");
+        let mark = "INSERT INTO losses VALUES ($1, $2) ON CONFLICT DO NOTHING";
+        transaction.execute(mark, &[&deployment, &cause]).await?;
     }
     let event = event(queue, missed, &messages);
     let job = jobs::enqueue(&transaction, deployment, jobs::Trigger::Queue, &event).await?;

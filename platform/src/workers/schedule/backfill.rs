@@ -114,6 +114,9 @@ impl Backfill {
             }
         }
         transaction.commit().await?;
+        // After a restore of Postgres, this tells the operator what to start again.
+        let kind = if self.redo { "redo" } else { "backfill" };
+        tracing::info!("started a {kind} of {name} from {} to {}", range.start, range.end);
         Ok(counts)
     }
 

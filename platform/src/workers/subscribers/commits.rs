@@ -1,6 +1,8 @@
 //! Decides what an attempt of a commit job delivers. The job's row gets that event, so that retries repeat it.
 //! If it is an earlier commit than the job's own, a new job takes over the original event.
 
+use jiff::Timestamp;
+
 use super::event::{self, Announced};
 use super::plan::{Branch, Mark, Step, StepKind};
 use super::positions::Place;
@@ -10,7 +12,7 @@ use crate::shared::error::Result;
 use crate::shared::harness::Failure;
 use crate::shared::mutation::{Mutation, is_planted};
 use crate::shared::tables::TableName;
-use crate::workers::attempt::{Attempt, keys};
+use crate::workers::attempt::{Attempt, forgotten, keys};
 use crate::workers::jobs::Trigger;
 
 /// An event that is due, and the position after it.
@@ -38,6 +40,8 @@ pub(super) async fn decide(attempt: &Attempt<'_>) -> Result<Work, Failure> {
         return Ok(Work::Done);
     };
     store::replace_event(attempt, &next.event, &next.identity, !next.is_last).await?;
+    let committed_at = Timestamp::from_millisecond(next.mark.timestamp_ms).unwrap_or_default();
+    forgotten::mark(attempt, Some(committed_at)).await?;
     if job.is_skipped {
         subscriber.move_to(next.mark).await?;
         store::update_job(attempt, "stream = NULL, is_cancelling = true").await?;

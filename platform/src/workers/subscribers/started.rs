@@ -1,4 +1,4 @@
-//! Notes in the bucket which batches have started, so that a restored Postgres cannot repeat their writes.
+//! Notes in the bucket which batches have started, so that a restored Postgres cannot repeat their writes or sends.
 //!
 //! Direct writes, and all but the last output on a catalog without transactions, precede the position. Their idempotency
 //! keys derive from the batch's bounds. A restored database can put the same messages into a batch with other bounds.
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::batches::{Handled, MessageId, stop_once};
 use crate::shared::document::Format;
 use crate::shared::error::Result;
-use crate::workers::attempt::{Attempt, keys};
+use crate::workers::attempt::{Attempt, forgotten, keys};
 
 /// Only batches that were set aside or cancelled accumulate. The oldest are dropped.
 const BATCHES_MAX: usize = 64;
@@ -39,15 +39,9 @@ impl Batch {
         })
     }
 
-    /// Whether it may have written rows that the attempt's keys would not find.
+    /// Marks the attempt's job if this batch precedes a restore. Returns whether it may have written rows under other keys.
     async fn could_be_repeated(&self, attempt: &Attempt<'_>) -> Result<bool> {
         let (workers, record) = (attempt.workers, &attempt.deployed.record);
-        if self.identity == attempt.identity {
-            // A retry has its own check.
-            return Ok(
-                !attempt.has_run && !keys::are_kept_since(workers, record, self.started_at).await?
-            );
-        }
         // Only a batch without effects is split.
         let select = "SELECT FROM jobs WHERE identity = $1 AND deployment = $2 AND is_split";
         let client = workers.database.client().await?;
@@ -55,6 +49,10 @@ impl Batch {
             return Ok(false);
         }
         drop(client);
+        forgotten::mark(attempt, Some(self.started_at)).await?;
+        if self.identity == attempt.identity {
+            return Ok(false);
+        }
         let earlier = Attempt { identity: &self.identity, ..*attempt };
         keys::has_written_since(&earlier, self.started_at).await
     }
@@ -69,9 +67,6 @@ pub(super) async fn note(
 ) -> Result<Option<String>> {
     let (platform, record) = (&attempt.workers.platform, &attempt.deployed.record);
     let (Some(&first), Some(&last)) = (messages.first(), messages.last()) else { return Ok(None) };
-    if record.written_tables().next().is_none() {
-        return Ok(None);
-    }
     let name = format!("{}.{queue}.json", record.name);
     let document =
         platform.documents.at::<Stored>(platform.storage.path("_nilas/batches").join(name));

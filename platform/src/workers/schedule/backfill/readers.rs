@@ -76,18 +76,28 @@ pub(super) async fn plan(
     Ok(readers)
 }
 
-/// Whether running an interval again only replaces its rows, as far as the record shows.
+/// Whether running an interval again only replaces its rows. Grants alone cannot show that, since any program may read
+/// its outputs, change its state and emit events.
 pub(super) fn can_follow(record: &Record) -> bool {
+    let has_other_effects =
+        adds_rows(record) || may_count_twice(record) || !record.grants.databases.is_empty();
+    record.follow_redo && !record.outputs.is_empty() && !has_other_effects
+}
+
+/// Whether the grants suggest a running total, in the worker or in a receiver of its messages.
+pub(super) fn may_count_twice(record: &Record) -> bool {
     let grants = &record.grants;
-    let reads_own_rows = record.written_tables().any(|it| grants.read.contains(it));
-    let has_other_effects = !grants.queues.is_empty() || !grants.databases.is_empty();
-    !(record.outputs.is_empty() || adds_rows(record) || reads_own_rows || has_other_effects)
+    !grants.queues.is_empty() || record.written_tables().any(|it| grants.read.contains(it))
 }
 
 pub(super) fn command(record: &Record, Interval { start, end }: Interval) -> String {
     let mut command = format!("nilas backfill {} --from {start} --to {end} --redo", record.name);
     if adds_rows(record) {
         command += "  # first delete its rows of that range, and add --force";
+    } else if may_count_twice(record) {
+        command += "  # first undo what those intervals added or sent, and add --force";
+    } else if !record.outputs.is_empty() {
+        command += "  # if it keeps a running total, first undo what those intervals added";
     }
     command
 }

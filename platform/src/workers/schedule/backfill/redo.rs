@@ -7,7 +7,7 @@ use nilas_base::{HashMap, HashSet};
 use serde::Deserialize;
 use tokio_postgres::Row;
 
-use super::Backfill;
+use super::{Backfill, readers};
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::record::{OutputMode, Record};
 use crate::shared::registry;
@@ -67,6 +67,12 @@ impl Redo {
         }
         let appending = record.outputs.values().find(|output| output.mode == OutputMode::Append);
         match appending.map(|output| &output.table).or(record.grants.write.first()) {
+            None if !backfill.force && readers::may_count_twice(&record) => {
+                Err(ErrorKind::Conflict.error(format!(
+                    "{name} reads its own output or uses queues, so the intervals could count \
+                     twice; undo what they added or sent, and add --force"
+                )))
+            }
             None => Ok(Self::All),
             Some(_) if backfill.force => Ok(Self::Succeeded),
             Some(table) => Err(ErrorKind::Conflict.error(format!(
