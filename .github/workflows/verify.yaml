@@ -17,9 +17,10 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     container:
-      image: rust:1.95-bookworm
-      # The tests use io_uring, and create namespaces and sandboxes.
-      options: --privileged --init --ulimit memlock=-1 --shm-size 1g
+      # perf/budgets.json has instruction counts for this compiler and glibc.
+      image: rust:1.95.0-bookworm
+      # The tests use io_uring, and create namespaces, cgroups and loop devices.
+      options: --privileged --cgroupns host --volume /dev:/dev --init --ulimit memlock=-1
     steps:
       - uses: actions/checkout@v5
         with:
@@ -31,11 +32,8 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - name: Install Python and the linters
-        run: |
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          apt-get update
-          apt-get install --yes --no-install-recommends python3-dev python3-pip python3-venv
-          rustup component add clippy rustfmt
+      - name: Trust the checkout
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # It installs everything else. GitHub sets CI=true, so an unexpected skip fails.
       - name: Run cargo verify
         run: .ci/run

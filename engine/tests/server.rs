@@ -92,7 +92,7 @@ impl Running {
 
     fn signal(&self, name: &str) {
         let pid = self.child.id().to_string();
-        let sent = Command::new("kill").args(["-s", name, &pid]).status();
+        let sent = Command::new("sh").args(["-c", "kill -s $0 $1", name, &pid]).status();
         assert!(sent.expect("kill can be run").success());
     }
 }

@@ -13,14 +13,14 @@ import tempfile
 
 import pytest
 
-from lakehouse import selection, tables
+from lakehouse import postgres, selection, tables
 from lakehouse.node import NO_PREFETCH, Node
 from lakehouse.platform import HAS_BUILT_IN_CATALOG, in_place_of_its_catalog
 from lakehouse.query import QueryProcess, optimized_program
 from lakehouse.recorder import REPOSITORY, Recorder
 from lakehouse.seaweed import Seaweed
 
-pytest_plugins = ["lakehouse.disk_space"]
+pytest_plugins = ["lakehouse.disk_space", "lakehouse.skips"]
 
 SCALE = os.environ.get("NILAS_SCALE", "0.1")
 HAS_NODE = os.environ.get("NILAS_THROUGH", "node") == "node"
@@ -30,6 +30,10 @@ RINGS = ["io_uring", "epoll"]
 _exceptions = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
 if _exceptions != "*":
     os.environ["no_proxy"] = os.environ["NO_PROXY"] = ",".join(filter(None, [_exceptions, "127.0.0.1,localhost"]))
+
+# Debian keeps servers such as nginx off an ordinary user's PATH.
+if "/usr/sbin" not in os.get_exec_path():
+    os.environ["PATH"] += ":/usr/sbin:/sbin"
 
 # Clients in this process must never look for a real instance metadata service.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
@@ -178,6 +182,12 @@ def node(request, recorder, workspace):
         pytest.skip("no node, no ring")
     for start in started_nodes(recorder, workspace / request.param):
         yield start(ring=request.param)
+
+
+@pytest.fixture()
+def recorded_postgres(monkeypatch):
+    """Lets Nilas find the version of Postgres that the lakes in `released/` need."""
+    monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{postgres.binaries(postgres.RECORDED_VERSION)}")
 
 
 @pytest.fixture()

@@ -263,7 +263,7 @@ def test_conditional_writes_are_the_origins_to_refuse(condition, clients, key):
 def test_uploads_with_checksums_arrive_whole(algorithm, clients, key):
     through, direct = clients
     if algorithm in ("CRC32C", "CRC64NVME"):
-        pytest.importorskip("awscrt")
+        pytest.importorskip("awscrt", reason="boto3 needs awscrt for this checksum: install it with the pip in target/python-*")
     body = os.urandom(200 * KIB)
     through.put_object(Bucket=OBJECT_BUCKET, Key=key, Body=body, ChecksumAlgorithm=algorithm)
     assert through.get_object(Bucket=OBJECT_BUCKET, Key=key)["Body"].read() == body

@@ -11,7 +11,6 @@ import shutil
 
 import pytest
 
-from lakehouse import postgres
 from lakehouse.client import Client, until
 from lakehouse.compatibility import configuration, device, directory, heat, http_api, lake, named_logs, names, write_back
 from lakehouse.compatibility.binaries import BUCKET, Binaries, read_json
@@ -86,8 +85,7 @@ def test_a_member_restores_its_wal_archive_serves_its_devices_and_has_its_names(
 
 
 @pytest.mark.parametrize("release", WITH_LAKE, ids=lambda folder: folder.name)
-def test_a_moved_lake_has_its_history_indexes_keys_deployments_and_database(release, tmp_path):
-    postgres.binaries()
+def test_a_moved_lake_has_its_history_indexes_keys_deployments_and_database(release, tmp_path, recorded_postgres):
     recorded = read_json(release / "lake.json")
     with Up(lake.unpack(release, tmp_path), variables={"NILAS_PLATFORM_MAINTENANCE_INTERVAL": "1s"}, as_configured=True) as up:
         # Maintenance would now expire all but the last snapshot within seconds.

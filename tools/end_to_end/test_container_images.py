@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from lakehouse import images, programs, runs, up
+from lakehouse import images, machine, programs, runs, up
 from lakehouse.cluster import wait_until
 from lakehouse.containers import Container
 from lakehouse.images import Link
@@ -37,8 +37,8 @@ VICTIMS = ["child", "parent", "platform", "platform parent", "platform parent ch
 
 @pytest.fixture(scope="module", params=["root", "ordinary"])
 def user(request: pytest.FixtureRequest) -> str:
-    if request.param == "root" and os.geteuid() != 0:
-        pytest.skip("needs root")
+    if request.param == "root":
+        machine.require_root()
     return request.param
 
 

@@ -8,12 +8,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from lakehouse import criu, images, up
+from lakehouse import criu, images, machine, up
 from lakehouse.containers import SERVER, Container, response_of
 from lakehouse.process import accepts
 from lakehouse.workers import Workers
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
+pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason=machine.NEEDS_ROOT)]
 
 
 @pytest.fixture(scope="module")

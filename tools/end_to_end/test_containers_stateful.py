@@ -54,7 +54,7 @@ def kill_with_children(platform: Service) -> None:
 
 def test_a_counter_survives_freezing_a_resize_and_a_pause(workers: Workers) -> None:
     if not workers.call("GET", "/v1/sandbox")["limits"]:
-        pytest.skip("freezing and ceilings need cgroups")
+        pytest.skip("needs cgroups: run the tests as root")
     with stateful(workers, "counter", idle="1s").deploy(memory="64MiB") as container:
         assert container.get()["count"] == 1 and container.status()["suspension"] != "none"
         await_suspension(container)

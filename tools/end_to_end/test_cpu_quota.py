@@ -7,6 +7,7 @@ import uuid
 
 import pytest
 
+from lakehouse import machine
 from lakehouse import node as nodes
 from lakehouse.process import Child, free_ports
 
@@ -29,6 +30,7 @@ def hierarchy():
 @contextlib.contextmanager
 def quota(cores):
     """A command prefix that runs a program in a new group, whose parent has the quota."""
+    machine.require_root()
     parent = hierarchy() / f"nilas-test-{uuid.uuid4()}"
     try:
         parent.mkdir()

@@ -383,7 +383,7 @@ def test_all_time_zones_can_be_listed(database: Database) -> None:
 def test_a_frozen_container_holds_no_lock(workers: Workers, database: Database, login: str) -> None:
     """The port ends the sessions of a granted login on any network. The sandbox ends all others, unless it has the machine's."""
     if not workers.call("GET", "/v1/sandbox")["limits"]:
-        pytest.skip("freezing needs cgroups")
+        pytest.skip("needs cgroups: run the tests as root")
     url, network = ("$NILAS_DATABASE_MY_APP_URL", 'network = "host"') if login == "granted" else (database.url, "")
     script = f"""#!/bin/sh
         {{ echo "BEGIN; SELECT 'locked', pg_advisory_xact_lock(7);"; sleep 600; }} |

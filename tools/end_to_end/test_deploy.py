@@ -17,7 +17,7 @@ import tomllib
 
 import pytest
 
-from lakehouse import pki, seccomp
+from lakehouse import machine, pki, seccomp
 from lakehouse.deployment import (
     CHART,
     CLUSTER_SECRETS,
@@ -40,7 +40,7 @@ from lakehouse.recorder import REPOSITORY
 from lakehouse.seaweed import OBJECT_BUCKET
 
 VALUES = {"existingSecret": "keys", "config": {"origin": {"endpoint": "https://s3.example.com"}}}
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can switch users")
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason=machine.NEEDS_ROOT)
 
 
 def test_licences_bans_and_sources_of_dependencies():

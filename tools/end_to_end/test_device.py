@@ -11,6 +11,7 @@ import time
 import pytest
 
 from conftest import HAS_NODE, RINGS
+from lakehouse import machine
 from lakehouse.client import Client, put, target, until
 from lakehouse.device import (
     OBJECT_BYTES,
@@ -276,6 +277,7 @@ START_SECONDS_MAX = 5
 @contextlib.contextmanager
 def large_block_device(folder):
     """A block device of two terabytes, of which only what is written takes place."""
+    machine.require_root()
     image = folder / "large"
     with image.open("wb") as stream:
         stream.truncate(2 << 40)

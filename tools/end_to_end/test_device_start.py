@@ -10,6 +10,7 @@ import struct
 import pytest
 
 from conftest import HAS_NODE, RINGS
+from lakehouse import machine
 from lakehouse.client import put, until
 from lakehouse.device import (
     LEAST,
@@ -99,6 +100,7 @@ def test_a_path_that_is_no_directory_refuses_the_start_with_its_cure(what, argum
 
 @pytest.mark.parametrize("why", ["another user's", "mounted read-only"])
 def test_a_directory_that_cannot_be_written_refuses_the_start_instead_of_failing_queries(why, arguments, tmp_path):
+    machine.require_root()
     for folder in (tmp_path, *(each for each in tmp_path.parents if "pytest-of-" in str(each))):
         folder.chmod(0o755)
     path = tmp_path / "device"

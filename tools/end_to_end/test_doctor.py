@@ -12,7 +12,7 @@ import tempfile
 
 import pytest
 
-from lakehouse import mount, pki, programs
+from lakehouse import machine, mount, pki, programs
 from lakehouse.cli import NILAS, environment, nilas, nilas_json
 from lakehouse.node import SERVER, configuration_text, s3_origin
 from lakehouse.process import Child, free_ports
@@ -22,7 +22,7 @@ from lakehouse.version import MIB
 from test_startup import refuse_io_uring, small_memlock
 
 TOKEN, WRONG = "catalog-token-5d1e", "wrong-secret-77aa"
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
+as_root = pytest.mark.skipif(os.geteuid() != 0, reason=machine.NEEDS_ROOT)
 
 
 class Setup:

@@ -20,7 +20,8 @@ def test_the_hot_path_is_within_its_budgets_and_takes_no_lock():
     done = gate()
     assert done.returncode == 0, done.stdout + done.stderr
     if "none yet" in done.stdout:
-        pytest.skip(f"no allocation and no lock, but perf/budgets.json lacks {done.stdout.splitlines()[0]}")
+        build = done.stdout.splitlines()[0]
+        pytest.skip(f"perf/budgets.json has no counts for {build}: add them with `{BINARIES}/nilas-perf instructions --update`")
 
 
 @pytest.mark.long

@@ -127,7 +127,7 @@ def check_recorded_lake(up):
 
 
 @pytest.mark.long
-def test_a_released_lake_is_backed_up_and_restored(tmp_path):
+def test_a_released_lake_is_backed_up_and_restored(tmp_path, recorded_postgres):
     original = recorded.unpack(RELEASE, tmp_path)
     (original / "secrets/token").write_text("secret")
     nilas("lake", "copy", "lake", "backup", cwd=tmp_path)
@@ -142,7 +142,7 @@ def test_a_released_lake_is_backed_up_and_restored(tmp_path):
 
 
 @pytest.mark.long
-def test_a_released_lake_that_was_uploaded_by_hand_starts_after_its_adoption(origin, tmp_path):
+def test_a_released_lake_that_was_uploaded_by_hand_starts_after_its_adoption(origin, tmp_path, recorded_postgres):
     data, bucket, s3, aws = recorded.unpack(RELEASE, tmp_path) / "data/lake", backup_buckets.create(origin), origin.boto3(), environment(origin)
     for file in (data / "nilas").rglob("*"):
         if file.is_file():

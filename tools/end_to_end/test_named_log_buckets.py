@@ -10,7 +10,7 @@ import threading
 import pytest
 import requests
 
-from lakehouse import backup_buckets, programs
+from lakehouse import backup_buckets, machine, programs
 from lakehouse.backup_buckets import KINDS, AwsRules, Bucket, refusal
 from lakehouse.cli import admin, environment, nilas
 from lakehouse.cluster import Cluster, Member, concurrently, wait_until
@@ -349,6 +349,7 @@ def test_a_device_opens_from_a_copy_of_the_directory_without_its_sidecars(direct
 
 
 def test_a_directory_syncs_a_delete_and_a_name_that_a_log_relies_on(directory, tmp_path):
+    machine.require_tracing()
     root = tmp_path / "origin" / directory.name
     with Nodes(directory, tmp_path, {"write_back.layout": f"{directory.name}/nilas/layout.json"}) as nodes:
         node = nodes.start_single()

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 
-from lakehouse import programs
+from lakehouse import machine, programs
 from lakehouse.node import SERVER, quiet_environment
 from lakehouse.recorder import BINARIES, REPOSITORY
 
@@ -380,7 +380,8 @@ def test_write_back_is_not_measured_on_stores_in_memory():
 def test_a_warm_get_takes_at_most_three_tenths_of_a_system_call(tmp_path):
     probe = [needs("perf", "linux-perf"), "stat", "-e", "raw_syscalls:sys_enter", "true"]
     if subprocess.run(probe, capture_output=True).returncode:
-        pytest.skip("this user may not count system calls with perf")
+        machine.require_root()
+        pytest.skip("this kernel cannot count system calls: perf needs the tracepoint raw_syscalls:sys_enter")
 
     def calls(ring, rounds):
         load = ["load", NODE, "--size=4KiB", "--connections=16", "--counters", "--duration-ms=200", "--warm-up-ms=20"]

@@ -15,7 +15,7 @@ import duckdb
 import duckdb_extensions
 import pytest
 
-from lakehouse import postgres
+from lakehouse import machine, postgres
 from lakehouse.cli import NILAS, environment, nilas, nilas_json
 from lakehouse.deployment import wait
 from lakehouse.process import Child, free_ports
@@ -60,7 +60,7 @@ def checks(up, *arguments):
 
 
 def test_the_readme_works_as_pasted_for_an_ordinary_user_and_engines_share_its_table():
-    postgres.binaries()
+    system_path = f"/usr/bin:/bin:{postgres.binaries()}"
     with tempfile.TemporaryDirectory(prefix="nilas-up-") as temporary:
         programs = pathlib.Path(temporary)
         install(programs, ["nilas", *SERVERS])
@@ -70,7 +70,7 @@ def test_the_readme_works_as_pasted_for_an_ordinary_user_and_engines_share_its_t
             shutil.chown(home, "nobody")
         # Nothing listens at the proxy's port, so whatever uses it fails.
         proxy = f"http://127.0.0.1:{free_ports(1)[0]}"
-        variables = environment(PATH=f"{programs}:/usr/bin:/bin", AWS_SESSION_TOKEN="stale", http_proxy=proxy, **FREE_PORTS)
+        variables = environment(PATH=f"{programs}:{system_path}", AWS_SESSION_TOKEN="stale", http_proxy=proxy, **FREE_PORTS)
         with first_steps(home, variables, postgres.unprivileged()) as printed:
             assert (home / "lake").stat().st_mode & 0o777 == 0o700
             assert (home / "lake/nilas.toml").stat().st_uid != 0
@@ -189,6 +189,7 @@ def test_two_directories_share_the_tables_of_a_bucket(origin, tmp_path):
 
 
 def test_without_postgres_the_rest_starts_and_up_says_how_to_install_it(tmp_path):
+    machine.require_namespaces()
     hide = 'for it in /usr/lib/postgresql /usr/pgsql-*; do [ ! -d $it ] || mount -t tmpfs none $it; done; PATH=/none exec "$@"'
     enter = ["unshare", "--mount", *(["--map-root-user"] if os.geteuid() else []), "sh", "-ec", hide, "hide"]
     with Up(tmp_path / "lake", prefix=enter) as up:

@@ -23,7 +23,7 @@ from lakehouse.version import MIB
 from lakehouse.wal import STREAM, Archive, lsn
 from lakehouse.write_back import WriteBackCluster
 
-VERSIONS = pytest.mark.parametrize("version", [15, pytest.param(18, marks=pytest.mark.long)])
+VERSIONS = pytest.mark.parametrize("version", [pytest.param(None, id="installed"), pytest.param(18, marks=pytest.mark.long)])
 # A promoted server has no slot until the node connects.
 KEEP_WAL = {"wal_keep_size": "1GB"}
 OUTAGE = {"fault": "status", "status": 503, "code": "SlowDown"}
@@ -91,7 +91,7 @@ class Scene:
 
 @pytest.fixture
 def version():
-    return 15
+    return None
 
 
 @pytest.fixture

@@ -20,6 +20,8 @@ def test_the_guide_works_as_pasted(tmp_path, language):
     postgres.binaries()
     for program in ("curl", "jq", "openssl", "runc"):
         programs.debian(program)
+    if language == "javascript":
+        programs.debian("node", "nodejs")
     text = page.read("docs/WORKERS.md").replace("not run below: ", "")
     start, *blocks = page.examples(text.replace("--language python", f"--language {language}"))
     with Up(tmp_path / "lake") as up, Terminal(tmp_path, {"PATH": SEARCH_PATH, "AWS_EC2_METADATA_DISABLED": "true"}) as terminal:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from lakehouse import postgres, programs, runs, up
+from lakehouse import machine, postgres, programs, runs, up
 from lakehouse.cluster import wait_until
 from lakehouse.databases import Database
 from lakehouse.recorder import BINARIES
@@ -42,15 +42,15 @@ def install(prefix: pathlib.Path, lake: pathlib.Path, switches_user: bool) -> No
     if switches_user:
         programs.debian_file(pathlib.Path("/usr/bin/python3"), "python3")
         switch = f"setpriv --reuid={NOBODY} --regid={NOBODY} --clear-groups --pdeathsig=keep"
-        start = f'chown -R {NOBODY} "{lake}"; PATH="{prefix}/bin:/usr/bin:/bin" exec {switch}'
+        start = f'chown -R {NOBODY} "{lake}"; PATH="{prefix}/bin:/usr/bin:/bin:{postgres.binaries()}" exec {switch}'
     (prefix / "nilas-platform").write_text(f'#!/bin/sh\ncd "{lake}"; umask 077; {start} nilas-platform "$@"\n')
     (prefix / "nilas-platform").chmod(0o755)
 
 
 @pytest.fixture(scope="module", params=["root", "ordinary"])
 def user(request: pytest.FixtureRequest) -> str:
-    if request.param == "root" and os.geteuid() != 0:
-        pytest.skip("needs root")
+    if request.param == "root":
+        machine.require_root()
     return request.param
 
 

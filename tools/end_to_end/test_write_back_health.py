@@ -6,7 +6,7 @@ import uuid
 
 import pytest
 
-from lakehouse import programs
+from lakehouse import machine, programs
 from lakehouse.cluster import wait_until
 from lakehouse.process import Child
 from lakehouse.seaweed import OBJECT_BUCKET
@@ -51,6 +51,7 @@ def wait_until_replaced(cluster, name):
 @contextlib.contextmanager
 def hung_syncs(node):
     """For a node on epoll, whose syncs are system calls of their own."""
+    machine.require_tracing()
     inject = f"inject=fdatasync,fsync:delay_enter={HOUR_MICROSECONDS}"
     command = [programs.debian("strace"), "-f", "-e", "trace=fdatasync,fsync", "-e", inject, "-p", node.pid]
     with Child("strace", command, node.folder / "strace.log") as strace:

@@ -11,7 +11,7 @@ import time
 import pytest
 
 from lakehouse import node as nodes
-from lakehouse import programs
+from lakehouse import machine, programs
 from lakehouse.client import until
 from lakehouse.process import Child
 from lakehouse.wire import Question, Wire
@@ -95,8 +95,7 @@ def test_full_and_closed_sockets_hold_up_nobody_and_leave_nothing_for_the_next(s
 @pytest.mark.parametrize(("ring", "zero_copy"), [("io_uring", True), ("epoll", True), ("io_uring", False)])
 def test_only_large_hot_ranges_are_spliced(start, tmp_path, ring, zero_copy):
     node, log = start(ring, zero_copy=zero_copy), tmp_path / "strace.log"
-    if os.geteuid() != 0:
-        pytest.skip("attaching to a process takes root")
+    machine.require_tracing()
     with Child("strace", [programs.debian("strace"), "-f", "-s0", "-e", "vmsplice", "-p", node.pid], log) as strace:
         until("strace has attached", lambda: "attached" in strace.text(), 60)
         read_often(node, tmp_path, "small", 64 << 10)

@@ -2,6 +2,7 @@
 //! a virtual environment under `target/`, made once for each list of requirements.
 
 use std::hash::{BuildHasher, Hasher};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{fs, io};
@@ -9,11 +10,15 @@ use std::{fs, io};
 /// The pinned list, relative to the tree.
 const REQUIREMENTS: &str = "tools/end_to_end/requirements.txt";
 
+/// Installs Debian packages without their services.
+const APT_INSTALL: &str = "tools/checks/apt-install";
+
 /// Preferred to a `python3` of the same minor version. Distributions build it with profile-guided
 /// optimisation, so it takes about a quarter less time than a default build from source.
 const SYSTEM_PYTHON: &str = "/usr/bin/python3";
 
 /// The environment's interpreter; the environment is made if it is not there yet.
+/// The error is [`io::ErrorKind::Unsupported`] if this user cannot install a suitable Python.
 pub fn prepare(root: &Path) -> io::Result<PathBuf> {
     let requirements = root.join(REQUIREMENTS);
     let folder =
@@ -23,6 +28,9 @@ pub fn prepare(root: &Path) -> io::Result<PathBuf> {
     if done.exists() {
         return Ok(python);
     }
+    require_python(root)?;
+    // The caller's standard output may be JSON.
+    writeln!(io::stderr(), "installing with pip into {}: {REQUIREMENTS}", folder.display())?;
     make_environment(&folder)?;
     let mut install = Command::new(&python);
     install.args([
@@ -54,8 +62,7 @@ fn make_environment(folder: &Path) -> io::Result<()> {
     if minor_version(SYSTEM_PYTHON) == minor_version("python3") && make(SYSTEM_PYTHON).is_ok() {
         return Ok(());
     }
-    // Debian's python3 comes without the part that makes environments.
-    make("python3").or_else(|_| install_venv().and_then(|()| make("python3")))
+    make("python3")
 }
 
 fn minor_version(python: &str) -> Option<Vec<u8>> {
@@ -63,14 +70,25 @@ fn minor_version(python: &str) -> Option<Vec<u8>> {
     Command::new(python).args(["-c", program]).output().ok().map(|output| output.stdout)
 }
 
-fn install_venv() -> io::Result<()> {
-    let missing = "python3 cannot make a virtual environment: install python3-venv";
-    // The caller's standard output may be JSON.
-    succeed(Command::new("apt-get").args(["update", "--quiet=2"]).stdout(io::stderr()), missing)?;
-    let mut install = Command::new("apt-get");
-    install.stdout(io::stderr());
-    install.args(["install", "--yes", "--quiet=2", "--no-install-recommends", "python3-venv"]);
-    succeed(install.env("DEBIAN_FRONTEND", "noninteractive"), missing)
+fn require_python(root: &Path) -> io::Result<()> {
+    let runs = |program: &str| {
+        Command::new("python3").args(["-c", program]).output().is_ok_and(|it| it.status.success())
+    };
+    // Debian's python3 comes without the part that makes environments.
+    if !runs("import ensurepip") {
+        let installer = root.join(APT_INSTALL);
+        let missing =
+            format!("needs Python's venv module: sudo {} python3-venv", installer.display());
+        if !rustix::process::geteuid().is_root() {
+            return Err(io::Error::new(io::ErrorKind::Unsupported, missing));
+        }
+        succeed(Command::new(installer).arg("python3-venv"), &missing)?;
+    }
+    if !runs("import sys; sys.exit(sys.version_info < (3, 11))") {
+        let missing = "needs Python 3.11 or newer: put it on the PATH as python3";
+        return Err(io::Error::new(io::ErrorKind::Unsupported, missing));
+    }
+    Ok(())
 }
 
 fn succeed(command: &mut Command, otherwise: &str) -> io::Result<()> {

@@ -1,15 +1,17 @@
 //! Runs the checks of the tree, each under its heading and with its time. A failure does not stop the
-//! other steps, except for a failed build. The last line counts the tests.
+//! other steps, except for a failed build. The end lists what was skipped, and counts the tests.
 
 mod background;
 mod clippy;
 mod count;
 mod demo;
 mod end_to_end;
+mod machine;
 mod plan;
 mod python_lint;
 mod rust_tests;
 mod simulations;
+mod skips;
 mod step;
 
 use std::io;
@@ -103,6 +105,11 @@ fn python_steps(
 ) -> Option<PathBuf> {
     let python = match python {
         Ok(python) => python,
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+            let skip = format!("all end-to-end tests, python-lint and js-lint: {error}");
+            verifier.step("python", || Ok(Count::skipped(&skip)));
+            return None;
+        }
         Err(error) => {
             verifier.step("python", || Err(error));
             return None;
@@ -129,6 +136,7 @@ fn toolchain(root: &Path) -> io::Result<Count> {
     if is_there("fmt") && is_there("clippy") {
         return Ok(Count::PASSED);
     }
+    step::say("installing with rustup: rustfmt clippy");
     let mut install = Command::new("rustup");
     step::run(install.args(["component", "add", "rustfmt", "clippy"]).current_dir(root))
 }
@@ -139,5 +147,9 @@ fn check_tree(root: &Path) -> io::Result<Count> {
         step::say(&finding.to_string());
     }
     let failed = findings.iter().filter(|finding| finding.weight == Weight::Failure).count();
-    Ok(if failed == 0 { Count::PASSED } else { Count { passed: 0, failed: failed as u64 } })
+    Ok(if failed == 0 {
+        Count::PASSED
+    } else {
+        Count { failed: failed as u64, ..Count::default() }
+    })
 }

@@ -7,7 +7,7 @@ import shutil
 import tempfile
 from collections.abc import Iterator
 
-from . import programs
+from . import machine, programs
 from .deployment import output
 from .recorder import REPOSITORY
 
@@ -20,6 +20,7 @@ printf '%s\n' force-unsafe-io 'path-exclude /usr/share/doc/*' 'path-exclude /usr
 
 def debian(root: pathlib.Path) -> pathlib.Path:
     """Creates `root` as a minimal Debian 12."""
+    machine.require_root()
     base, debootstrap = programs.ROOT / "bookworm", programs.debian("debootstrap")
     if not base.exists():
         with tempfile.TemporaryDirectory(dir=programs.ROOT) as folder:

@@ -12,6 +12,7 @@ import tempfile
 from pathlib import Path
 
 from . import npm
+from .programs import Missing
 from .recorder import REPOSITORY
 
 _DASHBOARD = ("block", "chart", "cluster", "live", "main", "query", "tables", "view", "wal")
@@ -45,7 +46,11 @@ def main() -> int:
     listed = subprocess.check_output(listing, cwd=REPOSITORY, text=True).splitlines()
     files = [file for file in listed if (REPOSITORY / file).exists()]
     checked = [file for file in files if file not in EXEMPT]
-    tools = npm.install(*npm.SDK)
+    try:
+        tools = npm.install(*npm.SDK)
+    except Missing as missing:
+        print(f"skipped: the step js-lint: {missing}")
+        return 0
     with tempfile.TemporaryDirectory(dir=tools) as directory:
         copy, programs = Path(directory), tools / "node_modules" / ".bin"
         for file in files:

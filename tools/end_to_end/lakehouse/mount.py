@@ -11,6 +11,7 @@ import subprocess
 
 import pytest
 
+from . import machine
 from .client import until
 from .version import MIB
 
@@ -22,9 +23,11 @@ SHUTDOWN, AT_ONCE = 0x8004587D, 2
 def run(*command):
     """Runs a command of the system's that must succeed, or the machine does not let the test be made."""
     if shutil.which(command[0]) is None:
-        pytest.skip(f"there is no {command[0]} here")
+        machine.require_root()
+        pytest.skip(f"needs {command[0]}: put it on the PATH")
     done = subprocess.run([str(part) for part in command], capture_output=True, text=True, check=False)
     if done.returncode != 0:
+        machine.require_root()
         pytest.skip(f"{command[0]} is refused here: {done.stderr.strip()}")
     return done.stdout.strip()
 
@@ -100,6 +103,7 @@ class Filesystem:
 @contextlib.contextmanager
 def filesystem(folder, kind="ext4", length=512 * MIB, options=()):
     """A new filesystem in a file in `folder`, mounted there."""
+    machine.require_root()
     image, path = sparse_file(folder / f"{kind}.image", length), folder / kind
     path.mkdir()
     run(f"mkfs.{kind}", "-q", "-F", image)

@@ -6,6 +6,7 @@ import pathlib
 import subprocess
 import urllib.request
 
+from . import machine
 from .endpoint import Endpoint
 from .process import Child, accepts, free_ports
 from .recorder import ANSWER_SECONDS_MAX, BINARIES
@@ -32,6 +33,7 @@ class Node:
     _has_store = False
 
     def __init__(self, origin, folder, keys=None, shards=2, ring="auto", clients=(), has_own=True, catalogs=(), warm=(), ports=None, ca_bundle=None, environment=None, waits=True, server=None):
+        machine.require_shards(shards if isinstance(shards, int) else 1)
         port, self.admin_port = ports or free_ports(2)
         self.endpoint = Endpoint(port, NODE_ACCESS_KEY, NODE_SECRET_KEY, ca_bundle)
         settings = {

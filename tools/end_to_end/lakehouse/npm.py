@@ -2,11 +2,13 @@
 
 import fcntl
 import json
+import subprocess
 
 from . import programs
 from .recorder import REPOSITORY
 
 ROOT = REPOSITORY / "target" / "npm"
+NODE_VERSION_MIN = 20
 # Arguments of `install`.
 AZURITE = ("azurite", "azurite@3.37.0")
 DASHBOARD = ("dashboard", "playwright-core@1.64.1", "axe-core@4.14.1")
@@ -21,10 +23,14 @@ def install(name, *pinned_packages):
     folder.mkdir(parents=True, exist_ok=True)
     stamp, wanted = folder / "installed.txt", "\n".join(pinned_packages)
     programs.debian("npm", "nodejs", "npm")
+    version = subprocess.check_output([programs.debian("node", "nodejs"), "--version"], text=True)
+    if int(version.removeprefix("v").partition(".")[0]) < NODE_VERSION_MIN:
+        raise programs.Missing(f"needs Node.js {NODE_VERSION_MIN} or newer: put it on the PATH")
     with (ROOT / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not stamp.exists() or stamp.read_text() != wanted:
             (folder / "package.json").write_text(json.dumps({"private": True, "overrides": OVERRIDES.get(name, {})}))
+            programs.announce("npm", folder, *pinned_packages)
             options = ["--save-exact", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]
             programs.run_installer(["npm", "install", *options, *pinned_packages], cwd=folder)
             stamp.write_text(wanted)

@@ -22,6 +22,9 @@ from .cluster import wait_until
 from .process import Child, free_ports
 
 USER = "postgres"
+VERSIONS = range(13, 41)
+# The version of the data directories in `released/`.
+RECORDED_VERSION = 15
 SETTINGS = {
     "listen_addresses": "127.0.0.1",
     "unix_socket_directories": "",
@@ -35,11 +38,30 @@ SETTINGS = {
 COMMITS_TABLE = "CREATE TABLE IF NOT EXISTS commits (client int, filler text)"
 
 
-def binaries(version: int = 15) -> pathlib.Path:
-    """The directory of the programs: Debian's for 15, and conda-forge's for later versions."""
-    if version == 15:
-        return pathlib.Path(programs.debian("/usr/lib/postgresql/15/bin/postgres", "postgresql-15")).parent
-    return pathlib.Path(programs.conda("postgres", f"postgresql={version}")).parent
+def installations() -> Iterator[pathlib.Path]:
+    """The directories with a server's programs, in the order of `platform/launcher/src/postgres/programs.rs`."""
+    packaged = [f"{stem}{major}/bin" for major in reversed(VERSIONS) for stem in ("/usr/lib/postgresql/", "/usr/pgsql-")]
+    for directory in map(pathlib.Path, [*os.get_exec_path(), *packaged]):
+        if directory.is_absolute() and all(os.path.isfile(directory / name) for name in ("postgres", "initdb")):
+            real = (directory / "postgres").resolve().parent
+            yield real if (real / "initdb").is_file() else directory
+
+
+def binaries(version: int | None = None) -> pathlib.Path:
+    """The directory of the programs that Nilas finds. A `version` that is not installed comes from conda-forge."""
+    if version is None:
+        if not any(installations()):
+            programs.apt_install("postgresql")
+        return next(installations())
+    for directory in installations():
+        if f") {version}" in subprocess.check_output([directory / "postgres", "--version"], text=True):
+            return directory
+    if not shutil.which("micromamba"):
+        raise programs.Missing(f"needs PostgreSQL {version}: put it on the PATH, or install micromamba, which then fetches it")
+    server = programs.conda("postgres", f"postgresql={version}")
+    if subprocess.run([*unprivileged(), "test", "-x", server], check=False).returncode:
+        raise programs.Missing(f"the user nobody cannot run {server}: move the checkout to a directory that all users can read")
+    return pathlib.Path(server).parent
 
 
 def unprivileged() -> list[str]:
@@ -58,7 +80,7 @@ class Site:
         backup = primary.base_backup()
     """
 
-    def __init__(self, version: int = 15, program: pathlib.Path = NILAS) -> None:
+    def __init__(self, version: int | None = None, program: pathlib.Path = NILAS) -> None:
         self.binaries = binaries(version)
         self.folder = self.give(pathlib.Path(tempfile.mkdtemp(prefix="nilas-postgres-")))
         self._servers: list[Postgres] = []

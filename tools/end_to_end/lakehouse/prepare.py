@@ -9,35 +9,23 @@ import subprocess
 import sys
 from collections.abc import Iterator
 
-from . import criu, deployment, kubernetes_confinement, kubernetes_node, npm, programs, query, spark, tables, trino, wordnet
+from . import (
+    criu,
+    debian_packages,
+    deployment,
+    kubernetes_confinement,
+    kubernetes_node,
+    npm,
+    postgres,
+    programs,
+    query,
+    spark,
+    tables,
+    trino,
+    wordnet,
+)
 from .wave import lake
 
-# Debian's packages, by the program that shows them to be installed.
-DEBIAN = {
-    "/usr/lib/postgresql/15/bin/postgres": ["postgresql-15"],
-    "busybox": ["busybox-static"],
-    "chromium": ["chromium"],
-    "curl": ["curl"],
-    "docker-registry": ["docker-registry"],
-    "faketime": ["faketime"],
-    "ip": ["iproute2"],
-    "jq": ["jq"],
-    "nft": ["nftables"],
-    "nginx": ["nginx-light"],
-    "npm": ["nodejs", "npm"],
-    "openssl": ["openssl"],
-    "perf": ["linux-perf"],
-    "promtool": ["prometheus"],
-    "runc": ["runc"],
-    "s3fs": ["s3fs"],
-    "scmp_sys_resolver": ["seccomp"],
-    "skopeo": ["skopeo"],
-    "strace": ["strace"],
-    "systemd-analyze": ["systemd"],
-    "umoci": ["umoci"],
-    "valgrind": ["valgrind"],
-    "varnishd": ["varnish"],
-}
 CONDA = ["cargo-deny", "docker-compose", "etcd", "helm", "kube-apiserver", "tofu"]
 
 
@@ -51,9 +39,11 @@ def _unless_missing() -> Iterator[None]:
 
 
 def main() -> None:
-    if absent := [program for program in DEBIAN if not programs.which(program)]:
+    if absent := debian_packages.absent():
         with _unless_missing():
-            programs.debian(absent[0], *(package for program in absent for package in DEBIAN[program]))
+            programs.apt_install(*absent)
+    with _unless_missing():
+        postgres.binaries(postgres.RECORDED_VERSION)
     for packages in (npm.AZURITE, npm.DASHBOARD, npm.SDK):
         with _unless_missing():
             npm.install(*packages)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from . import mount, programs
+from . import machine, mount, programs
 
 CLONE_NEWNET = 0x40000000
 
@@ -16,8 +16,7 @@ CLONE_NEWNET = 0x40000000
 def private_network() -> Iterator[None]:
     """Moves this thread into a new namespace. The threads and processes that it starts there inherit it."""
     libc = ctypes.CDLL(None, use_errno=True)
-    if os.geteuid() != 0:
-        pytest.skip("only root can create a network namespace")
+    machine.require_root()
     # Installed while the package mirror is still reachable.
     ip = programs.debian("ip", "iproute2")
     programs.debian("nft", "nftables")

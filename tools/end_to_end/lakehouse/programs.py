@@ -3,46 +3,50 @@
 import contextlib
 import fcntl
 import os
+import shlex
 import shutil
 import subprocess
+import sys
 from typing import Any
 
 from .recorder import REPOSITORY
 
 ROOT = REPOSITORY / "target" / "programs"
+APT_INSTALL = REPOSITORY / "tools" / "checks" / "apt-install"
+NEEDS_PACKAGES = f"needs these Debian packages or their equivalents: sudo {shlex.quote(str(APT_INSTALL))}"
 STANDARD_ERROR = 2
 # Arguments of `conda`.
 MDBOOK = ("mdbook", "mdbook=0.5.2")
 
 
 class Missing(RuntimeError):
-    """A program is not installed, and this process cannot install it."""
+    """The machine lacks something that this process cannot supply. The test is skipped, so the message says how to get it."""
 
 
 def debian(program, *packages):
     """The path of `program`. As root, apt installs `packages` (default: its name) if it is missing."""
     packages = packages or (program,)
     with _lock():
-        if not which(program):
-            _apt_install(f"{program} is not on the PATH", packages)
+        is_present = which(program)
+    if not is_present:
+        apt_install(*packages)
     return which(program)
 
 
 def debian_file(path, package):
     """`path`. As root, apt installs `package` if it is missing."""
     with _lock():
-        if not path.exists():
-            _apt_install(f"{path} is missing", [package])
+        is_present = path.exists()
+    if not is_present:
+        apt_install(package)
     return path
 
 
-def _apt_install(reason, packages):
+def apt_install(*packages):
     if os.geteuid() != 0 or not shutil.which("apt-get"):
-        raise Missing(f"{reason}: sudo apt-get install {' '.join(packages)}")
-    apt = ["apt-get", "--quiet=2", "--option=DPkg::Lock::Timeout=300"]
-    quiet = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
-    run_installer([*apt, "update"])
-    run_installer([*apt, "install", "--yes", "--no-install-recommends", *packages], env=quiet)
+        raise Missing(" ".join([NEEDS_PACKAGES, *packages]))
+    with _lock():
+        run_installer([APT_INSTALL, *packages])
 
 
 def conda(program, pinned_package):
@@ -53,14 +57,19 @@ def conda(program, pinned_package):
     if not shutil.which("micromamba"):
         if found := which(program):
             return found
-        raise Missing(f"{program} is not on the PATH: install it, or micromamba to have it installed")
+        raise Missing(f"needs {program}: put it on the PATH, or install micromamba, which then fetches it")
     folder = ROOT / pinned_package.replace("=", "-")
     with _lock():
         if not (folder / "bin" / program).exists():
+            announce("micromamba", folder, pinned_package)
             place = ["--root-prefix", ROOT / "mamba", "--prefix", folder]
             source = ["--override-channels", "--channel", "conda-forge", pinned_package]
             run_installer(["micromamba", "create", "--yes", "--quiet", *place, *source])
     return str(folder / "bin" / program)
+
+
+def announce(installer: str, folder: object, *packages: str) -> None:
+    print(f"installing with {installer} into {folder}: {' '.join(packages)}", file=sys.stderr, flush=True)
 
 
 def run_installer(command: list, **options: Any) -> None:

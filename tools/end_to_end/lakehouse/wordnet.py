@@ -153,6 +153,8 @@ def _model() -> tuple[Any, Any]:
     import onnxruntime
     import tokenizers
 
+    if not (CACHE / "model").exists():
+        programs.announce("huggingface_hub", CACHE / "model", MODEL)
     download = functools.partial(huggingface_hub.hf_hub_download, MODEL, cache_dir=CACHE / "model")
     tokenizer = tokenizers.Tokenizer.from_file(download("tokenizer.json"))
     tokenizer.padding = None

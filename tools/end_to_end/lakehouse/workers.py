@@ -9,7 +9,7 @@ import time
 from collections.abc import Mapping
 from typing import Any, Self
 
-from . import cli, postgres, programs
+from . import cli, machine, postgres, programs
 from .cluster import WAIT_SECONDS_MAX, wait_until
 from .platform import Lake, Service
 from .query import Settings
@@ -40,6 +40,8 @@ class Workers(Lake):
     ) -> None:
         self._psql = postgres.binaries() / "psql"
         programs.debian("runc", "runc")
+        if (keys or {}).get("platform.sandbox") != "off":
+            machine.require_namespaces()
         self.server, self.path, self.secrets = server, folder / "platform", folder / "secrets"
         self.secrets.mkdir(parents=True, exist_ok=True)
         settings = {

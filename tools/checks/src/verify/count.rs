@@ -2,31 +2,41 @@
 
 use std::iter::Sum;
 
+use super::skips;
+
 /// Tests, or steps that are not made of tests.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Count {
     pub(super) passed: u64,
     pub(super) failed: u64,
+    /// What did not run, each as `WHAT: REASON`.
+    pub(super) skips: Vec<String>,
 }
 
 impl Count {
     /// A step without tests that went well.
-    pub(super) const PASSED: Count = Count { passed: 1, failed: 0 };
+    pub(super) const PASSED: Count = Count { passed: 1, failed: 0, skips: Vec::new() };
     /// A step without tests that did not.
-    pub(super) const FAILED: Count = Count { passed: 0, failed: 1 };
+    pub(super) const FAILED: Count = Count { passed: 0, failed: 1, skips: Vec::new() };
 
-    /// A command that succeeded counts as at least one test, and one that failed as at least one failure.
+    pub(super) fn skipped(what_and_reason: &str) -> Count {
+        Count { skips: vec![what_and_reason.to_owned()], ..Count::default() }
+    }
+
+    /// A command that succeeded counts as at least one test or skip, and one that failed as at least one failure.
     pub(super) fn with_outcome(self, succeeded: bool) -> Count {
-        match (succeeded, self) {
-            (true, Count { passed: 0, failed: 0 }) => Count::PASSED,
-            (false, Count { failed: 0, passed }) => Count { passed, failed: 1 },
-            _ => self,
+        if !succeeded {
+            return Count { failed: self.failed.max(1), ..self };
         }
+        if self == Count::default() { Count::PASSED } else { self }
     }
 
     /// What a line of a runner's output counts: cargo's `test result: ok. 3 passed; 0 failed; …`,
     /// pytest's `1 failed, 2 passed, 1 error in 3.40s`, with `(0:01:03)` behind it from a minute on.
     pub(super) fn of_line(line: &str) -> Count {
+        if let Some(skip) = line.strip_prefix(skips::PREFIX) {
+            return Count::skipped(skip);
+        }
         let is_cargo = line.starts_with("test result: ");
         let is_pytest =
             line.contains(" in ") && line.trim_matches('=').trim().ends_with(['s', ')']);
@@ -53,6 +63,7 @@ impl Sum for Count {
         counts.fold(Count::default(), |sum, count| Count {
             passed: sum.passed + count.passed,
             failed: sum.failed + count.failed,
+            skips: [sum.skips, count.skips].concat(),
         })
     }
 }
@@ -62,7 +73,7 @@ mod tests {
     use super::Count;
 
     fn check(line: &str, passed: u64, failed: u64) {
-        assert_eq!(Count::of_line(line), Count { passed, failed }, "{line}");
+        assert_eq!(Count::of_line(line), Count { passed, failed, ..Count::default() }, "{line}");
     }
 
     #[test]

@@ -6,13 +6,13 @@ use std::process::{Command, Stdio};
 
 use super::count::Count;
 use super::plan::Plan;
-use super::step;
+use super::{machine, step};
 use crate::python;
 
 /// A file stays with one worker, which has an origin of its own. Default tests wait about half of their time.
 const IN_PARALLEL: [&str; 2] = ["--numprocesses=4", "--dist=loadfile"];
-/// Three workers keep two cores busy with the long tests.
-const LONG_IN_PARALLEL: [&str; 2] = ["--numprocesses=3", "--dist=loadfile"];
+/// Three workers keep two cores busy with the long tests, and their nodes fit an ordinary user's locked memory.
+const FEWER_IN_PARALLEL: [&str; 2] = ["--numprocesses=3", "--dist=loadfile"];
 /// The exit status of pytest when no test is selected.
 const NO_TESTS: i32 = 5;
 
@@ -37,7 +37,8 @@ pub(super) fn module(root: &Path, interpreter: &Path, name: &str) -> Command {
 }
 
 pub(super) fn run_in_parallel(root: &Path, interpreter: &Path, plan: &Plan) -> io::Result<Count> {
-    let workers = if plan.long { LONG_IN_PARALLEL } else { IN_PARALLEL };
+    let workers =
+        if plan.long || machine::has_few_rings() { FEWER_IN_PARALLEL } else { IN_PARALLEL };
     pytest(module(root, interpreter, "pytest").args(workers), plan, "not alone")
 }
 

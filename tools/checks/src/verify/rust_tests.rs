@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::count::Count;
 use super::plan::Plan;
-use super::step;
+use super::{machine, step};
 
 /// Ignored because other tests run it as a child process. Every other ignored test is a long one.
 const CHILD_PROCESS_TEST: &str = "a_confined_child";
@@ -26,6 +26,13 @@ const ORIGIN: &str = "engine/origin/nilas_origin";
 const TABLES: &str = "engine/tables/nilas_tables";
 /// The tests of those two hardly compute at all.
 const WAITING_THREADS: &str = "--test-threads=6";
+/// With one test for each core, a large machine would exceed an ordinary user's locked memory.
+const FEW_RINGS_THREADS: &str = "2";
+
+/// The executable with a test that returns early without a loop device, since Rust tests cannot skip.
+const SHARDS: &str = "shards/nilas_shards";
+const LOOP_DEVICE_SKIP: &str =
+    "1 in shards/src/disk/device/loop_tests.rs: needs loop devices: run the tests as root";
 
 /// Executables, by the start of their names, in which no test has a time limit. They can run in the background.
 const UNTIMED: [&str; 8] = [
@@ -153,6 +160,9 @@ impl Executable {
         command.current_dir(&self.package).stdin(Stdio::null()).arg("--quiet");
         command.args(plan.filter().filter(|word| !self.name.contains(word)));
         command.args([ORIGIN, TABLES].contains(&&*self.name).then_some(WAITING_THREADS));
+        if machine::has_few_rings() && !self.is_untimed() {
+            command.env("RUST_TEST_THREADS", FEW_RINGS_THREADS);
+        }
         if plan.long {
             command.args(["--ignored", "--skip", CHILD_PROCESS_TEST]);
         } else if std::env::var_os(PROPERTY_SEED.0).is_none() {
@@ -172,6 +182,10 @@ impl Executable {
             let verdict = if count.failed == 0 { "ok" } else { "FAILED" };
             let tests = count.passed + count.failed;
             say(&format!("{:<32} {tests:>4} tests {seconds:>6.1} s  {verdict}", self.name));
+        }
+        let is_whole = !plan.long && plan.filter().is_none_or(|word| self.name.contains(word));
+        if self.name == SHARDS && is_whole && !machine::has_loop_devices() {
+            count.skips.push(LOOP_DEVICE_SKIP.to_owned());
         }
         Ok(count)
     }

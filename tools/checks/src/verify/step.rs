@@ -9,6 +9,7 @@ use std::time::Duration;
 use nilas_base::Clock;
 
 use super::count::Count;
+use super::skips;
 
 /// What has been checked so far.
 pub(super) struct Verifier {
@@ -41,23 +42,34 @@ impl Verifier {
         });
         let time = self.clock.now().since(start);
         println!("── {name}: {:.1} s", time.as_secs_f64());
+        let has_passed = count.failed == 0;
         self.done.push(Done { name, count, time });
-        count.failed == 0
+        has_passed
     }
 
-    /// The summary. Whether everything passed.
+    /// Prints the summary and the skips. Returns whether everything passed.
     pub(super) fn finish(self) -> bool {
         println!("\n── summary ──");
         for Done { name, count, time } in &self.done {
-            let verdict = if count.failed == 0 { "ok" } else { "FAILED" };
+            let verdict = match (count.passed, count.failed) {
+                (0, 0) if !count.skips.is_empty() => "skipped",
+                (_, 0) => "ok",
+                _ => "FAILED",
+            };
             println!("{name:<14} {verdict:<8} {:>7.1} s", time.as_secs_f64());
         }
-        let total: Count = self.done.iter().map(|done| done.count).sum();
+        let mut total: Count = self.done.into_iter().map(|done| done.count).sum();
+        if !total.skips.is_empty() {
+            println!("\n── skipped ──");
+            let is_ci = std::env::var("CI").is_ok_and(|value| skips::is_ci(&value));
+            total.failed += skips::report(&total.skips, is_ci).failed;
+            println!();
+        }
         println!("{} passed, {} failed", total.passed, total.failed);
         if total == Count::default() {
             println!("nothing was selected: pass --only a step or a word from a test's name");
         }
-        total.failed == 0 && total.passed > 0
+        total.failed == 0 && total != Count::default()
     }
 }
 

@@ -13,7 +13,7 @@ import subprocess
 import sys
 from typing import Any
 
-from .. import programs
+from .. import machine, programs
 from ..client import Client, until
 from ..endpoint import Endpoint
 from ..handmade import File, Table, parquet
@@ -124,6 +124,7 @@ def read(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path, shards
 
 def in_namespace(module: str, action: str, binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> Any:
     """Runs a module in a network namespace of its own, and returns the JSON that it prints."""
+    machine.require_namespaces()
     as_root = ["--map-root-user"] if os.geteuid() else []
     enter = ["unshare", *as_root, "--net", "sh", "-ec", '"$0" link set lo up; exec "$@"', programs.debian("ip", "iproute2")]
     command = [*enter, sys.executable, "-m", module, action, binaries.folder, folder, release]

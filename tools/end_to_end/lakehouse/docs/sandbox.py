@@ -10,7 +10,7 @@ import shutil
 import subprocess
 import sys
 
-from .. import mount, programs
+from .. import machine, mount, programs
 from ..recorder import BINARIES
 from .terminal import call
 
@@ -43,6 +43,7 @@ def sandbox(folder):
         wrapper = folder / "bin" / program
         wrapper.write_text(f'#!/bin/sh\nexec "{shutil.which(program, path=SEARCH_PATH)}" "$@"\n')
         wrapper.chmod(0o755)
+    machine.require_namespaces()
     as_root = ["--map-root-user"] if os.geteuid() else []
     enter = ["unshare", *as_root, "--net", "--uts", "--pid", "--mount-proc", "--kill-child"]
     enter += ["sh", "-ec", SETUP, "setup", folder, programs.debian("ip", "iproute2")]

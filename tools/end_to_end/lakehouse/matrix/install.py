@@ -8,7 +8,7 @@ import functools
 import subprocess
 import sys
 
-from .. import npm
+from .. import npm, programs
 from ..recorder import REPOSITORY
 
 TARGET = REPOSITORY / "target"
@@ -35,6 +35,7 @@ def python_path(name):
         fcntl.flock(stamp, fcntl.LOCK_EX)
         stamp.seek(0)
         if stamp.read() != wanted:
+            programs.announce("pip", folder, *ISOLATED[name])
             options = ["--quiet", "--upgrade", "--no-compile", "--no-warn-conflicts", "--target", folder]
             subprocess.run([sys.executable, "-m", "pip", "install", *options, *ISOLATED[name]], check=True)
             stamp.truncate(0)
