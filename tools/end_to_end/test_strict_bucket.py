@@ -6,7 +6,7 @@ import boto3
 import psycopg
 import pytest
 
-from lakehouse import backup_buckets
+from lakehouse import backup_buckets, postgres
 from lakehouse.cli import SECONDS_MAX, admin, environment, nilas
 from lakehouse.client import until
 from lakehouse.nbd import Connection
@@ -32,6 +32,7 @@ def bucket(origin):
 
 @pytest.fixture(scope="module")
 def up(strict, bucket, tmp_path_factory):
+    postgres.binaries()
     directory = tmp_path_factory.mktemp("strict") / "lake"
     with Up(directory, f"--bucket=s3://{bucket}/team", variables=environment(strict.endpoint, **VARIABLES)) as up:
         up.sql("CREATE SCHEMA shop")

@@ -36,6 +36,7 @@ pub fn run(root: &Path, quick: bool) -> bool {
 
 /// Runs the steps of `plan`. Returns whether all passed.
 pub fn run_plan(root: &Path, plan: &Plan) -> bool {
+    machine::raise_open_files();
     let mut verifier = Verifier::new(Clock::system());
     if plan.includes("format") || plan.includes("clippy") {
         verifier.step("toolchain", || toolchain(root));

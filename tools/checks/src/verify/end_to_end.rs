@@ -32,6 +32,7 @@ pub(super) fn module(root: &Path, interpreter: &Path, name: &str) -> Command {
     let mut command = crate::without_package_variables(interpreter);
     // The packages are installed without bytecode, and each process would compile them again.
     command.env_remove("PYTHONDONTWRITEBYTECODE");
+    command.envs(machine::temporary_directory());
     command.args(["-m", name]).current_dir(python::folder(root)).stdin(Stdio::null());
     command
 }

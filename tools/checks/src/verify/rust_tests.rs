@@ -160,6 +160,7 @@ impl Executable {
         command.current_dir(&self.package).stdin(Stdio::null()).arg("--quiet");
         command.args(plan.filter().filter(|word| !self.name.contains(word)));
         command.args([ORIGIN, TABLES].contains(&&*self.name).then_some(WAITING_THREADS));
+        command.envs(machine::temporary_directory());
         if machine::has_few_rings() && !self.is_untimed() {
             command.env("RUST_TEST_THREADS", FEW_RINGS_THREADS);
         }
