@@ -9,11 +9,14 @@ import uuid
 import pyarrow
 import pyarrow.parquet
 import pytest
+from pyiceberg.catalog.sql import SqlCatalog
 from pyiceberg.exceptions import BadRequestError
 
-from lakehouse.platform import Lake
+from lakehouse.maintenance import until
+from lakehouse.platform import ADMIN, Lake, file_io
 from lakehouse.query import QueryFailed
 from lakehouse.rest import Namespace, set_properties, succeeded
+from lakehouse.vectors import VectorIndex, vectors_client
 
 AT_ONCE = {"history.expire.max-snapshot-age-ms": "0"}
 NO_GRACE = {"nilas.maintenance.delete-after-ms": "0"}
@@ -77,6 +80,24 @@ class Table:
             path.write_text(content)
         os.utime(path, (time.time() - days * DAY_SECONDS,) * 2)
         return path
+
+    def plant_own_metadata(self, version, metadata):
+        """What a commit leaves if the catalog crashes, or loses its state. The end of the name is the catalog's mark."""
+        end = self.space.load("t")["metadata-location"].split("-")[-2:]
+        return self.plant(f"metadata/{version:05}-{str(uuid.uuid4())[:18]}-{'-'.join(end)}", json.dumps(metadata))
+
+    def import_from(self, table):
+        """Returns the path of the file."""
+        [task] = table.scan().plan_files()
+        with self.load().transaction() as change, change.update_snapshot().fast_append() as append:
+            append.append_data_file(task.file)
+        return self.lake.data / task.file.file_path.removeprefix("s3://")
+
+    def check_refusals(self, cause):
+        assert cause in self.sweep()["problem"]
+        for statement in ("VACUUM {}", "VACUUM {} ORPHANS", "VACUUM {} DRY RUN", "DROP TABLE {} PURGE"):
+            with pytest.raises(QueryFailed, match=cause):
+                self.sql(statement)
 
     def reclaim(self, **options):
         body = {"namespace": [self.space.name], "may_expire": True, "may_delete": True, **options}
@@ -165,7 +186,7 @@ def test_only_old_orphans_of_known_kinds_in_the_tables_own_folder_go(lake):
     ]
     kept = [imported, *statistics.values(), table.plant(days=2), *map(table.plant, others)]
     orphans = [table.plant(name) for name in ("data/a=%2F é/{}.parquet", "metadata/{}-m0.avro", "metadata/{}.stats")]
-    orphans.append(table.plant("metadata/00000-{}.metadata.json", json.dumps(table.metadata())))
+    orphans.append(table.plant_own_metadata(0, table.metadata()))
     assert table.sweep()["problem"] is None
     assert [path for path in kept + orphans if path.exists()] == kept
 
@@ -181,15 +202,87 @@ def test_a_location_with_metadata_that_the_catalog_does_not_know_keeps_its_files
 
 
 @pytest.mark.parametrize("is_continued", [False, True])
-def test_commits_of_another_catalog_keep_their_files_when_ours_has_caught_up(lake, is_continued):
+def test_lost_commits_keep_their_files_when_the_catalog_has_caught_up_and_failed_ones_do_not(lake, is_continued):
     table = Table(lake, NO_GRACE)
     metadata, data = table.metadata(), table.plant()
-    first = table.plant("metadata/00001-{}.metadata.json", json.dumps(metadata))
+    first = table.plant_own_metadata(1, metadata)
     log = [{"metadata-file": f"s3://lake/{table.key(first)}", "timestamp-ms": 0}] if is_continued else []
-    table.plant("metadata/00002-{}.metadata.json", json.dumps(metadata | {"metadata-log": log}))
+    table.plant_own_metadata(2, metadata | {"metadata-log": log})
     for number in "123":
         table.set({"number": number})
     assert [bool(table.sweep()["problem"]), first.exists(), data.exists()] == [is_continued] * 3
+
+
+def other_catalog(lake):
+    catalog = SqlCatalog("other", uri="sqlite:///:memory:", **file_io(lake.endpoint))
+    catalog.create_namespace("other")
+    return catalog
+
+
+@pytest.mark.parametrize("properties", [{}, {"write.metadata.previous-versions-max": "1", "write.metadata.path": "s3://lake/apart"}])
+def test_one_commit_of_another_catalog_stops_all_deletion_even_after_the_log_has_passed_it(lake, properties):
+    table = Table(lake, AT_ONCE | NO_GRACE | properties)
+    table.write(1)
+    theirs = other_catalog(lake).register_table("other.t", table.load().metadata_location)
+    theirs.append(pyarrow.table({"id": [2]}))
+    shared = table.files()
+    table.overwrite(3, 4, 5)
+    table.check_refusals(theirs.metadata_location)
+    assert sorted(theirs.scan().to_arrow()["id"].to_pylist()) == [1, 2]
+    theirs.io.delete(theirs.metadata_location)
+    assert table.sweep()["problem"] is None and shared - table.files()
+
+
+def test_the_history_from_before_a_move_is_not_taken_for_another_catalog(lake):
+    table, rows = Table(lake, {}), pyarrow.table({"id": [1]})
+    properties = AT_ONCE | {"write.metadata.previous-versions-max": "1"}
+    theirs = other_catalog(lake).create_table("other.t", rows.schema, "s3://lake/moved", properties=properties)
+    for _ in range(3):
+        theirs.append(rows)
+    table.name += "_moved"
+    lake.catalog.register_table(table.name, theirs.metadata_location)
+    for value in (2, 3):
+        assert table.sql("VACUUM {}")[0][0] > 0
+        table.write(value)
+    theirs.transaction().set_properties(owner="them").commit_transaction()
+    with pytest.raises(QueryFailed, match="another catalog"):
+        table.sql("VACUUM {}")
+
+
+@pytest.mark.parametrize("pattern", ["*-m0.avro", "snap-*.avro"])
+def test_a_damaged_table_counts_as_a_user_of_older_tables_until_it_is_dropped(lake, pattern):
+    user, owner = Table(lake, {}), Table(lake, AT_ONCE | NO_GRACE)
+    owner.write(1)
+    imported = user.import_from(owner.load())
+    [damaged] = user.files(pattern)
+    lake.s3.put_object(Bucket="lake", Key=user.key(damaged), Body=b"damaged")
+    owner.overwrite(2)
+    owner.check_refusals(user.name)
+    assert imported.exists()
+    Table(lake, {}).sql("DROP TABLE {} PURGE")
+    user.sql("DROP TABLE {}")
+    assert owner.sweep()["problem"] is None and not imported.exists()
+
+
+@pytest.mark.parametrize("cause", ["imported", pytest.param("registered", marks=pytest.mark.long)])
+def test_a_vector_table_expires_but_keeps_files_that_others_may_use(lake, cause):
+    index = VectorIndex.create(vectors_client(lake.query, ADMIN), 1)
+    table = lake.catalog.load_table(index.table)
+    table.transaction().set_properties(AT_ONCE).commit_transaction()
+    if cause == "registered":
+        lake.catalog.drop_table(index.table)
+        lake.catalog.register_table(index.table, table.metadata_location)
+    index.put({"a": ([0], {})})
+    first = table.refresh().current_snapshot().manifest_list
+    if cause == "imported":
+        Table(lake, {}).import_from(table)
+    # The second expiry begins only after the deletions of the first.
+    for value in (1, 2):
+        index.put({"a": ([value], {})})
+        until("one snapshot is left", lambda: len(table.refresh().snapshots()) == 1)
+    assert (lake.data / first.removeprefix("s3://")).exists()
+    assert sum("deletion-list" in name for name in table.properties) <= 1
+    lake.catalog.drop_table(index.table)
 
 
 def test_superseded_deletion_vectors_are_deleted(lake):

@@ -92,6 +92,16 @@ def test_a_broken_table_is_reported_and_holds_up_no_other(lake):
     lake.sql("DROP TABLE shop.broken")
 
 
+def test_the_status_names_the_branch_that_compaction_waits_for(lake):
+    create(lake, "shop.branched")
+    for statement in ("INSERT INTO shop.branched VALUES (1)", "ALTER TABLE shop.branched CREATE BRANCH audit"):
+        lake.sql(statement)
+    lake.sql('INSERT INTO shop."branched@audit" VALUES (2)')
+    wait_for_cause(lake, "shop.branched", "the branch audit is published")
+    lake.sql("ALTER TABLE shop.branched DROP BRANCH audit")
+    until("the wait ends", lambda: not status(lake.platform, "shop.branched")["held_up_by"])
+
+
 def test_a_subscriber_holds_history_back_by_name_and_misses_no_row(lake):
     create(lake, "shop.followed")
     name = subscribe_and_pause(lake, "shop.followed")

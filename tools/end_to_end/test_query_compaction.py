@@ -182,6 +182,19 @@ def test_a_file_that_a_writer_changes_is_left_out_and_the_rest_compacted(query, 
     assert table.ids() == list(range(1, 14))
 
 
+def test_a_compaction_that_loses_every_race_says_so_and_leaves_no_file(query, relay, relayed):
+    """apache/iceberg#1286, risingwavelabs/risingwave#26660"""
+    table = WrittenTable(query, "(id INT) WITH ('commit.retry.num-retries' = 1)")
+    add_files(table, *singles(0, 12))
+    refusal = b'{"error": {"message": "main has changed", "type": "CommitFailedException", "code": 409}}'
+    relay.intercept = lambda request, forward: (409, {}, refusal) if is_commit(request) else forward()
+    body = {"namespace": table.name.split(".")[:1], "is_idle": False}
+    outcome = relayed.request("POST", f"/v1/tables/{table}/maintenance/compact", body).checked().json()
+    before_commits(relay, [])
+    assert outcome["conflict"] and outcome["files"]["is_due"]
+    until("its files are removed", lambda: table.stored() == table.used(), 120)
+
+
 def test_optimize_follows_the_transforms_directions_and_nulls_of_the_sort_order(query):
     table = WrittenTable(query, "(id INT, name VARCHAR, part INT) PARTITIONED BY (part)")
     with table.load().update_sort_order() as update:

@@ -12,11 +12,11 @@ use nilas_config::Mode;
 use nilas_http::caller::NodeKey;
 use nilas_iceberg::catalog::TableName;
 use object_store::path::Path;
-use uuid::Uuid;
 
 pub(crate) use self::locks::TableLocks;
 use crate::error::{Kind, Result, bad_request};
 use crate::files::MetadataFile;
+use crate::forks::Mark;
 use crate::location::Location;
 use crate::metadata::{AddedFiles, Changes, Metadata};
 use crate::state::{Entry, State, Swap};
@@ -226,9 +226,9 @@ impl Catalog {
         metadata: Metadata,
     ) -> Result<Prepared> {
         let expected = state.find(name).cloned();
-        let version = expected.as_ref().map_or(0, |it| version_after(it.metadata.path()));
-        let folder = metadata.metadata_folder();
-        let location = format!("{folder}/{version:05}-{}.metadata.json", Uuid::new_v4());
+        let previous = expected.as_ref().map(|it| it.metadata.path());
+        let file_name = Mark::of(&self.storage.root).next_name(previous);
+        let location = format!("{}/{file_name}", metadata.metadata_folder());
         let file = MetadataFile::encode(metadata);
         let next = self.new_entry(key, expected.as_deref(), &location, &file)?;
         let mut swap = Swap { name: name.clone(), expected, next: Arc::new(next) };

@@ -16,6 +16,7 @@ use uuid::Uuid;
 use crate::Catalog;
 use crate::access::{check_admin, check_new_name, check_table, covers};
 use crate::error::{Kind, Result, bad_request};
+use crate::other_users::OtherUser;
 use crate::purge::Purge;
 use crate::state::{DropStatus, Dropped, State, no_dropped_table};
 use crate::storage::Storage;
@@ -169,14 +170,20 @@ impl Catalog {
     async fn purge_unasked(&self, record: &Dropped) -> Result<bool> {
         let storage = self.scoped_storage(record)?;
         let planned = self.plan_purge(&storage, record).await;
-        let importer = if planned.is_ok() && record.status != DropStatus::Purging {
-            self.find_importer(&record.entry).await?
+        let other_user = if planned.is_ok() && record.status != DropStatus::Purging {
+            match self.find_other_user(&record.entry).await? {
+                // The purge is tried again, since that table may be repaired or dropped.
+                Some(user @ OtherUser::Damaged { .. }) => {
+                    return Err(Kind::Unavailable.error(user.describe()));
+                }
+                user => user.as_ref().map(OtherUser::describe),
+            }
         } else {
             None
         };
         let doubt = match &planned {
             _ if record.status == DropStatus::Purging => None,
-            Ok(purge) => importer.as_deref().or(purge.doubt),
+            Ok(purge) => other_user.as_deref().or(purge.doubt),
             Err(error) => (error.kind == Kind::BadRequest).then_some(error.message.as_str()),
         };
         if let Some(doubt) = doubt {

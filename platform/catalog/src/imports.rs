@@ -1,6 +1,9 @@
 //! Finds out whether a table's folders hold files of another table, as after `add_files` or Spark's `snapshot`.
-//! Every deletion asks just before it begins, so commits pay nothing. The answer comes from the snapshots of all other
-//! tables. Nothing is stored: a process only remembers what it has read, and then reads what is new.
+//! The result comes from the snapshots of all other tables. Nothing is stored: a process only remembers what it has
+//! read, and then reads what is new.
+//!
+//! An unreadable manifest could name any file that existed when it was written. So a damaged table counts as a user of
+//! every table that was created before its newest snapshot, until it is repaired or dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -8,17 +11,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use nilas_iceberg::catalog::TableName;
 use nilas_iceberg::manifest::{Manifest, ManifestList};
 use tokio::sync::Mutex;
 
-use crate::error::{Kind, Result, bad_request};
+use crate::error::{Kind, Result};
 use crate::location::Location;
+use crate::other_users::OtherUser;
 use crate::state::{DropStatus, Entry};
 use crate::storage::Storage;
 use crate::{Catalog, purge};
 
 const READS_IN_FLIGHT_MAX: usize = 8;
+/// A table looks damaged if its snapshots expire while they are read, so damage counts only in the last round.
+const ROUNDS_MAX: usize = 4;
 
 /// Folders outside a table's own, as `bucket/prefix/`.
 type Folders = BTreeSet<String>;
@@ -32,82 +37,95 @@ pub(crate) struct Imports(Mutex<BTreeMap<Folders, Scan>>);
 struct Scan {
     /// Of the table's metadata.
     digest: String,
-    is_damaged: bool,
+    /// One of the files that could not be read.
+    unreadable: Option<String>,
+    /// Unknown if the metadata file is unreadable.
+    newest_snapshot_ms: Option<i64>,
     all: BTreeSet<Arc<Folders>>,
     lists: BTreeMap<u64, Vec<Arc<Folders>>>,
     /// Only those of the lists that were read last, from which later lists inherit.
     manifests: BTreeMap<u64, Arc<Folders>>,
 }
 
+struct Candidate {
+    name: String,
+    table: Entry,
+    is_dropped: bool,
+}
+
 impl Catalog {
-    /// Why no file of this table may be deleted automatically, if another table uses some. Fails if that is unknown.
-    pub async fn shared_files(&self, name: &TableName) -> Result<Option<String>, String> {
-        let state = self.state.current().await.map_err(|error| error.message)?;
-        let owner = state.table(name).map_err(|error| error.message)?;
-        self.find_importer(owner).await.map_err(|error| error.message)
-    }
-
-    pub(crate) async fn check_purgeable(&self, owner: &Entry) -> Result<()> {
-        match Box::pin(self.find_importer(owner)).await? {
-            Some(cause) => Err(bad_request(format!(
-                "this table cannot be purged, because {cause}; purge that table first, or drop this \
-                 one without a purge"
-            ))),
-            None => Ok(()),
-        }
-    }
-
-    pub(crate) async fn find_importer(&self, owner: &Entry) -> Result<Option<String>> {
+    /// `created_ms` is the earliest time at which `owner` can have been created.
+    pub(crate) async fn find_importer(
+        &self,
+        owner: &Entry,
+        created_ms: i64,
+    ) -> Result<Option<OtherUser>> {
         let (wanted, mut scans) = (own_folders(owner), self.imports.0.lock().await);
         let is_wanted = |folder: &String| wanted.iter().any(|it| folder.starts_with(it.as_str()));
+        let mut damaged = None;
         // The first round can take long. The second sees what was committed or expired meanwhile.
-        for _ in 0..2 {
+        for round in 0..ROUNDS_MAX {
+            damaged = None;
             let tables = self.possible_importers().await?;
-            let keys: BTreeSet<Folders> = tables.iter().map(|it| own_folders(&it.1)).collect();
+            let keys: BTreeSet<Folders> = tables.iter().map(|it| own_folders(&it.table)).collect();
             scans.retain(|key, _| keys.contains(key));
-            for (name, table) in tables {
+            for Candidate { name, table, is_dropped } in tables {
                 if table.location == owner.location {
                     continue;
                 }
                 let scan = scans.entry(own_folders(&table)).or_default();
-                if scan.digest != table.digest || scan.is_damaged {
+                if scan.digest != table.digest || scan.unreadable.is_some() {
                     *scan = Box::pin(self.scan(&table, scan)).await.map_err(|error| {
                         error.kind.error(format!("{name} cannot be read: {}", error.message))
                     })?;
                 }
                 if scan.all.iter().any(|folders| folders.iter().any(is_wanted)) {
-                    return Ok(Some(format!("{name} uses files in its folders")));
+                    return Ok(Some(OtherUser::Importer(name)));
+                }
+                if let Some(file) = &scan.unreadable
+                    && !is_dropped
+                    && scan.newest_snapshot_ms.is_none_or(|it| it >= created_ms)
+                {
+                    damaged = Some(OtherUser::Damaged { table: name, file: file.clone() });
                 }
             }
+            if round > 0 && damaged.is_none() {
+                break;
+            }
         }
-        Ok(None)
+        Ok(damaged)
     }
 
-    async fn possible_importers(&self) -> Result<Vec<(String, Entry)>> {
+    async fn possible_importers(&self) -> Result<Vec<Candidate>> {
         let (state, mut tables) = (self.state.current().await?, Vec::new());
-        tables.extend(state.tables().map(|(name, it)| (format!("the table {name}"), it.clone())));
+        for (name, table) in state.tables() {
+            let name = format!("the table {name}");
+            tables.push(Candidate { name, table: table.clone(), is_dropped: false });
+        }
         for record in state.dropped(&self.storage.root) {
             if record.status == DropStatus::Recoverable {
                 let name = format!("the dropped table {}", record.table_name());
-                tables.push((name, record.entry.clone()));
+                tables.push(Candidate { name, table: record.entry.clone(), is_dropped: true });
             }
         }
         Ok(tables)
     }
 
-    /// Damage is no error, or one broken table would stop all deletion in the lake.
     async fn scan(&self, table: &Entry, last: &Scan) -> Result<Scan> {
         let mut scan = Scan { digest: table.digest.clone(), ..Scan::default() };
         match self.files.of(table).await {
             Ok(file) => {
+                scan.newest_snapshot_ms = file.metadata.newest_snapshot_ms();
                 let named = file.metadata.named_files();
                 scan.add_lists(&self.storage, table, named.manifest_lists, last).await?;
                 scan.add_manifests(&self.storage, table, named.manifests, last).await?;
             }
-            Err(error) if error.kind == Kind::DamagedTable => scan.is_damaged = true,
+            Err(error) if error.kind == Kind::DamagedTable => {
+                scan.unreadable = Some(table.metadata.to_string());
+            }
             Err(error) => return Err(error),
         }
-        if scan.is_damaged {
+        if scan.unreadable.is_some() {
             scan.all.extend(last.all.iter().cloned());
         }
         if scan.manifests.is_empty() {
@@ -138,7 +156,7 @@ impl Scan {
         for files in unread.chunks(READS_IN_FLIGHT_MAX) {
             for (file, bytes) in read_all(storage, table, files).await? {
                 let Ok(list) = ManifestList::parse(&file, &bytes) else {
-                    self.is_damaged = true;
+                    self.unreadable = Some(file);
                     continue;
                 };
                 let manifests = list.manifests.iter().map(|it| it.path.to_string()).collect();
@@ -172,13 +190,14 @@ impl Scan {
                 if let Ok(manifest) = Manifest::parse(&file.as_str().into(), &bytes) {
                     let paths = manifest.live_files().map(|(_, it)| it.path.to_string());
                     self.manifests.insert(hash(&file), foreign_folders(table, paths));
+                } else {
+                    self.unreadable = Some(file);
                 }
             }
         }
         let known = Vec::from_iter(manifests.iter().filter_map(|it| self.manifests.get(&hash(it))));
         let is_complete = known.len() == manifests.len();
         let found = Vec::from_iter(known.iter().copied().filter(|it| !it.is_empty()).cloned());
-        self.is_damaged |= !is_complete;
         self.all.extend(found.iter().cloned());
         Ok(is_complete.then_some(found))
     }

@@ -61,6 +61,12 @@ pub(crate) fn default_folder(table: &TableName, uuid: Uuid) -> String {
     format!("{}/{}{}", namespace_folder(&table.namespace), plain(&table.name), folder_suffix(uuid))
 }
 
+/// A UUID of version 7, so that a table's time of creation survives expiry, copies and registration.
+pub(crate) fn table_uuid(now_ms: i64) -> Uuid {
+    let [_, _, _, _, _, _, random @ ..] = Uuid::new_v4().into_bytes();
+    uuid::Builder::from_unix_timestamp_millis(now_ms.cast_unsigned(), &random).into_uuid()
+}
+
 /// How that folder's name ends. This part of a UUID is random.
 pub(crate) fn folder_suffix(uuid: Uuid) -> String {
     format!("-{}", hex::encode(&uuid.as_bytes()[10..]))

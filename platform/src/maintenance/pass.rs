@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
 use nilas_base::counted;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -50,6 +51,8 @@ struct FileCounts {
     is_due: bool,
     /// Until when compaction waits for a branch.
     waits_until_ms: Option<i64>,
+    #[serde(default)]
+    waits_for_branch: String,
 }
 
 struct Pass<'a> {
@@ -179,20 +182,20 @@ impl Pass<'_> {
         Ok(done)
     }
 
-    /// Whether no other table uses files in this one's folders. Otherwise the record says why none is deleted.
+    /// Whether no other table or catalog uses files in this one's folders. Otherwise the record says why none is deleted.
     async fn is_sole_user(&mut self) -> bool {
         let Some(catalog) = &self.maintenance.platform.catalog else { return true };
         let name = self.target.name.in_catalog();
         match Box::pin(catalog.shared_files(&name)).await {
             Ok(None) => return true,
             Ok(Some(cause)) => {
-                self.record.is_shared = true;
                 self.record.notes.push(format!("no file is deleted while {cause}"));
             }
             Err(error) => self.record.problems.push(format!(
-                "no file is deleted while it is unknown whether other tables use some: {error}"
+                "no file is deleted while it is unknown whether others use some: {error}"
             )),
         }
+        self.record.is_shared = true;
         false
     }
 
@@ -244,6 +247,12 @@ impl Pass<'_> {
         }
         if let Some(end_ms) = files.waits_until_ms {
             self.record.make_due_by(end_ms);
+            self.record.is_unsettled = true;
+            self.record.notes.push(format!(
+                "compaction waits until the branch {} is published or dropped, at most until {}",
+                files.waits_for_branch,
+                Timestamp::from_second(end_ms / 1000).unwrap_or(Timestamp::MAX)
+            ));
         }
         if let Some(conflict) = conflict {
             self.record.problems.push(format!("compaction is starved by writers: {conflict}"));

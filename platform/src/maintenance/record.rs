@@ -32,7 +32,7 @@ pub(super) struct Record {
     pub is_daily: bool,
     /// Compaction is unfinished, or waits for the table to become quiet.
     pub is_unsettled: bool,
-    /// Another table used files in its folders.
+    /// Another table or catalog used, or may have used, files in its folders.
     pub is_shared: bool,
     pub figures: Figures,
     /// What keeps due work from being done.

@@ -10,7 +10,7 @@ use crate::caller::Caller;
 use crate::error::{ErrorKind, Result};
 
 impl Lakehouse {
-    /// Fails if another table of the built-in catalog uses files in this one's folders.
+    /// Fails if another table or catalog may use files in the folders of this table of the built-in catalog.
     pub(crate) async fn check_unshared(&self, caller: &Caller, name: &TableName) -> Result<()> {
         let catalog = self.catalogs.open(caller, &name.catalog).await?;
         let mut request = table_request(&catalog, name).await?;
@@ -24,10 +24,12 @@ impl Lakehouse {
             ErrorKind::Unavailable.error(format!("the catalog's response is invalid: {error}"))
         })?;
         let Some(cause) = found["cause"].as_str() else { return Ok(()) };
-        Err(ErrorKind::Conflict.error(format!(
-            "no file of {name} may be deleted, because {cause}; copy that table's rows to a new \
-             table, and purge it"
-        )))
+        Err(ErrorKind::Conflict.error(format!("no file of {name} may be deleted, because {cause}")))
+    }
+
+    /// The files of a registered table are never deleted automatically.
+    pub(crate) async fn is_registered(&self, caller: &Caller, name: &TableName) -> Result<bool> {
+        Ok(self.entry(caller, name, Freshness::Revalidate).await?.is_registered)
     }
 
     /// Null for a table of another catalog.

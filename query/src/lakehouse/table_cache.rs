@@ -44,6 +44,8 @@ pub(super) struct CatalogEntry {
     pub(super) token: Option<Secret>,
     /// Where the built-in catalog lists the folders of all tables.
     pub(super) tables_endpoint: Option<String>,
+    /// Whether the built-in catalog got the table from existing metadata, which another catalog may still use.
+    pub(super) is_registered: bool,
     /// Names `metadata` in the `manifest` cache.
     metadata_key: FileKey,
     etag: Option<String>,
@@ -238,6 +240,7 @@ impl TableCache {
             credentials,
             token,
             tables_endpoint: config.get(ownership::ENDPOINT_PROPERTY).cloned(),
+            is_registered: config.contains_key("nilas.registered"),
             metadata_key,
             etag: etag.filter(|_| can_revalidate),
             response_bytes: json.len(),

@@ -59,17 +59,22 @@ pub(super) fn commits_ahead(
 
 /// The end of the wait for the branches that have commits on top of the current snapshot of `main`. It may be past.
 pub(super) fn wait_end_ms(table: &Table) -> Option<i64> {
-    let (metadata, main) = (&table.metadata, table.metadata.current_snapshot_id()?);
-    let first_commits = others(table).filter_map(|(_, head)| {
-        let mut commits = ancestor_ids(metadata, head).filter_map(|id| metadata.snapshot_by_id(id));
-        commits.find(|it| it.parent_snapshot_id() == Some(main))
-    });
-    first_commits.map(|it| it.timestamp_ms().saturating_add(WAIT_MS_MAX)).max()
+    longest_wait(table).map(|(end_ms, _)| end_ms)
 }
 
-/// The same, if automatic compaction still waits.
-pub(super) fn waits_until_ms(query: &Query, table: &Table) -> Option<i64> {
-    wait_end_ms(table).filter(|end_ms| *end_ms > query.service.clock.wall().0.cast_signed())
+fn longest_wait(table: &Table) -> Option<(i64, &str)> {
+    let (metadata, main) = (&table.metadata, table.metadata.current_snapshot_id()?);
+    let waits = others(table).filter_map(|(name, head)| {
+        let mut commits = ancestor_ids(metadata, head).filter_map(|id| metadata.snapshot_by_id(id));
+        let first = commits.find(|it| it.parent_snapshot_id() == Some(main))?;
+        Some((first.timestamp_ms().saturating_add(WAIT_MS_MAX), name))
+    });
+    waits.max()
+}
+
+/// Until when automatic compaction waits, and for which branch, if it still does.
+pub(super) fn current_wait<'a>(query: &Query, table: &'a Table) -> Option<(i64, &'a str)> {
+    longest_wait(table).filter(|(end_ms, _)| *end_ms > query.service.clock.wall().0.cast_signed())
 }
 
 /// The other branches whose head is that of `main`.

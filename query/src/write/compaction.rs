@@ -37,7 +37,7 @@ const MARK: &str = "nilas.maintenance";
 const PASS_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The files of a table's current snapshot.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct FileCounts {
     pub data_files: u64,
     pub small_files: u64,
@@ -49,6 +49,8 @@ pub(crate) struct FileCounts {
     /// Until when it leaves the table alone for the sake of a branch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waits_until_ms: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waits_for_branch: Option<String>,
 }
 
 /// What a compaction has rewritten.
@@ -102,7 +104,7 @@ pub(crate) async fn file_counts(query: &Query, table: &Table) -> Result<FileCoun
     let sizes = Sizes::of(query, table)?;
     let deletes: HashSet<_> =
         tasks.iter().flat_map(|task| &task.deletes).map(plan::identity).collect();
-    let waits_until_ms = branches::waits_until_ms(query, table);
+    let (waits_until_ms, branch) = branches::current_wait(query, table).unzip();
     Ok(FileCounts {
         data_files: tasks.len() as u64,
         small_files: tasks.iter().filter(|task| sizes.is_small(bytes(task))).count() as u64,
@@ -110,6 +112,7 @@ pub(crate) async fn file_counts(query: &Query, table: &Table) -> Result<FileCoun
         data_bytes: tasks.iter().map(bytes).sum(),
         manifests: list.len() as u64,
         waits_until_ms,
+        waits_for_branch: branch.map(str::to_owned),
         is_due: waits_until_ms.is_none()
             && (plan::are_manifests_due(table, &list)
                 || !plan::due(table, &tasks, sizes, 0).is_empty()),

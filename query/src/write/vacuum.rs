@@ -47,9 +47,7 @@ const SNAPSHOT_BYTES: usize = 250;
 /// Expires snapshots by the table's retention. The result's `rows` counts the deleted files.
 pub(crate) async fn vacuum(target: &Target<'_>, with_orphans: bool) -> Result<WriteResult> {
     let Target { query, name, .. } = *target;
-    if load(query, name).await?.is_in_built_in_catalog() {
-        query.service.lakehouse.check_unshared(&query.caller, name).boxed().await?;
-    }
+    check_unshared(query, &*load(query, name).await?).await?;
     let mut deleted = Deleted::default();
     // Orphans come first, so that a listing which lacks a live file stops everything.
     let mut has_more = with_orphans;
@@ -62,7 +60,8 @@ pub(crate) async fn vacuum(target: &Target<'_>, with_orphans: bool) -> Result<Wr
         }
         has_more = survey.is_partial;
     }
-    if let Some(cleanup) = expire(query, name, now_ms(query)).await? {
+    let table = load(query, name).await?;
+    if let Some(cleanup) = expire_and_list(query, table, now_ms(query), Listed::InLocation).await? {
         deleted.files += cleanup.delete_unused(query).boxed().await?.rows;
     }
     Ok(WriteResult { rows: deleted.files, ..WriteResult::default() })
@@ -85,6 +84,7 @@ impl Cleanup {
         }
         if !lists.is_empty() {
             let used = Reach::of(query, &mut table, &mut |_| Ok(())).await?;
+            check_unshared(query, &table).await?;
             while !lists.is_empty() {
                 table =
                     lists::carry_out_some(query, &table, &mut lists, &used, &mut deleted).await?;
@@ -94,17 +94,41 @@ impl Cleanup {
     }
 }
 
-/// The first half: removes the snapshots that had expired at `now_ms`. None if no file waits for its deletion.
+/// The first half, unasked: removes the snapshots that had expired at `now_ms`. None if no file is to be deleted.
 pub(crate) async fn expire(
     query: &Query,
     name: &TableName,
     now_ms: i64,
 ) -> Result<Option<Cleanup>> {
-    let mut table = load(query, name).await?;
+    let table = load(query, name).await?;
+    let mut keeps_files = table.is_in_built_in_catalog()
+        && query.service.lakehouse.is_registered(&query.caller, name).boxed().await?;
+    // The cleanup checks in any case. If it has left a list, further ones must not pile up behind it.
+    if !keeps_files && !registered(&table).is_empty() {
+        keeps_files = check_unshared(query, &table).await.is_err();
+    }
+    let listed = if keeps_files { Listed::Nothing } else { Listed::InLocation };
+    Ok(expire_and_list(query, table, now_ms, listed).await?.filter(|_| !keeps_files))
+}
+
+async fn expire_and_list(
+    query: &Query,
+    mut table: Arc<Table>,
+    now_ms: i64,
+    listed: Listed,
+) -> Result<Option<Cleanup>> {
     let rules = manual_rules(&table, now_ms);
-    let expiry = expiry::run(query, &mut table, rules, Listed::InLocation).boxed().await?;
+    let expiry = expiry::run(query, &mut table, rules, listed).boxed().await?;
     let (lists, unlisted) = (registered(&table), expiry.and_then(|it| it.into_unlisted(&table)));
     Ok((!lists.is_empty() || unlisted.is_some()).then_some(Cleanup { table, lists, unlisted }))
+}
+
+/// Fails with a conflict if another table or catalog may use the table's files. Only the built-in catalog knows.
+async fn check_unshared(query: &Query, table: &Table) -> Result<()> {
+    if !table.is_in_built_in_catalog() {
+        return Ok(());
+    }
+    query.service.lakehouse.check_unshared(&query.caller, &table.name).boxed().await
 }
 
 /// Steps 2 and 3 for a table that cannot have lists. A crash leaves the files as orphans.
@@ -136,6 +160,7 @@ pub(crate) async fn preview_vacuum(
     with_orphans: bool,
 ) -> Result<Preview> {
     let mut table = load(query, name).await?;
+    check_unshared(query, &table).await?;
     let rules = manual_rules(&table, now_ms(query));
     let mut preview = match Expiry::plan(query, &table, rules, Listed::InLocation).boxed().await? {
         Some(Expiry { expired, files, .. }) => {

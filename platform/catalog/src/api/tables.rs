@@ -19,6 +19,7 @@ use crate::access::{check_admin, check_table};
 use crate::error::{Result, bad_request};
 use crate::metadata::{Changes, Creation};
 use crate::names::{Identifier, SEPARATOR};
+use crate::other_users::OtherUser;
 use crate::state::{DropStatus, Entry};
 use crate::tables::Table;
 
@@ -83,10 +84,10 @@ pub(super) async fn credentials(call: Call) -> Result<Response> {
     Ok(([(CACHE_CONTROL, "no-store")], Json(body)).into_response())
 }
 
-/// `VACUUM` asks whether another table uses files in this one's folders.
+/// Before it deletes, `nilas-query` asks whether another table or catalog uses files in this table's folders.
 pub(super) async fn importer(call: Call) -> Result<Response> {
     let entry = entry(&call).await?;
-    let cause = Box::pin(call.catalog.find_importer(&entry)).await?;
+    let cause = call.catalog.find_other_user(&entry).await?.as_ref().map(OtherUser::describe);
     Ok(([(CACHE_CONTROL, "no-store")], Json(json!({"cause": cause}))).into_response())
 }
 

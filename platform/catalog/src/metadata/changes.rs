@@ -19,7 +19,7 @@ use super::{
     Verbatim,
 };
 use crate::error::{Kind, Result, bad_request};
-use crate::names::Identifier;
+use crate::names::{self, Identifier};
 
 /// Stands for the schema, partition spec or sort order that the same commit has added last.
 pub(super) const LAST_ADDED: i32 = -1;
@@ -132,7 +132,7 @@ impl Changes {
         others.try_for_each(|requirement| requirement.check(&empty))?;
         let mut table = self.updated(&empty, now_ms)?;
         table.complete_layout();
-        let uuid = *table.table_uuid.get_or_insert_with(Uuid::new_v4);
+        let uuid = *table.table_uuid.get_or_insert_with(|| names::table_uuid(now_ms));
         if table.location.is_empty() {
             table.location = default_location(uuid);
         }

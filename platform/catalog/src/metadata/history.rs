@@ -126,6 +126,16 @@ impl Reference {
 }
 
 impl Metadata {
+    /// Known if the table's UUID is of version 7.
+    pub(crate) fn created_ms(&self) -> Option<i64> {
+        let uuid = self.table_uuid.filter(|it| it.get_version_num() == 7)?;
+        Some((uuid.as_u64_pair().0 >> 16).cast_signed())
+    }
+
+    pub(crate) fn newest_snapshot_ms(&self) -> Option<i64> {
+        self.snapshots.iter().map(|it| it.numbers.timestamp_ms).max()
+    }
+
     pub(super) fn current_snapshot_id(&self) -> Option<i64> {
         self.refs.get(MAIN_BRANCH).map(|main| main.snapshot_id)
     }

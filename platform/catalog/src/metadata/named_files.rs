@@ -85,6 +85,11 @@ impl Metadata {
         self.snapshot(snapshot_id)?.json.parse::<SnapshotFiles>().ok()?.manifest_list
     }
 
+    /// The earlier metadata files.
+    pub(crate) fn logged_files(&self) -> Vec<String> {
+        self.metadata_log.iter().map(|it| it.metadata_file.clone()).collect()
+    }
+
     pub(crate) fn named_files(&self) -> NamedFiles {
         let mut named = NamedFiles::default();
         for files in self.snapshots.iter().flat_map(|it| it.json.parse::<SnapshotFiles>()) {
@@ -93,7 +98,7 @@ impl Metadata {
         }
         let statistics = self.statistics.iter().chain(&self.partition_statistics);
         named.others.extend(statistics.map(|it| it.statistics_path.clone()));
-        named.others.extend(self.metadata_log.iter().map(|it| it.metadata_file.clone()));
+        named.others.extend(self.logged_files());
         named
     }
 }

@@ -104,7 +104,7 @@ impl Pass {
         table: &Arc<Table>,
         uncommitted: &mut Uncommitted,
     ) -> Result<Changes> {
-        if self.mode != Mode::Everything && branches::waits_until_ms(query, table).is_some() {
+        if self.mode != Mode::Everything && branches::current_wait(query, table).is_some() {
             lock(&self.state).piece = Piece::default();
             return Ok(no_changes());
         }

@@ -99,6 +99,13 @@ async fn delete(
     deleted: &mut Deleted,
 ) -> Result<Arc<Table>> {
     let mut table = survey.table;
+    match super::check_unshared(query, &table).await {
+        Err(error) if error.kind == ErrorKind::Conflict => {
+            sweep.problem = Some(error.message);
+            return Ok(table);
+        }
+        checked => checked?,
+    }
     let cutoff_ms = sweep.started_ms.saturating_sub(Policy::of(&table.metadata)?.delete_after_ms);
     let mut due = registered(&table);
     due.retain(|list| list.listed_ms <= cutoff_ms);
