@@ -134,7 +134,7 @@ impl Lakehouse {
             requirements.push(TableRequirement::UuidMatch { uuid: table.metadata.uuid() });
         }
         let body = encode(&json!({
-            "identifier": {"namespace": name.namespace, "name": name.table},
+            "identifier": identifier(name),
             "requirements": requirements,
             "updates": updates,
         }));
@@ -174,10 +174,7 @@ impl Lakehouse {
         route: &str,
         body: Bytes,
     ) -> Result<Result<Answer, Trouble>> {
-        let mut request =
-            without_query(catalog.routes().await?.namespaces(&Namespace::default(), ""));
-        request.path.truncate(request.path.len() - "namespaces".len());
-        request.path.push_str(route);
+        let request = catalog_request(catalog, route).await?;
         let session = Arc::clone(&catalog.session);
         let post = async move { session.post(&request, body).await };
         Ok(self.invalidating(catalog, names, post).await)
@@ -272,4 +269,17 @@ pub(super) fn succeeded(
 
 pub(super) fn encode(body: &Value) -> Bytes {
     body.to_string().into()
+}
+
+/// A request for a route that lies beside `namespaces`, such as `tables/rename`.
+pub(super) async fn catalog_request(catalog: &Catalog, route: &str) -> Result<Question> {
+    let mut request = without_query(catalog.routes().await?.namespaces(&Namespace::default(), ""));
+    request.path.truncate(request.path.len() - "namespaces".len());
+    request.path.push_str(route);
+    Ok(request)
+}
+
+/// How a request's body names a table or a view.
+pub(super) fn identifier(name: &TableName) -> Value {
+    json!({"namespace": name.namespace, "name": name.table})
 }

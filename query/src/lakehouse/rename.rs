@@ -7,7 +7,7 @@ use iceberg::TableCreation;
 use iceberg::spec::{NestedField, PrimitiveType, Schema};
 use serde_json::json;
 
-use super::change::{encode, succeeded};
+use super::change::{encode, identifier, succeeded};
 use super::grant::{check_mode, is_confined};
 use super::table_cache::CatalogEntry;
 use super::{Access, Freshness, Lakehouse, TableName};
@@ -36,8 +36,6 @@ impl Lakehouse {
             self.check_may_create(caller, to).await?;
         }
         let catalog = self.catalogs.open(caller, &from.catalog).await?;
-        let identifier =
-            |name: &TableName| json!({"namespace": name.namespace, "name": name.table});
         let body = encode(&json!({"source": identifier(from), "destination": identifier(to)}));
         let names = vec![from.clone(), to.clone()];
         let sent = self.change_tables(&catalog, names, "tables/rename", body).await?;

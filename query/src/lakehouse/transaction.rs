@@ -8,7 +8,7 @@ use iceberg::{TableRequirement, TableUpdate};
 use nilas_iceberg::catalog::Routes;
 use serde_json::{Value, json};
 
-use super::change::{commit_outcome, encode};
+use super::change::{commit_outcome, encode, identifier};
 use super::{CommitOutcome, Lakehouse, Table};
 use crate::caller::Caller;
 use crate::error::Result;
@@ -65,7 +65,7 @@ fn change(
 ) -> Value {
     requirements.push(TableRequirement::UuidMatch { uuid: table.metadata.uuid() });
     json!({
-        "identifier": {"namespace": table.name.namespace, "name": table.name.table},
+        "identifier": identifier(&table.name),
         "requirements": requirements,
         "updates": updates,
     })

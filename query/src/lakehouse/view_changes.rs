@@ -1,11 +1,11 @@
 //! Creates, replaces, renames and drops views. An access key needs the mode `admin`, and must cover the view.
 //! Its requests carry the catalog's configured identity, so both are checked here.
 
-use nilas_iceberg::catalog::{Namespace, Question};
+use nilas_iceberg::catalog::Question;
 use serde_json::{Value, json};
 
 use super::catalog::{Catalog, patiently};
-use super::change::{encode, succeeded, without_query};
+use super::change::{catalog_request, encode, identifier, succeeded, without_query};
 use super::grant::{check_mode, is_confined};
 use super::view::{announces_views, view_request, views_request};
 use super::{Access, DIALECT, Freshness, LAST_ADDED, Lakehouse, TableName, ViewDefinition};
@@ -117,9 +117,7 @@ impl Lakehouse {
         self.view(caller, from).await?;
         self.check_view_name(caller, to).await?;
         let catalog = self.catalogs.open(caller, &from.catalog).await?;
-        let mut request =
-            without_query(catalog.routes().await?.namespaces(&Namespace::default(), ""));
-        request.path = format!("{}/views/rename", request.path.trim_end_matches("/namespaces"));
+        let request = catalog_request(&catalog, "views/rename").await?;
         let body = json!({"source": identifier(from), "destination": identifier(to)});
         post(&catalog, &request, &body, &format!("rename the view {from} to {to}")).await
     }
@@ -155,10 +153,6 @@ impl Lakehouse {
         }
         Ok(())
     }
-}
-
-fn identifier(name: &TableName) -> Value {
-    json!({"namespace": name.namespace, "name": name.table})
 }
 
 async fn post(catalog: &Catalog, request: &Question, body: &Value, action: &str) -> Result<()> {
