@@ -131,9 +131,10 @@ async fn handle(State(catalog): State<Arc<Catalog>>, request: Request) -> Result
             head.method
         )));
     };
-    let is_read = head.method.is_safe();
+    // The first search for importers can outlast the client's timeout. It finishes, so that the next one is quick.
+    let may_cancel = head.method.is_safe() && !matches!(operation, Operation::FindImporter);
     let response = run(operation, Call { catalog, key, target, head, body });
-    if is_read {
+    if may_cancel {
         return response.await;
     }
     // A change finishes, with its clean-up, even if the client disconnects.
