@@ -53,8 +53,8 @@ pub(crate) async fn check_send(transaction: &impl GenericClient, caller: &Caller
         return Ok(());
     }
     Err(ErrorKind::Conflict.error(format!(
-        "this run may have sent its messages and events before Postgres was restored; remove the \
-         rows that their receivers wrote for them, if any, and use `nilas retry {} --force`",
+        "this run may have sent its messages and events before Postgres was restored; send them \
+         again with `nilas retry {} --force`, and then check their receivers' tables for duplicates",
         run.job
     )))
 }
