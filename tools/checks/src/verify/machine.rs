@@ -1,7 +1,7 @@
 //! The properties of the machine and the user that affect how the tests are run.
 //! `lakehouse/machine.py` has those that make single end-to-end tests skip.
 
-use rustix::fs::{Access, FsWord, access, statfs};
+use rustix::fs::{FsWord, statfs};
 use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
 
 /// Enough for 400 rings. The usual limit of 8 MiB is enough for 50.
@@ -32,8 +32,4 @@ pub(super) fn raise_open_files() {
     let current = current.map(|files| files.max(wanted));
     // If this fails, those tests name the limit.
     let _ = setrlimit(Resource::Nofile, Rlimit { current, maximum });
-}
-
-pub(super) fn has_loop_devices() -> bool {
-    access("/dev/loop-control", Access::WRITE_OK).is_ok()
 }

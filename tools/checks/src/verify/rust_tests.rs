@@ -29,10 +29,13 @@ const WAITING_THREADS: &str = "--test-threads=6";
 /// With one test for each core, a large machine would exceed an ordinary user's locked memory.
 const FEW_RINGS_THREADS: &str = "2";
 
-/// The executable with a test that returns early without a loop device, since Rust tests cannot skip.
-const SHARDS: &str = "shards/nilas_shards";
-const LOOP_DEVICE_SKIP: &str =
-    "1 in shards/src/disk/device/loop_tests.rs: needs loop devices: run the tests as root";
+/// Rust tests cannot skip. These executables each have one that returns early without root, in this file.
+const ROOT_ONLY: [(&str, &str); 2] = [
+    ("platform/launcher/nilas_launcher", "platform/launcher/src/nobody.rs"),
+    ("shards/nilas_shards", "shards/src/disk/device/loop_tests.rs"),
+];
+/// As in `lakehouse/machine.py`, so that all such tests are listed together.
+const NEEDS_ROOT: &str = "needs root: run the tests as root, for example in a virtual machine";
 
 /// Executables, by the start of their names, in which no test has a time limit. They can run in the background.
 const UNTIMED: [&str; 8] = [
@@ -185,8 +188,9 @@ impl Executable {
             say(&format!("{:<32} {tests:>4} tests {seconds:>6.1} s  {verdict}", self.name));
         }
         let is_whole = !plan.long && plan.filter().is_none_or(|word| self.name.contains(word));
-        if self.name == SHARDS && is_whole && !machine::has_loop_devices() {
-            count.skips.push(LOOP_DEVICE_SKIP.to_owned());
+        if is_whole && !rustix::process::geteuid().is_root() {
+            let tests = ROOT_ONLY.iter().filter(|(name, _)| *name == self.name);
+            count.skips.extend(tests.map(|(_, file)| format!("1 in {file}: {NEEDS_ROOT}")));
         }
         Ok(count)
     }
