@@ -35,10 +35,18 @@ def counting(process, **options):
     return name
 
 
+def contents(table, file):
+    with table.io.new_input(file.file_path).open() as source:
+        return source.read()
+
+
+def put(process, file, body):
+    bucket, key = file.file_path.removeprefix("s3://").split("/", 1)
+    process.node.endpoint.boto3().put_object(Bucket=bucket, Key=key, Body=body)
+
+
 def overwrite(process, table, old, new):
-    bucket, key = old.file_path.removeprefix("s3://").split("/", 1)
-    with table.io.new_input(new.file_path).open() as source:
-        process.node.endpoint.boto3().put_object(Bucket=bucket, Key=key, Body=source.read())
+    put(process, old, contents(table, new))
 
 
 def test_results_are_the_same_with_none_some_or_all_columns_cached(process):
@@ -95,6 +103,24 @@ def test_a_new_file_with_the_path_and_size_of_a_removed_one_has_its_own_rows(pro
     overwrite(process, table, old, new)
     raw.commit(table.refresh(), old)
     assert numbers(process, name) == [1, 5, 9]
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_files_that_are_imported_again_have_their_own_bounds_and_deletes(process, is_recreated):
+    name, table = create(process, n=pyarrow.int64())
+    old, new = (raw.data(table, [{"n": n} for n in (1, middle, 9)], compression="none", row_group_size=1) for middle in (4, 5))
+    first, last = (raw.position_deletes(table, {old.file_path: [position]}) for position in (0, 2))
+    assert old.file_size_in_bytes == new.file_size_in_bytes
+    raw.commit(table, old, first)
+    assert [numbers(process, name) for _ in range(3)] == [[4, 9]] * 3
+    rows, deletes = contents(table, new), contents(table, last)
+    for text in [f"DROP TABLE {name}", f"CREATE TABLE {name} (n BIGINT)"] if is_recreated else [f"TRUNCATE {name}"]:
+        process.sql(text, headers=NO_CACHE)
+    put(process, old, rows)
+    put(process, first, deletes)
+    raw.commit(process.catalog.load_table(name), old, first)
+    assert process.sql(f"SELECT n FROM {name} WHERE n = 5", headers=NO_CACHE) == [[5]]
+    assert numbers(process, name) == [1, 5]
 
 
 def test_cached_columns_are_not_mixed_with_those_of_an_overwritten_file(process):

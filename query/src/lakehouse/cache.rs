@@ -81,6 +81,9 @@ pub(super) struct FileKey {
     pub(super) content: Content,
 }
 
+/// The snapshot ID and sequence number in a file's manifest entry. A later file of the same path has others.
+pub(super) type AddedBy = (Option<i64>, Option<i64>);
+
 /// What is cached of a file. With the UUID, the fields tell files apart whose path was used again.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) enum Content {
@@ -100,9 +103,12 @@ pub(super) enum Content {
     },
     Footer {
         length: u64,
+        added_by: AddedBy,
     },
     Raw {
         range: Option<Range<u64>>,
+        /// Known only for a delete file.
+        added_by: AddedBy,
     },
     Comparison {
         digest: [u8; 32],

@@ -37,8 +37,6 @@ const HISTORY_CHUNKS_MAX: usize = 50_000;
 #[derive(PartialEq, Eq, Hash)]
 pub(crate) struct FileIdentity {
     pub(super) footer: FileKey,
-    /// The snapshot ID and sequence number, which tell it from a later file of the same path and size.
-    pub(super) added_by: (Option<i64>, Option<i64>),
     /// The ETag of the footer, and of the responses from which the chunks were decoded.
     pub(super) etag: String,
 }

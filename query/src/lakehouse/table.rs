@@ -18,7 +18,7 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use roaring::RoaringTreemap;
 
-use super::cache::{Content, FileCaches, FileKey};
+use super::cache::{AddedBy, Content, FileCaches, FileKey};
 use super::column_cache::{ColumnCache, FileIdentity};
 use super::derived::DerivedCache;
 use super::footer::Footer;
@@ -156,8 +156,7 @@ impl Table {
         }
         let path = self.files.store.permitted_path(entry.file_path())?;
         Ok(Some(Arc::new(FileIdentity {
-            footer: self.files.key(&path, Content::Footer { length: entry.file_size_in_bytes() }),
-            added_by: (entry.snapshot_id(), entry.sequence_number()),
+            footer: self.files.footer_key(&path, entry),
             etag: etag.to_owned(),
         })))
     }
@@ -219,20 +218,31 @@ impl Table {
         self.files.caches.manifests.get(self.files.key(&path, content), load).await
     }
 
-    /// A metadata or delete file, or a range of it, through the `file` cache.
+    /// A metadata file, or a range of it, through the `file` cache.
     pub async fn read(&self, location: &str, range: Option<Range<u64>>) -> Result<Bytes> {
         self.files.read(&self.files.store.permitted_path(location)?, range).await
     }
 
-    /// The footer and page indexes of a Parquet file whose manifest gives it `size` bytes.
-    pub async fn footer(&self, location: &str, size: u64) -> Result<Arc<ParquetMetaData>> {
-        Ok(self.tagged_footer(location, size).await?.metadata.clone())
+    /// The same for a delete file.
+    pub(crate) async fn read_entry(
+        &self,
+        entry: &ManifestEntry,
+        range: Option<Range<u64>>,
+    ) -> Result<Bytes> {
+        let path = self.files.store.permitted_path(entry.file_path())?;
+        self.files.read_version(&path, range, added_by(entry)).await
     }
 
-    /// The same, with the file's ETag.
-    pub(crate) async fn tagged_footer(&self, location: &str, size: u64) -> Result<Arc<Footer>> {
+    /// The footer and page indexes of a Parquet file of `size` bytes. It bypasses the caches.
+    pub async fn footer(&self, location: &str, size: u64) -> Result<Arc<ParquetMetaData>> {
         let path = self.own_path(location).await?;
-        let key = self.files.key(&path, Content::Footer { length: size });
+        Ok(footer::load(self.files.store.clone(), path, size).boxed().await?.0.metadata)
+    }
+
+    /// The same through the `footer` cache, with the file's ETag.
+    pub(crate) async fn tagged_footer(&self, entry: &ManifestEntry) -> Result<Arc<Footer>> {
+        let path = self.own_path(entry.file_path()).await?;
+        let (key, size) = (self.files.footer_key(&path, entry), entry.file_size_in_bytes());
         let load = || footer::load(self.files.store.clone(), path.clone(), size);
         self.files.caches.footers.get(key, load).await
     }
@@ -247,8 +257,8 @@ impl Table {
     }
 
     /// Drops the footer of a file that was overwritten. The next one has another ETag, and so finds no old columns.
-    pub(crate) async fn forget_footer(&self, path: &Path, size: u64) {
-        let key = self.files.key(path, Content::Footer { length: size });
+    pub(crate) async fn forget_footer(&self, path: &Path, entry: &ManifestEntry) {
+        let key = self.files.footer_key(path, entry);
         self.files.caches.footers.remove(&key).await;
     }
 
@@ -278,7 +288,16 @@ impl Table {
     }
 }
 
+fn added_by(entry: &ManifestEntry) -> AddedBy {
+    (entry.snapshot_id(), entry.sequence_number())
+}
+
 impl TableFiles {
+    fn footer_key(&self, path: &Path, entry: &ManifestEntry) -> FileKey {
+        let length = entry.file_size_in_bytes();
+        self.key(path, Content::Footer { length, added_by: added_by(entry) })
+    }
+
     fn key(&self, path: &Path, content: Content) -> FileKey {
         FileKey {
             table: Arc::clone(&self.name),
@@ -289,11 +308,20 @@ impl TableFiles {
     }
 
     async fn read(&self, path: &Path, range: Option<Range<u64>>) -> Result<Bytes> {
+        self.read_version(path, range, (None, None)).await
+    }
+
+    async fn read_version(
+        &self,
+        path: &Path,
+        range: Option<Range<u64>>,
+        added_by: AddedBy,
+    ) -> Result<Bytes> {
         let cache = &self.caches.files;
         if !cache.is_enabled() {
             return self.store.read(path, range).await;
         }
-        let key = self.key(path, Content::Raw { range: range.clone() });
+        let key = self.key(path, Content::Raw { range: range.clone(), added_by });
         let load = || {
             let (store, path, range) = (self.store.clone(), path.clone(), range.clone());
             async move { store.read(&path, range).await.map(|bytes| (bytes.clone(), bytes.len())) }

@@ -52,7 +52,7 @@ fn identity(reader: &Reader, files: &[&Part]) -> [u8; 32] {
         let deletes: Vec<_> = task.deletes.iter().map(delete_identity).collect();
         let file = task.data.entry.data_file();
         let place = (file.file_path(), task.data.spec_id, file.partition());
-        digest.update(format!("{:?}", (change, place, deletes)));
+        digest.update(format!("{:?}", (change, place, task.data.entry.snapshot_id(), deletes)));
     }
     digest.finalize().into()
 }

@@ -153,8 +153,7 @@ impl Opener {
         part: &PartitionedFile,
     ) -> Result<(DataReader, String)> {
         let (storage, entry) = (&self.source.storage, &file.data.entry);
-        let stated_bytes = entry.file_size_in_bytes();
-        let footer = storage.table.tagged_footer(entry.file_path(), stated_bytes).await?;
+        let footer = storage.table.tagged_footer(entry).await?;
         // Row counts come from the manifest, so a file that differs would give inconsistent results.
         let rows = footer.metadata.file_metadata().num_rows();
         if u64::try_from(rows) != Ok(entry.record_count()) {
@@ -166,7 +165,7 @@ impl Opener {
             storage: storage.clone(),
             path: part.path().clone(),
             footer: footer.metadata.clone(),
-            stated_bytes,
+            entry: Arc::clone(entry),
             overwrites: file.overwrites.clone(),
         };
         reader.check_etag(&footer.etag).await?;

@@ -66,13 +66,13 @@ pub(crate) async fn imported_files(
     let mut files: Vec<_> = tasks.into_iter().map(|task| task.data.entry).collect();
     files.retain(|file| file.file_format() == DataFileFormat::Parquet);
     let mut footers = stream::iter(0..files.len())
-        .map(|index| table.footer(files[index].file_path(), files[index].file_size_in_bytes()))
+        .map(|index| table.tagged_footer(&files[index]))
         .buffered(FOOTERS_IN_FLIGHT_MAX)
         .enumerate();
     let mut found = HashSet::default();
     while let Some((index, footer)) = footers.next().await {
         let footer = footer?;
-        let mut leaves = footer.file_metadata().schema_descr().columns().iter();
+        let mut leaves = footer.metadata.file_metadata().schema_descr().columns().iter();
         if leaves.any(|leaf| {
             let has_id = leaf.self_type().get_basic_info().has_id();
             !has_id && leaf.path().parts().iter().any(|name| is_wanted(name))

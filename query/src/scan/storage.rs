@@ -20,7 +20,9 @@ use datafusion::parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader
 use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
-use iceberg::spec::{DataContentType, DataFileFormat, MappedField, NestedFieldRef};
+use iceberg::spec::{
+    DataContentType, DataFileFormat, ManifestEntryRef, MappedField, NestedFieldRef,
+};
 use object_store::path::Path;
 use object_store::{OBJECT_STORE_COALESCE_DEFAULT, coalesce_ranges};
 
@@ -95,7 +97,7 @@ impl Storage {
 
     /// A delete file or a part of one.
     pub async fn read(&self, file: &LiveFile, range: Option<Range<u64>>) -> Result<Bytes> {
-        let bytes = self.table.read(file.entry.file_path(), range).await?;
+        let bytes = self.table.read_entry(&file.entry, range).await?;
         self.count(1, bytes.len() as u64);
         Ok(bytes)
     }
@@ -159,8 +161,7 @@ pub(super) struct DataReader {
     pub storage: Arc<Storage>,
     pub path: Path,
     pub footer: Arc<ParquetMetaData>,
-    /// The file's size in its manifest.
-    pub stated_bytes: u64,
+    pub entry: ManifestEntryRef,
     pub overwrites: Arc<OverwriteCheck>,
 }
 
@@ -169,7 +170,7 @@ impl DataReader {
     pub async fn check_etag(&self, etag: &str) -> ParquetResult<()> {
         self.overwrites.record(etag);
         if self.overwrites.is_overwritten() {
-            self.storage.table.forget_footer(&self.path, self.stated_bytes).boxed().await;
+            self.storage.table.forget_footer(&self.path, &self.entry).boxed().await;
             if self.overwrites.has_used_cache() {
                 let error = self.storage.table.reject_cached_columns(&self.path);
                 return Err(ParquetError::External(Box::new(error)));

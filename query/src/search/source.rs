@@ -217,9 +217,16 @@ fn snapshot_key(snapshot: &Snapshot) -> (i64, i64, &str) {
 }
 
 async fn list(table: &Table, snapshot: &Snapshot) -> Result<(Listing, usize)> {
-    fn identity(file: &LiveFile) -> (&str, u64, u64, Option<i64>) {
-        let file = file.entry.data_file();
-        (file.file_path(), file.file_size_in_bytes(), file.record_count(), file.content_offset())
+    /// The snapshot that added a file tells it from an earlier file of the same path.
+    fn identity(file: &LiveFile) -> (&str, Option<i64>, u64, u64, Option<i64>) {
+        let (added_by, file) = (file.entry.snapshot_id(), file.entry.data_file());
+        (
+            file.file_path(),
+            added_by,
+            file.file_size_in_bytes(),
+            file.record_count(),
+            file.content_offset(),
+        )
     }
     let mut listing = Listing::default();
     let manifests = table.manifest_list(snapshot).await?;

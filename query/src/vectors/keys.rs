@@ -29,7 +29,8 @@ pub(crate) async fn find(source: &Source, keys: &[&str]) -> Result<Vec<(usize, R
     let mut found = Vec::new();
     for (file, task) in source.files().iter().enumerate() {
         let entry = &task.data.entry;
-        let identity = (source.schema_key, entry.file_path(), entry.file_size_in_bytes());
+        let identity =
+            (source.schema_key, entry.file_path(), entry.snapshot_id(), entry.file_size_in_bytes());
         let stored = source.table().cached(identity, Box::pin(load(source, file))).await?;
         let mut matches = Vec::new();
         for (key, wanted) in digests.iter().enumerate() {

@@ -14,9 +14,9 @@ fn cache(half_life: Duration) -> Arc<ColumnCache> {
 
 fn key(group: usize) -> ChunkKey {
     let table = Arc::new(TableName { catalog: "c".into(), namespace: vec![], table: "t".into() });
-    let content = Content::Footer { length: 1 };
+    let content = Content::Footer { length: 1, added_by: (None, None) };
     let footer = FileKey { table, uuid: uuid::Uuid::nil(), location: String::new(), content };
-    let file = Arc::new(FileIdentity { footer, added_by: (None, None), etag: String::new() });
+    let file = Arc::new(FileIdentity { footer, etag: String::new() });
     ChunkKey { file, group, column: 0, batch_rows: 1 }
 }
 

@@ -11,7 +11,6 @@ use futures::{StreamExt, TryStreamExt, future};
 use iceberg::spec::DataContentType;
 use roaring::RoaringTreemap;
 
-use super::plan::bytes;
 use super::{Pace, sort};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::Table;
@@ -39,7 +38,7 @@ pub(crate) async fn rewrite(
     // The scan opens one file at a time, which for small files would be one origin request after another.
     for tasks in tasks.chunks(FOOTERS_IN_FLIGHT_MAX) {
         let loads: Vec<_> =
-            tasks.iter().map(|task| table.footer(task.location(), bytes(task))).collect();
+            tasks.iter().map(|task| table.tagged_footer(&task.data.entry)).collect();
         let _reported_by_the_scan = future::join_all(loads).await;
         pace.give_way().await;
     }
