@@ -2,10 +2,12 @@
 
 import json
 
+import pytest
 from pyiceberg.schema import Schema
 from pyiceberg.table.update import AddSchemaUpdate, SetCurrentSchemaUpdate
 from pyiceberg.types import IntegerType, NestedField, StructType
 
+from lakehouse.query import QueryFailed
 from lakehouse.query_definitions import ChangedTable, refusal
 
 KEY = "f79c3e09-677c-4bbd-a479-3f349cb785e7"
@@ -121,11 +123,16 @@ def test_uuids_become_text_in_sql_and_on_request(query):
     texts = f"SELECT note, id::VARCHAR, id || '', concat('', id), TRY_CAST(note AS UUID)::TEXT, TRY_CAST('x' AS UUID) FROM {table}"
     assert query.sql(texts) == [[KEY] * 5 + [None]]
     assert query.sql(f"SELECT id FROM {table}") == [[digits]]
+    calls = "length(id), octet_length(id), upper(others[1]), substring(id, 1, 9), position('-' IN id), id LIKE '%-%'"
+    assert query.sql(f"SELECT {calls} FROM {table}") == [[36, 16, KEY.upper(), KEY[:9], 9, True]]
+    assert query.sql(f"SELECT string_agg(id, ',') FROM {table} WHERE id IN (SELECT note FROM {table})") == [[KEY]]
     assert query.sql(f"SELECT coalesce(id, NULL), {{'a': others}} FROM {table}", headers=AS_TEXT) == [[KEY, {"a": [KEY, None]}]]
     query.sql(f"CREATE TABLE {table}2 AS SELECT id AS copied FROM {table}")
     assert str(query.catalog.load_table(f"{table}2").schema().fields[0].field_type) == "uuid"
     table.alter("ADD COLUMN digest FIXED(16)")
-    query.sql(f"UPDATE {table} SET digest = id")
+    query.sql(f"UPDATE {table} SET digest = id WHERE length(id) = 36")
+    with pytest.raises(QueryFailed, match="FIXED cannot be used as text"):
+        query.sql(f"SELECT length(digest) FROM {table}")
     assert query.sql(f"SELECT id, digest FROM {table}", headers=AS_TEXT) == [[KEY, digits]]
     for select in [
         f"SELECT id AS digest, digest AS id FROM {table}",

@@ -65,6 +65,18 @@ SAME_AS_DUCKDB = {
         "SELECT * FROM t, generate_series(1, t.a) g (n)",
         "SELECT (SELECT max(c) FROM u WHERE u.a < e.s.k) FROM (SELECT {'k': a} AS s FROM t) e",
     ],
+    "names of outer columns": for_each_row(
+        "(WITH w AS (SELECT t.a, u.a FROM u WHERE u.id = 7) SELECT w.a FROM w)",
+        "(SELECT max(z.a) FROM (SELECT t.a, u.a FROM u UNION ALL SELECT 1, 9) z)",
+        "(SELECT t.b UNION SELECT 6 ORDER BY b LIMIT 1)",
+        "(WITH RECURSIVE r AS (SELECT t.a UNION SELECT a + 1 FROM r WHERE a < 4) SELECT sum(a) FROM r)",
+        "(SELECT sum(x) FROM u, LATERAL (SELECT a AS x) l)",
+    ),
+    "forms of lateral": [
+        f"SELECT id, n FROM t, (SELECT count(*) AS n {OWN}) l",
+        "SELECT id, x FROM t, UNNEST((SELECT [t.a, b])) l (x)",
+        "SELECT id, x FROM t FULL JOIN LATERAL (SELECT c AS x FROM u) l ON x = b",
+    ],
     "nested": [
         *for_each_row(
             "(SELECT count(*) FROM u WHERE EXISTS (SELECT 1 FROM u w WHERE w.a = u.a AND w.c < t.b))",
@@ -86,6 +98,12 @@ ROWS = {
     f"SELECT count(*), count(t.id), count(u.id) FROM t FULL JOIN u ON {BETWEEN}": [[9, 6, 6]],
     f"SELECT (SELECT count(*) FROM (SELECT c {OWN} LIMIT t.id)) FROM t WHERE a = 1 ORDER BY id": [[1], [2]],
     "SELECT (a, b) IN (SELECT a, c FROM u WHERE u.id = t.id) FROM t WHERE id IN (1, 3, 4) ORDER BY id": [[True], [False], [None]],
+    "SELECT l.* FROM t, LATERAL (SELECT t.*) l WHERE t.id = 2": [[2, 1, 5]],
+    "SELECT l.* FROM t LEFT JOIN u USING (id) JOIN LATERAL (SELECT u.* EXCLUDE (a), t.*) l ON t.id = 6": [[None, None, 6, 3, 1]],
+    "SELECT id FROM t WHERE EXISTS (SELECT t.* INTERSECT SELECT t.* FROM u t)": [[1]],
+    "SELECT (0, 0) < ANY (SELECT 1, 0), (SELECT 1, 2) > ROW(1, 1), (-1, 2) IN (SELECT -1, 2), (1, 2) = (SELECT (1, 2))": [[True] * 4],
+    "SELECT (a, b) = (SELECT a, c FROM u WHERE u.id = t.id) FROM t ORDER BY id": [[True], [False], [False], [None], [False], [None]],
+    f"SELECT (b, id) >= ALL (SELECT c, u.id {OWN}) FROM t ORDER BY id": [[False], [False], [None], [True], [True], [False]],
     "SELECT sum(CASE WHEN a <> 0 THEN (SELECT 6 / a) END) FROM t": [[17]],
     "SELECT count(DISTINCT (SELECT random() + a)) FROM t": [[5]],
     "SELECT count(*) FROM (SELECT random() AS r FROM t) WHERE r = (SELECT r)": [[6]],
@@ -95,6 +113,9 @@ ROWS = {
 ERRORS = {
     f"SELECT (SELECT c {OWN}) FROM t": "more than one row",
     f"UPDATE t SET b = (SELECT c {OWN})": "more than one row",
+    f"SELECT (a, b) < (SELECT a, c {OWN}) FROM t": "more than one row",
+    "SELECT (a, b) < ANY (SELECT * FROM u) FROM t": "3 columns",
+    "UPDATE t SET (a, b) = (SELECT * FROM u)": "as many columns",
     f"SELECT {BELOW} FROM t GROUP BY b": "GROUP BY",
     "SELECT (SELECT max(b) FROM u) FROM t": "name their table",
     f"SELECT 1 FROM t FULL JOIN LATERAL {LATEST} l ON true": "FULL",
@@ -153,6 +174,19 @@ def test_writes_take_subqueries(query):
         query.sql(text, schema=namespace)
         model.execute(text)
         assert difference(query, namespace, model, "SELECT * FROM t") is None, text
+
+
+def test_a_subquery_sets_several_columns_from_one_row(query):
+    namespace, _ = with_tables(query)
+    for text in [
+        f"UPDATE t SET (b, a) = (SELECT c, u.id {OWN} ORDER BY u.id LIMIT 1), id = -id WHERE id IN (3, 5)",
+        f"""MERGE INTO t USING (VALUES (1), (6)) s (k) ON id = k WHEN MATCHED AND k = 6 THEN UPDATE SET (a, b) = (SELECT c, k {OWN})
+            WHEN MATCHED THEN UPDATE SET (a, b) = (SELECT r, r FROM (SELECT random() * 1e9 + k AS r))""",
+    ]:
+        query.sql(text, schema=namespace)
+    empty, found, drawn, *_, merged = query.sql("SELECT * FROM t ORDER BY id", schema=namespace)
+    assert [empty, found, merged] == [[-5, None, None], [-3, 4, 7], [6, 2, 6]]
+    assert drawn[1] == drawn[2] > 0
 
 
 def test_simple_subqueries_need_no_domain(query, shared):

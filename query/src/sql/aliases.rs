@@ -7,7 +7,7 @@ use datafusion::error::Result;
 use datafusion::logical_expr::{self as logical, LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::sqlparser::ast::{Distinct, Expr, GroupByExpr, OrderBy, Select, SelectItem};
 
-use super::{collisions, walk};
+use super::{collisions, uuid_texts, walk};
 
 /// Ends a hidden name.
 const HIDDEN: &str = "$alias";
@@ -102,6 +102,9 @@ fn plain_text(expr: &Expr) -> String {
 
 /// Whether `expr` is a name or one of the operators of a plain condition.
 fn is_test(expr: &Expr) -> bool {
+    if let Expr::Function(call) = expr {
+        return call.name.to_string() == uuid_texts::TEXT;
+    }
     matches!(
         expr,
         Expr::Identifier(_)

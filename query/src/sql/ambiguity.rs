@@ -44,7 +44,11 @@ impl Visitor for BareNames {
             *is_joined = select.from.len() > 1
                 || select.from.iter().any(|table| {
                     !table.joins.is_empty()
-                        || matches!(table.relation, TableFactor::NestedJoin { .. })
+                        || matches!(
+                            table.relation,
+                            TableFactor::NestedJoin { .. }
+                                | TableFactor::Derived { alias: None, .. }
+                        )
                 });
         }
         ControlFlow::Continue(())

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use datafusion::common::{Column, DFSchema};
+use datafusion::functions::core::expr_fn::{get_field, r#struct};
 use datafusion::logical_expr::{Case, Expr, JoinType, LogicalPlan, LogicalPlanBuilder, lit};
 use datafusion::sql::sqlparser::ast::{
     self, Assignment, AssignmentTarget, Delete, FromTable, Ident, Merge, MergeAction,
@@ -15,7 +16,7 @@ use iceberg::spec::NestedFieldRef;
 use super::insert::{Columns, check_count};
 use super::planner::{Planner, plan_error};
 use super::spelling::column_index;
-use super::{located, parse, selects, using};
+use super::{located, outer_wildcards, parse, selects, using};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::Table;
 use crate::scan::{FILE_COLUMN, POSITION_COLUMN, lineage_fields};
@@ -62,9 +63,12 @@ pub fn plan(planner: &Planner, table: &Table, statement: Statement) -> Result<Lo
             {
                 from.extend(more);
             }
-            let rows = change.rows(from, update.selection)?;
+            let mut rows = change.rows(from, update.selection)?;
+            outer_wildcards::expand(&mut update.assignments, &rows)?;
             using::rename_own_keys(&mut update.assignments, rows.schema());
-            let values = change.updated(update.assignments, rows.schema(), rows.schema())?;
+            let (schema, mut subqueries) = (rows.schema(), Vec::new());
+            let values = change.updated(update.assignments, schema, schema, &mut subqueries)?;
+            rows = with_subqueries(rows, subqueries)?;
             change.finish(rows, lit(true), values)
         }
         Statement::Merge(merge) => change.merge(merge),
@@ -99,6 +103,19 @@ fn extend(plan: LogicalPlan, value: Expr, name: &str) -> Result<LogicalPlanBuild
     LogicalPlanBuilder::from(plan).project(columns).map_err(plan_error)
 }
 
+/// The column with the row of a subquery that is assigned to several columns. They all get their values from it, since
+/// two runs of the subquery could pick different rows.
+fn subquery_column(number: usize) -> String {
+    format!("$assigned_{number}")
+}
+
+fn with_subqueries(mut rows: LogicalPlan, subqueries: Vec<Expr>) -> Result<LogicalPlan> {
+    for (number, subquery) in subqueries.into_iter().enumerate() {
+        rows = extend(rows, subquery, &subquery_column(number))?.build()?;
+    }
+    Ok(rows)
+}
+
 impl Change<'_> {
     /// All columns of `FROM from WHERE selection`.
     fn rows(
@@ -109,6 +126,9 @@ impl Change<'_> {
         if using::has_merges(&from) {
             from = selects::with_own_keys(from);
             using::rename_own_keys(&mut selection, self.rows(from.clone(), None)?.schema());
+        }
+        if outer_wildcards::are_in(&selection) {
+            outer_wildcards::expand(&mut selection, &self.rows(from.clone(), None)?)?;
         }
         let (mut query, _) = parse::whole("SELECT 1", |parser| Ok(parser.parse_query()?))?;
         if let SetExpr::Select(select) = &mut *query.body {
@@ -171,14 +191,36 @@ impl Change<'_> {
         Ok(rows.project(output)?.build()?)
     }
 
+    /// The only row of a subquery as a struct, whose `width` members are `c0`, `c1`...
+    fn row_of(&self, subquery: Box<ast::Query>, width: usize, visible: &DFSchema) -> Result<Expr> {
+        let span = subquery.span();
+        let exists = ast::Expr::Exists { subquery, negated: false };
+        let mut row = match self.planner.expression(exists, visible)? {
+            Expr::Exists(it) if it.subquery.subquery.schema().fields().len() == width => {
+                it.subquery
+            }
+            _ => {
+                let message = "a list of columns needs a subquery with as many columns";
+                return Err(located(ErrorKind::InvalidSql.error(message), span));
+            }
+        };
+        let members = row.subquery.schema().columns().into_iter().map(Expr::Column).collect();
+        let rows = LogicalPlanBuilder::new_from_arc(Arc::clone(&row.subquery));
+        row.subquery = Arc::new(rows.project([r#struct(members)])?.build()?);
+        Ok(Expr::ScalarSubquery(row))
+    }
+
     /// The target's columns in `rows` after `assignments`, whose values can use the columns in `visible`.
+    /// They also read the `subqueries` that are added here; see [`subquery_column`].
     fn updated(
         &self,
         assignments: Vec<Assignment>,
         rows: &DFSchema,
         visible: &DFSchema,
+        subqueries: &mut Vec<Expr>,
     ) -> Result<Vec<Expr>> {
         let (mut names, mut assigned) = (Vec::new(), Vec::new());
+        let (mut row_names, mut members) = (Vec::new(), Vec::new());
         for Assignment { target, value } in assignments {
             match (target, value) {
                 (AssignmentTarget::ColumnName(name), value) => {
@@ -191,12 +233,21 @@ impl Change<'_> {
                     names.extend(targets);
                     assigned.extend(values);
                 }
+                (AssignmentTarget::Tuple(targets), ast::Expr::Subquery(subquery)) => {
+                    let row = own_column(&subquery_column(subqueries.len()));
+                    subqueries.push(self.row_of(subquery, targets.len(), visible)?);
+                    members.extend(
+                        (0..targets.len()).map(|at| get_field(row.clone(), format!("c{at}"))),
+                    );
+                    row_names.extend(targets);
+                }
                 (target, _) => {
                     let message = "a list of columns needs a list of as many values";
                     return Err(located(ErrorKind::InvalidSql.error(message), target.span()));
                 }
             }
         }
+        names.extend(row_names);
         let table = rows.qualified_field(0).0.map(|qualifier| qualifier.table());
         for ObjectName(parts) in &mut names {
             if parts.len() == 2 && parts[0].as_ident().map(|ident| ident.value.as_str()) == table {
@@ -205,7 +256,11 @@ impl Change<'_> {
         }
         let mut values: Vec<Expr> =
             (0..self.columns.fields.len()).map(|position| column(rows, position)).collect();
-        for (position, value) in self.columns.positions(&names)?.into_iter().zip(assigned) {
+        let mut positions = self.columns.positions(&names)?;
+        for (position, member) in positions.split_off(assigned.len()).into_iter().zip(members) {
+            values[position] = self.columns.assign(member, position)?;
+        }
+        for (position, value) in positions.into_iter().zip(assigned) {
             values[position] = self.columns.value(self.planner, position, value, visible)?;
         }
         Ok(values)
@@ -266,6 +321,7 @@ impl Change<'_> {
 
     fn merge(&self, mut merge: Merge) -> Result<LogicalPlan> {
         let joined = self.join(&merge)?;
+        outer_wildcards::expand(&mut merge.clauses, &joined)?;
         using::rename_own_keys(&mut merge.clauses, joined.schema());
         let (both, count) = (Arc::clone(joined.schema()), self.columns.fields.len());
         let side = |positions: std::ops::Range<usize>| {
@@ -276,7 +332,7 @@ impl Change<'_> {
         let source_start = count + 2 + self.lineage.len();
         let (target, source) = (side(0..count)?, side(source_start..both.fields().len() - 1)?);
         let (position, marker) = (column(&both, count + 1), own_column(SOURCE_COLUMN));
-        let (mut conditions, mut new_rows) = (Vec::new(), Vec::new());
+        let (mut conditions, mut new_rows, mut subqueries) = (Vec::new(), Vec::new(), Vec::new());
         for (number, clause) in (0_i64..).zip(merge.clauses) {
             let (mut condition, visible) = match clause.clause_kind {
                 MergeClauseKind::Matched => {
@@ -292,12 +348,13 @@ impl Change<'_> {
             }
             let is_skipped = matches!(clause.action, MergeAction::DoNothing { .. });
             conditions.push((condition, lit(if is_skipped { -1 } else { number })));
+            let earlier = subqueries.len();
             let values = match clause.action {
                 MergeAction::Delete { .. } | MergeAction::DoNothing { .. } => continue,
                 MergeAction::Insert(insert) => self.inserted(insert, &source)?,
                 MergeAction::Update(update) => match update.kind {
                     MergeUpdateKind::Set(assignments) => {
-                        self.updated(assignments, &both, visible)?
+                        self.updated(assignments, &both, visible, &mut subqueries)?
                     }
                     MergeUpdateKind::Wildcard if clause.clause_kind == MergeClauseKind::Matched => {
                         self.copied(&source)?
@@ -308,11 +365,15 @@ impl Change<'_> {
                     }
                 },
             };
+            for row in &mut subqueries[earlier..] {
+                *row = choose(Some(own_column(CLAUSE_COLUMN)), vec![(lit(number), row.clone())]);
+            }
             new_rows.push((lit(number), values));
         }
         let clause = own_column(CLAUSE_COLUMN);
         let rows = extend(joined, choose(None, conditions), CLAUSE_COLUMN)?;
         let rows = rows.filter(clause.clone().gt_eq(lit(0_i64)))?.build()?;
+        let rows = with_subqueries(rows, subqueries)?;
         if new_rows.is_empty() {
             return self.finish(rows, lit(false), self.nulls()?);
         }

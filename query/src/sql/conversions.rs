@@ -26,7 +26,7 @@ use super::{day_counts, json, materialized};
 use crate::text::uuids::{self, UUID};
 use crate::write::parse_uuids;
 
-const UUID_TEXT: Kernel = Kernel {
+pub const UUID_TEXT: Kernel = Kernel {
     name: "uuid_text",
     returns: |_| DataType::Utf8,
     compute: |args| Ok(uuids::texts(&args[0])),
@@ -239,6 +239,17 @@ fn unify_with_subquery(
 ) -> Result<bool> {
     let [column] = &subquery.subquery.schema().fields()[..] else { return Ok(false) };
     let types = [type_of(expr, schema), column.data_type().clone()];
+    if types[0].is_string() && types[1] == UUID {
+        parse_uuid(expr);
+        return Ok(true);
+    }
+    if types[0] == UUID && types[1].is_string() {
+        let mut text = Expr::Column(subquery.subquery.schema().qualified_field(0).into());
+        parse_uuid(&mut text);
+        let rows = LogicalPlanBuilder::new_from_arc(Arc::clone(&subquery.subquery));
+        subquery.subquery = Arc::new(rows.project([text.alias("$uuid")])?.build()?);
+        return Ok(true);
+    }
     let Some(common) = common_type(&types) else { return Ok(false) };
     if types[0] != common {
         cast_in_place(expr, common.clone());

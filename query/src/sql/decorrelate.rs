@@ -21,6 +21,7 @@ mod lists;
 mod outer;
 mod outer_aggregates;
 mod repeats;
+mod rows;
 mod scope;
 mod simple;
 mod storage;
@@ -40,8 +41,9 @@ use nilas_base::HashSet;
 use self::outer::Outer;
 pub use self::outer_aggregates::OUTER_AGGREGATE;
 pub use self::repeats::KeySubqueries;
+pub use self::rows::ROW_COMPARISON;
 use self::simple::Place;
-pub use self::syntax::prepare;
+pub use self::syntax::{has_query, prepare};
 pub use self::tables::plan_table;
 use super::subqueries::has_node;
 use crate::memory;
@@ -53,6 +55,7 @@ pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
     }
     let plan = aggregates::resolve_grouping(plan)?;
     let plan = plan.transform_up_with_subqueries(outer_aggregates::resolve)?.data;
+    let plan = plan.transform_up_with_subqueries(rows::resolve)?.data;
     let plan = plan.transform_up_with_subqueries(scope::expose_to_sort)?.data;
     let rewriter = Rewriter { names_made: Cell::new(0), used_names: storage::used_names(&plan)? };
     let plan = plan.transform_up_with_subqueries(|node| aggregates::keep_order(&rewriter, node))?;

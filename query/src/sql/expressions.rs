@@ -16,18 +16,21 @@ use datafusion::sql::sqlparser::ast::{self, BinaryOperator, ExactNumberInfo, Tim
 
 use super::collisions::{self, Calls, INPUT, NUMBERED};
 use super::conversions::{spell_uuids, type_of, unify, unify_operands, unify_with_elements};
-use super::decorrelate::OUTER_AGGREGATE;
+use super::decorrelate::{OUTER_AGGREGATE, ROW_COMPARISON};
 use super::functions::Function;
 use super::json_building::keep_mark;
+use super::kernel::Kernel;
 use super::planner::Parameters;
 use super::rewrite::{CASE, PARAMETER};
 use super::tokens::JSON_ARROW;
+use super::uuid_texts::TEXT;
 use super::{calendar, call_clauses, day_counts, nested, shorthands, templates, temporal};
 
 /// Significant bits of a `REAL`.
 const REAL_BITS: u64 = 24;
-/// The functions that `rewrite` puts into a statement, and that are planned here.
-pub const MARKERS: [&str; 5] = [OUTER_AGGREGATE.name, PARAMETER, CASE, INPUT, NUMBERED.name];
+/// The functions that are put into a statement, and that its expression planners replace.
+pub const MARKERS: [&str; 7] =
+    [OUTER_AGGREGATE.name, ROW_COMPARISON.name, TEXT, PARAMETER, CASE, INPUT, NUMBERED.name];
 
 /// A guard for `array_has_any`, in which DataFusion gives false for a null and an empty list.
 fn are_present(left: &Expr, right: &Expr) -> Expr {
@@ -55,6 +58,10 @@ impl Expressions {
             None => plan_err!("no value was given for ${number}"),
         }
     }
+}
+
+fn subquery_mark(name: &str) -> Option<Kernel> {
+    [OUTER_AGGREGATE, ROW_COMPARISON].into_iter().find(|kernel| kernel.name == name)
 }
 
 fn is_decimal(expr: &Expr, schema: &DFSchema) -> bool {
@@ -140,7 +147,7 @@ impl ExprPlanner for Expressions {
                 unify_operands(planned(call), schema)?.data
             }
             (INPUT, [name]) => collisions::input_column(std::mem::take(name), schema),
-            (name, [_, ..]) if name == OUTER_AGGREGATE.name => OUTER_AGGREGATE.call(call.args),
+            (name, [_, ..]) if let Some(kernel) = subquery_mark(name) => kernel.call(call.args),
             (name, [_, _]) if name == NUMBERED.name => NUMBERED.call(call.args),
             (name, args) if shorthands::contains(name) => shorthands::expand(name, args, schema)?,
             ("array_has", [list, value]) => {

@@ -31,6 +31,14 @@ impl Kernel {
         Expr::ScalarFunction(ScalarFunction::new_udf(function, args.into()))
     }
 
+    /// The arguments of `expr`, if it is a call of this kernel.
+    pub fn arguments(self, expr: &Expr) -> Option<&[Expr]> {
+        match expr {
+            Expr::ScalarFunction(call) if call.name() == self.name => Some(call.args.as_slice()),
+            _ => None,
+        }
+    }
+
     /// Replaces `expr` by a call with it.
     pub fn wrap(self, expr: &mut Expr) {
         *expr = self.call([std::mem::take(expr)]);

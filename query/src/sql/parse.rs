@@ -391,6 +391,7 @@ mod tests {
             " + 1",
             " + (1)",
             " IS NULL",
+            " ISNULL",
             "::INT",
             " UNION SELECT 1, 2",
             " + CASE WHEN a THEN 1 END",

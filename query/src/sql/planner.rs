@@ -33,10 +33,11 @@ use super::information_schema::InformationSchema;
 use super::names::{Reference, View, take_references};
 use super::relations::Relations;
 use super::spelling::Spellings;
+use super::uuid_texts::UuidTexts;
 use super::views::{self, Sources};
 use super::{
     checked_calls, comparisons, files, large_values, located, overflow, percentile, refusals,
-    selects, shorthands, with_queries,
+    select_marks, selects, shorthands, with_queries,
 };
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{Table, TableName};
@@ -203,12 +204,26 @@ impl Planner {
             columns.push(arrow_schema(table.metadata.current_schema())?.fields().clone());
         }
         let spellings = Spellings::apply(&columns, node);
-        planner.bare_names = BareNames::of(node);
-        with_queries::apply(node, planner.functions, planner.reads_views && sources.views_vary)?;
-        selects::mark(node)?;
+        planner.mark(query, node, sources.views_vary)?;
         let (parts, results) = (selects::Parts::default(), with_queries::Results::default());
         planner.relations = vec![Arc::new(Relations { providers, spellings, parts, results })];
         Ok(planner)
+    }
+
+    /// Marks the parts of `node` that our own planners complete. Its names have been resolved.
+    fn mark(
+        &mut self,
+        query: &Query,
+        node: &mut (impl Visit + VisitMut),
+        views_vary: bool,
+    ) -> Result<()> {
+        self.bare_names = BareNames::of(node);
+        with_queries::apply(node, self.functions, self.reads_views && views_vary)?;
+        select_marks::apply(node)?;
+        let uuids = UuidTexts { names: query.uuids.names() };
+        uuids.mark(node);
+        self.expressions.insert(0, Arc::new(uuids));
+        Ok(())
     }
 
     /// The snapshot that a view selects. Unless `is_bound`, a parameter stands for the current one.

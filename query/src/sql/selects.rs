@@ -1,24 +1,20 @@
 //! Plans a `SELECT` in two steps if its names depend on the columns of its tables: `FROM` first, and then the rest,
 //! once `using` and `select_items` have restated it for those columns.
 //!
-//! DataFusion lets us plan only what stands in `FROM`. So [`mark`] wraps such a `SELECT` in a subquery with a reserved
+//! DataFusion lets us plan only what stands in `FROM`. So `select_marks` wraps such a `SELECT` in a subquery with a reserved
 //! alias, and each part that has been planned is replaced by a subquery whose alias holds the number of its plan.
 
-use std::ops::ControlFlow;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
-use datafusion::common::{DFSchemaRef, internal_err};
+use datafusion::common::{DFSchema, DFSchemaRef, internal_err};
 use datafusion::error::Result;
-use datafusion::logical_expr::LogicalPlan;
 use datafusion::logical_expr::planner::RelationPlannerContext;
+use datafusion::logical_expr::{self as logical, LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::sqlparser::ast::{
-    Ident, OrderBy, Query, Select, SelectItem, SetExpr, TableAlias, TableFactor, TableWithJoins,
-    VisitMut, VisitorMut,
+    Expr, Ident, Query, SelectItem, SetExpr, TableAlias, TableFactor, TableWithJoins,
 };
 
-use super::walk::{self, flow};
-use super::{aliases, group_keys, parse, select_items, using};
-use crate::error::QueryError;
+use super::{aliases, group_keys, outer_wildcards, parse, select_items, using};
 
 /// The alias of a `SELECT` that is planned here.
 pub const MARK: &str = "$select";
@@ -58,7 +54,7 @@ pub fn mark_of(alias: &TableAlias) -> Option<&str> {
     (alias.name.quote_style == Some('[')).then_some(alias.name.value.as_str())
 }
 
-fn alone(relation: TableFactor) -> TableWithJoins {
+pub fn alone(relation: TableFactor) -> TableWithJoins {
     TableWithJoins { relation, joins: Vec::new() }
 }
 
@@ -70,65 +66,16 @@ pub fn with_own_keys(from: Vec<TableWithJoins>) -> Vec<TableWithJoins> {
 /// Turns `query` into `SELECT * FROM (query) AS mark`.
 pub fn wrap(query: &mut Query, mark: &str) {
     let inner = std::mem::replace(query, select_one(Vec::new()));
+    *query = select_all(subquery(inner, Some(mark)));
+}
+
+/// `SELECT * FROM table`.
+pub fn select_all(table: TableFactor) -> Query {
+    let mut query = select_one(vec![alone(table)]);
     if let SetExpr::Select(select) = &mut *query.body {
         select.projection = vec![SelectItem::Wildcard(Default::default())];
-        select.from = vec![alone(subquery(inner, Some(mark)))];
     }
-}
-
-/// Marks each `SELECT` in `node` that needs two steps, and gives the items of the others distinct names.
-pub fn mark(node: &mut impl VisitMut) -> crate::error::Result<()> {
-    walk::edit(node, &mut Marker)
-}
-
-struct Marker;
-
-impl VisitorMut for Marker {
-    type Break = QueryError;
-
-    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
-        if matches!(&*query.body, SetExpr::Select(select) if needs_columns(select, query.order_by.as_ref()))
-        {
-            let with = query.with.take();
-            wrap(query, MARK);
-            query.with = with;
-            return ControlFlow::Continue(());
-        }
-        let mut bodies = vec![(&mut *query.body, query.order_by.as_mut())];
-        while let Some((body, order_by)) = bodies.pop() {
-            if matches!(&*body, SetExpr::Select(select) if needs_columns(select, None)) {
-                let mut operand = query_of(body.clone());
-                wrap(&mut operand, MARK);
-                *body = *operand.body;
-                continue;
-            }
-            match body {
-                SetExpr::Select(select) => {
-                    let named = select_items::separate(&mut select.projection, order_by);
-                    flow(named.map_err(QueryError::from))?;
-                }
-                SetExpr::SetOperation { left, right, .. } => {
-                    bodies.extend([(&mut **left, None), (&mut **right, None)]);
-                }
-                _ => {}
-            }
-        }
-        ControlFlow::Continue(())
-    }
-}
-
-fn needs_columns(select: &Select, order_by: Option<&OrderBy>) -> bool {
-    let is_expanded_here = |item: &SelectItem| match item {
-        SelectItem::Wildcard(options) => {
-            select.projection.len() > 1 || *options != Default::default()
-        }
-        other => matches!(other, SelectItem::QualifiedWildcard(..)),
-    };
-    !select.from.is_empty()
-        && (using::has_merges(&select.from)
-            || group_keys::needs_columns(select)
-            || !aliases::contested(select, order_by).is_empty()
-            || select.projection.iter().any(is_expanded_here))
+    query
 }
 
 /// The parts of one statement that have been planned. Planning them again would double the time at each level of nesting.
@@ -162,9 +109,11 @@ impl Parts {
         let rows = self.join_tables(std::mem::take(&mut select.from), context)?;
         using::rename_own_keys(&mut **select, rows.schema());
         using::rename_own_keys(&mut query.order_by, rows.schema());
-        select.from = vec![alone(self.add(rows.clone()))];
         let has_positions = group_keys::needs_columns(select);
         select.projection = select_items::expand(std::mem::take(&mut select.projection), &rows)?;
+        outer_wildcards::expand(&mut **select, &rows)?;
+        outer_wildcards::expand(&mut query.order_by, &rows)?;
+        select.from = vec![alone(self.add(rows.clone()))];
         if has_positions {
             group_keys::restate(select)?;
         }
@@ -197,18 +146,37 @@ impl Parts {
     ) -> Result<LogicalPlan> {
         // The items of `FROM` so far, as one. A lateral item can refer to them.
         let mut earlier = Vec::new();
-        let mut rows = LogicalPlan::default();
+        let mut rows = LogicalPlanBuilder::empty(true).build()?;
         for mut table in from {
-            using::mark(&mut table);
-            using::rename_own_keys(&mut table, rows.schema());
-            while let Some(merged) = self.plan_next_merge(&earlier, &mut table, context)? {
-                using::rename_own_keys(&mut table, &merged);
+            // A join with a wildcard of an earlier table waits until the tables before it have been planned.
+            for join in std::mem::take(&mut table.joins) {
+                if outer_wildcards::are_in(&join.relation) {
+                    rows = self.join_table(&earlier, &rows, table, context)?;
+                    table = alone(self.add(last_item(rows.clone(), &earlier)));
+                }
+                table.joins.push(join);
             }
-            earlier.push(table);
-            rows = plan_from(earlier, context)?;
+            rows = self.join_table(&earlier, &rows, table, context)?;
             earlier = vec![alone(self.add(rows.clone()))];
         }
         Ok(rows)
+    }
+
+    /// Plans `FROM earlier, table`, of whose tables those in `known` have been planned.
+    fn join_table(
+        &self,
+        earlier: &[TableWithJoins],
+        known: &LogicalPlan,
+        mut table: TableWithJoins,
+        context: &mut dyn RelationPlannerContext,
+    ) -> Result<LogicalPlan> {
+        outer_wildcards::expand_lateral(&mut table, known)?;
+        using::mark(&mut table);
+        using::rename_own_keys(&mut table, known.schema());
+        while let Some(merged) = self.plan_next_merge(earlier, &mut table, context)? {
+            using::rename_own_keys(&mut table, &merged);
+        }
+        plan_from(earlier.iter().cloned().chain([table]).collect(), context)
     }
 
     /// Plans the first join with `USING` that is left in `table`, and returns its columns.
@@ -227,12 +195,7 @@ impl Parts {
             }
             if using::take_mark(factor) {
                 let from = earlier.iter().cloned().chain([alone(factor.clone())]).collect();
-                let join = match plan_from(from, context)? {
-                    LogicalPlan::Join(all) if !earlier.is_empty() => {
-                        Arc::unwrap_or_clone(all.right)
-                    }
-                    join => join,
-                };
+                let join = last_item(plan_from(from, context)?, earlier);
                 let merged = using::merge_keys(join, true)?;
                 let columns = Arc::clone(merged.schema());
                 *factor = self.add(merged);
@@ -243,12 +206,26 @@ impl Parts {
     }
 }
 
+/// The plan of `item` within that of `FROM earlier, item`.
+fn last_item(from: LogicalPlan, earlier: &[TableWithJoins]) -> LogicalPlan {
+    match from {
+        LogicalPlan::Join(all) if !earlier.is_empty() => Arc::unwrap_or_clone(all.right),
+        item => item,
+    }
+}
+
+/// For a lateral subquery, DataFusion merges the earlier tables with those of the nearest outer query, whose columns
+/// they should hide. Planning `from` within `EXISTS` puts an outer query without columns in between.
 fn plan_from(
     from: Vec<TableWithJoins>,
     context: &mut dyn RelationPlannerContext,
 ) -> Result<LogicalPlan> {
-    match context.plan(subquery(select_one(from), None))? {
-        LogicalPlan::Projection(projection) => Ok(Arc::unwrap_or_clone(projection.input)),
-        _ => internal_err!("FROM was planned without a projection"),
+    let exists = Expr::Exists { subquery: Box::new(select_one(from)), negated: false };
+    if let logical::Expr::Exists(planned) =
+        context.sql_expr_to_logical_expr(exists, &DFSchema::empty())?
+        && let LogicalPlan::Projection(projection) = &*planned.subquery.subquery
+    {
+        return Ok(LogicalPlan::clone(&projection.input));
     }
+    internal_err!("FROM was planned without a projection")
 }

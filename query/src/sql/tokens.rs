@@ -6,6 +6,7 @@ use std::any::TypeId;
 use std::sync::LazyLock;
 
 use datafusion::execution::SessionStateDefaults;
+use datafusion::sql::sqlparser::ast::Expr;
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, Precedence};
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
@@ -56,16 +57,29 @@ impl Dialect for Sql {
             }
             // As in other engines, arithmetic binds more tightly than `||`, and comparisons less.
             Token::StringConcat => Some(Ok(self.prec_value(Precedence::PlusMinus) - 1)),
+            _ if is_null_test(parser.peek_token_ref()) && !follows_non_null(parser) => {
+                Some(Ok(self.prec_value(Precedence::Is)))
+            }
             _ => None,
         }
     }
 
-    /// Elsewhere, `x ISNULL` is a test. As an alias without `AS`, it would return `x`.
-    fn is_select_item_alias(&self, explicit: bool, word: &Keyword, parser: &mut Parser) -> bool {
-        let is_test =
-            ["ISNULL", "NOTNULL"].iter().any(|it| is_word(parser.get_current_token(), it))
-                && !follows_non_null(parser);
-        explicit || !is_test && self.is_column_alias(word, parser)
+    /// `x ISNULL` and `x NOTNULL`, as in PostgreSQL, DuckDB and SQLite.
+    fn parse_infix(
+        &self,
+        parser: &mut Parser,
+        expr: &Expr,
+        _: u8,
+    ) -> Option<Result<Expr, ParserError>> {
+        if !is_null_test(parser.peek_token_ref()) {
+            return None;
+        }
+        let (word, value) = (parser.next_token(), Box::new(expr.clone()));
+        Some(Ok(if is_word(&word, "ISNULL") {
+            Expr::IsNull(value)
+        } else {
+            Expr::IsNotNull(value)
+        }))
     }
 
     enable! {
@@ -84,10 +98,15 @@ impl Dialect for Sql {
     }
 }
 
-/// Whether the current token follows `IS [NOT] NULL`, or `count(...)`. Neither is ever null, so no test is meant.
+fn is_null_test(token: &TokenWithSpan) -> bool {
+    is_word(token, "ISNULL") || is_word(token, "NOTNULL")
+}
+
+/// Whether the next token follows `IS [NOT] NULL`, or an item that is only `count(...)`. Neither is ever null, so
+/// `isnull` there is an alias.
 fn follows_non_null(parser: &Parser) -> bool {
-    let earlier = (0..parser.get_current_index()).rev().map(|at| &parser.token_at(at).token);
-    let earlier = earlier.filter(|token| !matches!(token, Token::Whitespace(_)));
+    let earlier = (0..=parser.get_current_index()).rev().map(|at| &parser.token_at(at).token);
+    let mut earlier = earlier.filter(|token| !matches!(token, Token::Whitespace(_)));
     let words: Vec<Keyword> = earlier.clone().take(3).map(keyword).collect();
     if matches!(
         words[..],
@@ -96,12 +115,21 @@ fn follows_non_null(parser: &Parser) -> bool {
         return true;
     }
     let (mut depth, mut is_call) = (0, false);
-    for token in earlier {
+    while let Some(token) = earlier.next() {
         match token {
             Token::RParen => (depth, is_call) = (depth + 1, true),
             Token::LParen => depth -= 1,
             _ if depth > 0 || keyword(token) == Keyword::FILTER => {}
-            _ => return is_call && keyword(token) == Keyword::COUNT,
+            _ => {
+                let starts_item = earlier.next().is_some_and(|before| {
+                    *before == Token::Comma
+                        || matches!(
+                            keyword(before),
+                            Keyword::SELECT | Keyword::DISTINCT | Keyword::ALL
+                        )
+                });
+                return is_call && keyword(token) == Keyword::COUNT && starts_item;
+            }
         }
     }
     false
@@ -286,6 +314,7 @@ fn check_depth(tokens: &[&mut TokenWithSpan]) -> Result<()> {
                 level.set_operators += 1;
             }
             (_, Keyword::SELECT) => level.next_item(),
+            _ if is_null_test(token) => level.operators += 1,
             (Token::Word(_), Keyword::NoKeyword)
             | (Token::Number(..) | Token::SingleQuotedString(_) | Token::Placeholder(_), _) => {}
             _ => level.operators += 1,

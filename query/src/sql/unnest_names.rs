@@ -36,6 +36,7 @@ pub fn name_of(table: &TableFactor) -> Option<&Ident> {
         TableFactor::Table { alias, .. }
         | TableFactor::Derived { alias, .. }
         | TableFactor::NestedJoin { alias, .. }
+        | TableFactor::Function { alias, .. }
         | TableFactor::UNNEST { alias, .. } => alias.as_ref().map(|alias| &alias.name),
         _ => None,
     }

@@ -259,7 +259,8 @@ struct OwnKeys {
     inner_tables: Vec<Vec<String>>,
 }
 
-fn table_names(from: &[TableWithJoins]) -> Vec<String> {
+/// The names that qualify the columns of `from`.
+pub fn table_names(from: &[TableWithJoins]) -> Vec<String> {
     let factors =
         from.iter().flat_map(|it| it.joins.iter().map(|join| &join.relation).chain([&it.relation]));
     let names = factors.flat_map(|factor| match factor {

@@ -64,7 +64,7 @@ impl Sources {
     }
 
     /// For each name of fields of 16 bytes, whether they are all UUIDs.
-    fn names(&self) -> HashMap<String, bool> {
+    pub fn names(&self) -> HashMap<String, bool> {
         let mut names: HashMap<String, bool> = HashMap::default();
         let mut add =
             |name: &str, is_uuid: bool| *names.entry(name.to_owned()).or_insert(true) &= is_uuid;

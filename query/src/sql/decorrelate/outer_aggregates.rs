@@ -23,10 +23,7 @@ pub const OUTER_AGGREGATE: Kernel = Kernel {
 };
 
 fn arguments(expr: &Expr) -> &[Expr] {
-    match expr {
-        Expr::ScalarFunction(call) if call.name() == OUTER_AGGREGATE.name => &call.args,
-        _ => &[],
-    }
+    OUTER_AGGREGATE.arguments(expr).unwrap_or_default()
 }
 
 /// Removes the marks of the aggregates that the input of `node` computes.

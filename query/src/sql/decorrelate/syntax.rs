@@ -11,6 +11,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::outer_aggregates::OUTER_AGGREGATE;
+use super::rows;
 use crate::error::{QueryError, Result};
 use crate::sql::restate::{self, call};
 use crate::sql::{collisions, parse, unnest_names, walk};
@@ -46,9 +47,6 @@ impl Level {
         let name = match table {
             TableFactor::NestedJoin { table_with_joins, alias: None } => {
                 return self.add_tables(table_with_joins);
-            }
-            TableFactor::NestedJoin { alias, .. } | TableFactor::Function { alias, .. } => {
-                alias.as_ref().map(|alias| &alias.name)
             }
             other => unnest_names::name_of(other),
         };
@@ -91,6 +89,9 @@ fn restate_subquery(expr: &mut Expr) -> Result<()> {
             *expr = Expr::Subquery(query);
         }
         _ => {}
+    }
+    if let Some(comparison) = rows::restate(expr) {
+        *expr = comparison;
     }
     Ok(())
 }

@@ -10,12 +10,12 @@ use datafusion::common::{DFSchema, ScalarValue, exec_err, internal_err, plan_err
 use datafusion::error::Result;
 use datafusion::functions_aggregate::expr_fn::{bool_or, count, first_value};
 use datafusion::logical_expr::expr::{SetQuantifier, in_subquery_tuple_values};
-use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{
-    Expr, FetchType, JoinType, LogicalPlan, Operator, SubqueryAlias, binary_expr, ident, lit, when,
+    Expr, FetchType, JoinType, LogicalPlan, Operator, SubqueryAlias, ident, lit, when,
 };
 
 use super::outer::{Outer, Results, guarded};
+use super::rows::{self, WITH_EACH_ROW, WITH_ONLY_ROW};
 use super::{build, scope};
 use crate::sql::kernel::Kernel;
 
@@ -50,7 +50,9 @@ pub fn of(
 ) -> Result<Expr> {
     results.rows = build::prefix(results.rows, &outer.rewriter.name("result"))?;
     let (value, is_negated) = match expr {
-        Expr::ScalarSubquery(subquery) => return scalar(outer, &subquery.subquery, results),
+        Expr::ScalarSubquery(subquery) => {
+            return Ok(only_values(outer, &subquery.subquery, results)?.remove(0));
+        }
         Expr::Exists(exists) => (has_row(outer, &results, &|_| None)?, exists.negated),
         Expr::InSubquery(among) => {
             let operands = match in_subquery_tuple_values(&among.expr, &among.subquery.subquery)? {
@@ -60,31 +62,52 @@ pub fn of(
             (any(outer, operands, Operator::Eq, results, guard)?, among.negated)
         }
         Expr::SetComparison(comparison) => {
+            if let Some(members) = WITH_ONLY_ROW.arguments(&comparison.expr) {
+                let members = computed(outer, members.to_vec(), guard)?;
+                let values = only_values(outer, &comparison.subquery.subquery, results)?;
+                return Ok(rows::compare(&members, comparison.op, values).unwrap_or_default());
+            }
             // `x < ALL (...)` is `NOT x >= ANY (...)`.
             let is_all = comparison.quantifier == SetQuantifier::All;
             let op = if is_all { comparison.op.negate() } else { Some(comparison.op) };
             let Some(op) = op else {
                 return plan_err!("ALL cannot follow {}; use NOT EXISTS", comparison.op);
             };
-            (any(outer, vec![Expr::clone(&comparison.expr)], op, results, guard)?, is_all)
+            let single = std::slice::from_ref(&*comparison.expr);
+            let operands = WITH_EACH_ROW.arguments(&comparison.expr).unwrap_or(single);
+            (any(outer, operands.to_vec(), op, results, guard)?, is_all)
         }
         _ => return internal_err!("{expr} is not a subquery"),
     };
     Ok(if is_negated { Expr::Not(Box::new(value)) } else { value })
 }
 
-fn scalar(outer: &mut Outer<'_>, subquery: &LogicalPlan, results: Results) -> Result<Expr> {
+/// The columns of a subquery that may have only one row.
+fn only_values(
+    outer: &mut Outer<'_>,
+    subquery: &LogicalPlan,
+    results: Results,
+) -> Result<Vec<Expr>> {
     let mut rows = results.rows;
-    let (mut value, key) = (build::column(&rows, 0), build::last_column(&rows));
+    let (mut values, key) = (build::columns(rows.schema()), build::last_column(&rows));
+    values.truncate(subquery.schema().fields().len().max(1));
     if !has_one_row_at_most(subquery) {
-        let (first, number) = (outer.rewriter.name("first"), outer.rewriter.name("rows"));
-        let calls =
-            vec![first_value(value, Vec::new()).alias(&first), count(lit(1)).alias(&number)];
+        let (number, mut calls) = (outer.rewriter.name("rows"), Vec::new());
+        for value in &mut values {
+            let first = outer.rewriter.name("first");
+            calls.push(first_value(std::mem::take(value), Vec::new()).alias(&first));
+            *value = ONLY_ROW.call([ident(first), ident(&number)]);
+        }
+        calls.push(count(lit(1)).alias(number));
         rows = build::aggregate(rows, vec![key.clone()], calls)?;
-        value = ONLY_ROW.call([ident(first), ident(number)]);
     }
     outer.join(JoinType::Left, rows, results.key.eq(key))?;
-    Ok(value)
+    Ok(values)
+}
+
+/// The operands of a comparison as columns, since it uses each of them several times.
+fn computed(outer: &mut Outer<'_>, operands: Vec<Expr>, guard: Option<&Expr>) -> Result<Vec<Expr>> {
+    operands.into_iter().map(|operand| outer.add(guarded(operand, guard)?)).collect()
 }
 
 fn has_one_row_at_most(plan: &LogicalPlan) -> bool {
@@ -127,12 +150,8 @@ fn any(
     mut results: Results,
     guard: Option<&Expr>,
 ) -> Result<Expr> {
-    let operands = operands.into_iter().map(|operand| outer.add(guarded(operand, guard)?));
-    let operands: Vec<Expr> = operands.collect::<Result<_>>()?;
-    let compare = |columns: Vec<Expr>| {
-        let pairs = operands.iter().cloned().zip(columns);
-        conjunction(pairs.map(|(operand, column)| binary_expr(operand, op, column)))
-    };
+    let operands = computed(outer, operands, guard)?;
+    let compare = |columns: Vec<Expr>| rows::compare(&operands, op, columns);
     results.rows = outer.storage.store("subquery", results.rows);
     let is_true = has_row(outer, &results, &compare)?;
     let is_unknown = if let [operand] = &operands[..] {
