@@ -61,6 +61,7 @@ SAME_AS_DUCKDB = {
         "SELECT id, +id, id + 1, t.id + 1, count(n), count(ALL n) FROM t GROUP BY id",
         "SELECT DISTINCT t.id, u.id FROM t, u ORDER BY u.id DESC, t.id LIMIT 2",
         "SELECT t.id, u.id, count(*) FROM t, u GROUP BY t.id, u.id ORDER BY -u.id, t.id LIMIT 2",
+        "SELECT t.id, u.id FROM t, u EXCEPT SELECT 1, 3 EXCEPT SELECT u.id, t.id FROM t, u WHERE n = 2",
         "SELECT a, * FROM (SELECT 1 AS a, 2 AS a) v",
         "SELECT -t.id AS id FROM t ORDER BY t.id LIMIT 2",
         "SELECT -t.id AS n FROM t ORDER BY t.n + 1, n LIMIT 1",

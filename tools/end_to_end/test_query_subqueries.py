@@ -189,6 +189,11 @@ def test_a_subquery_sets_several_columns_from_one_row(query):
     assert drawn[1] == drawn[2] > 0
 
 
+def test_the_wildcard_of_a_changed_table_has_only_its_columns(query, shared):
+    text = "DELETE FROM t WHERE EXISTS (SELECT t.* EXCEPT SELECT * FROM t o)"
+    assert query.sql(text, schema=shared[0])[0][0] == 0
+
+
 def test_simple_subqueries_need_no_domain(query, shared):
     def has_domain(condition):
         return "domain_key" in str(query.sql(f"EXPLAIN SELECT id FROM t WHERE {condition}", schema=shared[0]))

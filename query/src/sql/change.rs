@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use datafusion::common::{Column, DFSchema};
 use datafusion::functions::core::expr_fn::{get_field, r#struct};
-use datafusion::logical_expr::{Case, Expr, JoinType, LogicalPlan, LogicalPlanBuilder, lit};
+use datafusion::logical_expr::{
+    Case, Expr, JoinType, LogicalPlan, LogicalPlanBuilder, Projection, lit,
+};
 use datafusion::sql::sqlparser::ast::{
     self, Assignment, AssignmentTarget, Delete, FromTable, Ident, Merge, MergeAction,
     MergeClauseKind, MergeInsertExpr, MergeInsertKind, MergeUpdateKind, ObjectName, SetExpr,
@@ -64,7 +66,7 @@ pub fn plan(planner: &Planner, table: &Table, statement: Statement) -> Result<Lo
                 from.extend(more);
             }
             let mut rows = change.rows(from, update.selection)?;
-            outer_wildcards::expand(&mut update.assignments, &rows)?;
+            outer_wildcards::expand(&mut update.assignments, &change.without_ids(&rows)?)?;
             using::rename_own_keys(&mut update.assignments, rows.schema());
             let (schema, mut subqueries) = (rows.schema(), Vec::new());
             let values = change.updated(update.assignments, schema, schema, &mut subqueries)?;
@@ -128,7 +130,8 @@ impl Change<'_> {
             using::rename_own_keys(&mut selection, self.rows(from.clone(), None)?.schema());
         }
         if outer_wildcards::are_in(&selection) {
-            outer_wildcards::expand(&mut selection, &self.rows(from.clone(), None)?)?;
+            let tables = self.without_ids(&self.rows(from.clone(), None)?)?;
+            outer_wildcards::expand(&mut selection, &tables)?;
         }
         let (mut query, _) = parse::whole("SELECT 1", |parser| Ok(parser.parse_query()?))?;
         if let SetExpr::Select(select) = &mut *query.body {
@@ -141,6 +144,14 @@ impl Change<'_> {
                     .error("the rows to change were planned without a projection"))
             }
         }
+    }
+
+    /// `rows` without the target's file, position and lineage, which `t.*` does not include.
+    fn without_ids(&self, rows: &LogicalPlan) -> Result<LogicalPlan> {
+        let count = self.columns.fields.len();
+        let later = count + 2 + self.lineage.len()..rows.schema().fields().len();
+        let columns = (0..count).chain(later).map(|position| column(rows.schema(), position));
+        Ok(LogicalPlan::Projection(Projection::try_new(columns.collect(), Arc::new(rows.clone()))?))
     }
 
     fn output(&self, rows: &DFSchema, is_inserted: Expr, values: Vec<Expr>) -> Vec<Expr> {
@@ -321,7 +332,7 @@ impl Change<'_> {
 
     fn merge(&self, mut merge: Merge) -> Result<LogicalPlan> {
         let joined = self.join(&merge)?;
-        outer_wildcards::expand(&mut merge.clauses, &joined)?;
+        outer_wildcards::expand(&mut merge.clauses, &self.without_ids(&joined)?)?;
         using::rename_own_keys(&mut merge.clauses, joined.schema());
         let (both, count) = (Arc::clone(joined.schema()), self.columns.fields.len());
         let side = |positions: std::ops::Range<usize>| {

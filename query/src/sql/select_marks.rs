@@ -6,9 +6,10 @@
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, OrderBy, Query, Select, SelectItem, SetExpr, SetQuantifier, TableFactor, VisitMut,
-    VisitorMut,
+    Expr, Ident, OrderBy, Query, Select, SelectItem, SetExpr, SetOperator, SetQuantifier,
+    TableAlias, TableFactor, VisitMut, VisitorMut,
 };
+use nilas_base::HashSet;
 
 use super::selects::{MARK, query_of, select_all, subquery, wrap};
 use super::walk::{self, flow};
@@ -89,12 +90,17 @@ impl Marker {
         use SetQuantifier::{AllByName, ByName, DistinctByName};
         let mut bodies = vec![body];
         while let Some(body) = bodies.pop() {
-            if let SetExpr::SetOperation { left, right, set_quantifier, .. } = body {
+            if let SetExpr::SetOperation { left, right, set_quantifier, op } = body {
                 if !matches!(set_quantifier, ByName | AllByName | DistinctByName) {
                     name_values(right);
                 }
                 for operand in [&mut **left, &mut **right] {
+                    // DataFusion joins the sides of `INTERSECT` and `EXCEPT` by name. An alias numbers the repeats.
+                    let needs_alias = *op != SetOperator::Union && repeats_name(operand);
                     self.mark_operand(operand)?;
+                    if needs_alias {
+                        give_alias(operand);
+                    }
                     bodies.push(operand);
                 }
             }
@@ -151,6 +157,24 @@ impl Marker {
                 || !aliases::contested(select, order_by).is_empty()
                 || select.projection.iter().any(is_expanded_here))
     }
+}
+
+fn repeats_name(operand: &SetExpr) -> bool {
+    let SetExpr::Select(select) = operand else { return false };
+    let mut seen = HashSet::default();
+    select
+        .projection
+        .iter()
+        .filter_map(select_items::name_of)
+        .any(|(_, name)| !seen.insert(&name.value))
+}
+
+fn give_alias(operand: &mut SetExpr) {
+    let name = Ident::with_quote('"', "$operand");
+    let alias = Some(TableAlias { explicit: true, name, columns: Vec::new(), at: None });
+    let subquery = Box::new(query_of(operand.clone()));
+    *operand =
+        *select_all(TableFactor::Derived { lateral: false, subquery, alias, sample: None }).body;
 }
 
 /// DataFusion would name the computed items of a right operand after the left one's columns, whose names can repeat.

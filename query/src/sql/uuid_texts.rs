@@ -95,7 +95,7 @@ impl ExprPlanner for UuidTexts {
         }
         for value in &mut call.args {
             let found @ DataType::FixedSizeBinary(_) = type_of(value, schema) else { continue };
-            if matches!(name, "octet_length" | "bit_length") {
+            if name == "octet_length" {
                 *value = cast(std::mem::take(value), DataType::Binary);
             } else if found == UUID && self.is_uuid(value) {
                 UUID_TEXT.wrap(value);
