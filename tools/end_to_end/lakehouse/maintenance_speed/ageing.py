@@ -108,9 +108,8 @@ def compare_reads(lake: Lake, report: Report, commits: int, rounds: int, is_targ
         report.add_times(part, measure(part, {part: case}, rounds), {"fresh": READ_MAX} if is_target else {})
 
 
-def measure_ageing(lake: Lake, report: Report, commits: int, rounds: int) -> Series:
-    # With 20,000 commits, this is the default of 1,000 snapshots.
-    properties = ", ".join(f"'nilas.maintenance.{key}' = {value}" for key, value in {**PERIODS_MS, "max-snapshots": commits // 20}.items())
+def measure_ageing(lake: Lake, report: Report, commits: int, snapshots: int, rounds: int) -> Series:
+    properties = ", ".join(f"'nilas.maintenance.{key}' = {value}" for key, value in {**PERIODS_MS, "max-snapshots": snapshots}.items())
     lake.sql(f"CREATE TABLE aged (id BIGINT, amount BIGINT, visitor VARCHAR) WITH ({properties})")
     history = History(lake)
     series = commit_all(lake, history, commits)
