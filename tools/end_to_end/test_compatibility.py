@@ -12,23 +12,37 @@ import shutil
 import pytest
 
 from lakehouse.client import Client, until
-from lakehouse.compatibility import configuration, device, directory, heat, http_api, lake, named_logs, names, write_back
+from lakehouse.compatibility import (
+    configuration,
+    device,
+    directory,
+    heat,
+    http_api,
+    lake,
+    named_logs,
+    names,
+    services,
+    sources,
+    write_back,
+)
 from lakehouse.compatibility.binaries import BUCKET, Binaries, read_json
 from lakehouse.endpoint import Endpoint
 from lakehouse.http_service import HttpService
 from lakehouse.node import s3_origin
 from lakehouse.recorder import BINARIES, REPOSITORY
+from lakehouse.scoped import Scoped
 from lakehouse.up import Up
 
 pytestmark = pytest.mark.usefixtures("needs_node")
 
 CURRENT = Binaries(BINARIES)
-RECORDED = sorted(pathlib.Path(__file__).with_name("released").iterdir())
-RELEASES = [folder for folder in RECORDED if (folder / "names.txt").exists()]
-WITH_DEVICE = [folder for folder in RECORDED if (folder / "device.json").exists()]
-WITH_WRITE_BACK = [folder for folder in RECORDED if (folder / "write_back.json").exists()]
-WITH_NAMED_LOGS = [folder for folder in RECORDED if (folder / "named_logs.json").exists()]
-WITH_LAKE = [folder for folder in RECORDED if (folder / "lake.json").exists()]
+RELEASES = sorted(pathlib.Path(__file__).with_name("released").iterdir())
+WITH_WRITE_BACK = [folder for folder in RELEASES if (folder / "write_back.json").exists()]
+WITH_NAMED_LOGS = [folder for folder in RELEASES if (folder / "named_logs.json").exists()]
+WITH_LAKE = [folder for folder in RELEASES if (folder / "lake.json").exists()]
+WITH_SERVICES = [folder for folder in RELEASES if (folder / "services.json").exists()]
+# The release between these two has the same formats, and is left to the long run.
+oldest_and_newest = pytest.mark.sample("*0.1.0*", "*fbc96630*")
 # A region that is not set may follow from the endpoint's host name, so no default for it is required.
 REGION_DEFAULT = re.compile(r"(default|field) .*\b(origin|catalog|catalog\.0)\.region\b")
 
@@ -47,7 +61,7 @@ def without_additions(current, released):
     return current
 
 
-@pytest.mark.parametrize("release", WITH_DEVICE, ids=lambda folder: folder.name)
+@pytest.mark.parametrize("release", RELEASES, ids=lambda folder: folder.name)
 def test_the_cache_device_is_inspected_and_verified(release, tmp_path):
     reports = read_json(release / "device.json")["reports"]
     device.unpack(release, tmp_path)
@@ -55,7 +69,7 @@ def test_the_cache_device_is_inspected_and_verified(release, tmp_path):
 
 
 @pytest.mark.parametrize(("added_devices", "shards"), [(0, 2), (2, 2), (0, 1), (1, 3)])
-@pytest.mark.parametrize("release", WITH_DEVICE, ids=lambda folder: folder.name)
+@pytest.mark.parametrize("release", RELEASES, ids=lambda folder: folder.name)
 def test_the_cache_device_serves_all_but_the_purged_objects_without_the_origin(release, added_devices, shards, tmp_path):
     for number in range(added_devices):
         (tmp_path / f"added-{number}").mkdir()
@@ -77,6 +91,7 @@ def test_a_write_back_store_serves_and_uploads_its_dirty_data(release, tmp_path)
 
 
 @pytest.mark.parametrize("release", WITH_NAMED_LOGS, ids=lambda folder: folder.name)
+@pytest.mark.sample("fbc96630")
 def test_a_member_restores_its_wal_archive_serves_its_devices_and_has_its_names(release, tmp_path):
     recorded = read_json(release / "named_logs.json")
     found = named_logs.read(CURRENT, tmp_path, release)
@@ -101,6 +116,17 @@ def test_a_moved_lake_has_its_history_indexes_keys_deployments_and_database(rele
         assert up.sql('SELECT count(*) FROM shop."orders$snapshots"') == [[len(recorded["orders"])]]
 
 
+@pytest.mark.parametrize("with_commands", [pytest.param(False, id="data"), pytest.param(True, id="commands", marks=pytest.mark.long)])
+@pytest.mark.parametrize("release", WITH_SERVICES, ids=lambda folder: folder.name)
+def test_a_moved_lake_has_its_records_volume_state_logs_and_tokens(release, with_commands, tmp_path, recorded_postgres):
+    recorded = read_json(release / "services.json")
+    with Up(lake.unpack(release, tmp_path, "services")) as up:
+        assert without_additions(services.describe(up, Scoped(**recorded["token"])), recorded["data"]) == recorded["data"]
+        if with_commands:
+            assert names.missing(set(recorded["names"]), set(services.observe_names(CURRENT, up))) == []
+
+
+@oldest_and_newest
 def test_the_local_directory_keeps_its_objects_and_its_upload_can_be_completed(release, tmp_path):
     recorded = read_json(release / "directory.json")
     objects, upload = recorded["objects"], recorded["upload"]
@@ -116,6 +142,7 @@ def test_the_local_directory_keeps_its_objects_and_its_upload_can_be_completed(r
 
 
 @pytest.mark.parametrize("source", ["checkpoint", "puffin"])
+@oldest_and_newest
 def test_heat_is_restored(release, source, tmp_path):
     directory.unpack(release / "heat.tar.xz", tmp_path)
     checkpoint = shutil.copy(release / "heat.checkpoint", tmp_path)
@@ -125,6 +152,7 @@ def test_heat_is_restored(release, source, tmp_path):
         assert heat.report(server) == pytest.approx(heat.expected_report(release), rel=0.001, abs=0.5)
 
 
+@oldest_and_newest
 def test_the_credentials_file_keeps_its_keys_and_their_scopes(release, tmp_path):
     def respond(request):
         if request.method != "DELETE":
@@ -157,6 +185,7 @@ def test_the_credentials_file_keeps_its_keys_and_their_scopes(release, tmp_path)
 
 
 @pytest.mark.parametrize("source", ["file", "flags", "environment"])
+@oldest_and_newest
 def test_every_setting_is_read_as_before(release, source, tmp_path):
     recorded, found = read_json(release / "configuration.json"), {}
     for file in configuration.copy(release, tmp_path):
@@ -174,6 +203,11 @@ def test_every_released_name_still_exists(tmp_path):
     assert not missing, "released names are missing or have changed:\n" + "\n".join(missing)
 
 
+def test_the_sdks_metrics_alerts_chart_and_module_still_have_every_released_name():
+    released = {name for release in RELEASES for name in (release / "sources.txt").read_text().splitlines()}
+    assert sorted(released - sources.collect(REPOSITORY)) == []
+
+
 def test_the_query_and_platform_processes_still_document_every_released_route_and_field():
-    released = {name for folder in RECORDED for file in folder.glob("http_api.txt") for name in file.read_text().splitlines()}
+    released = {name for folder in RELEASES for file in folder.glob("http_api.txt") for name in file.read_text().splitlines()}
     assert released and sorted(released - http_api.collect(REPOSITORY)) == []

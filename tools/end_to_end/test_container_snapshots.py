@@ -9,6 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from lakehouse import criu, images, machine, up
+from lakehouse.compatibility.history import binaries_of
 from lakehouse.containers import SERVER, Container, response_of
 from lakehouse.process import accepts
 from lakehouse.workers import Workers
@@ -141,6 +142,25 @@ def test_a_restore_that_hangs_gets_no_request_and_leaves_no_mount_or_cgroup(work
     counter.deploy("2")
     assert response_of(waiting).json()["starts"] == ["alone", "alone"]
     assert not [path for path, _, _ in os.walk("/sys/fs/cgroup") if sandbox in path]
+
+
+@pytest.mark.timeout(7200)
+def test_a_snapshot_of_the_last_release_is_restored(image: str, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    if not (released := binaries_of("fbc96630", "nilas-query", "nilas-platform")):
+        pytest.skip("the git history lacks fbc96630; put its binaries into $NILAS_RELEASED_BINARIES/fbc96630")
+    monkeypatch.setenv("PATH", str(criu.install()), prepend=os.pathsep)
+    settings = {"platform.sandbox": "required"}
+    with Workers(tmp_path, settings, binaries=released.folder) as old:
+        counter = Container(old.platform, "counter", image=image, shape="stateful", volume="/data", idle="1s").deploy()
+        first = counter.get()
+        counter.await_state("snapshot")
+    with Workers(tmp_path, settings) as new:
+        counter = Container(new.platform, "counter")
+        counter.wait_until(lambda: accepts(new.platform.gateway_port))
+        # The second request finds a snapshot that this version has made of the old process.
+        for count in (2, 3):
+            counter.await_state("snapshot")
+            assert counter.get() == first | {"count": count}, counter.describe()
 
 
 def test_temporary_files_survive_and_connections_are_closed(counter: Container) -> None:

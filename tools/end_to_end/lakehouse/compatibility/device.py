@@ -129,7 +129,7 @@ def in_namespace(module: str, action: str, binaries: Binaries, folder: pathlib.P
     enter = ["unshare", *as_root, "--net", "sh", "-ec", '"$0" link set lo up; exec "$@"', programs.debian("ip", "iproute2")]
     command = [*enter, sys.executable, "-m", module, action, binaries.folder, folder, release]
     package = pathlib.Path(__file__).parents[2]
-    return json.loads(subprocess.run(command, cwd=package, stdout=subprocess.PIPE, check=True, timeout=2 * SECONDS_MAX).stdout)
+    return json.loads(subprocess.run(command, cwd=package, stdout=subprocess.PIPE, check=True, timeout=4 * SECONDS_MAX).stdout)
 
 
 def _get(client: Client, key: str) -> dict[str, Any]:

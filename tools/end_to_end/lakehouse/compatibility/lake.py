@@ -48,13 +48,17 @@ def record(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> N
         psql(up, "CREATE TABLE notes AS SELECT generate_series(1, 100) AS n")
         write_json(release / "lake.json", describe(up))
         assert up.stop() == 0
+    pack(folder, release / "lake.tar.xz")
+
+
+def pack(folder: pathlib.Path, file: pathlib.Path) -> None:
     excluded = [f"--exclude=lake/{name}" for name in EXCLUDED]
     archive = ["tar", "--create", "--sparse", "--use-compress-program=xz --lzma2=preset=1,dict=128MiB", *excluded]
-    subprocess.run([*archive, "--file", release / "lake.tar.xz", "lake"], cwd=folder, check=True)
+    subprocess.run([*archive, "--file", file, "lake"], cwd=folder, check=True)
 
 
-def unpack(release: pathlib.Path, folder: pathlib.Path) -> pathlib.Path:
-    subprocess.run(["tar", "--extract", "--no-same-owner", "--file", release / "lake.tar.xz"], cwd=folder, check=True)
+def unpack(release: pathlib.Path, folder: pathlib.Path, part: str = "lake") -> pathlib.Path:
+    subprocess.run(["tar", "--extract", "--no-same-owner", "--file", release / f"{part}.tar.xz"], cwd=folder, check=True)
     return folder / "lake"
 
 

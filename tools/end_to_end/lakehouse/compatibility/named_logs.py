@@ -2,7 +2,7 @@
 
 The newest WAL and the clone's newest write are only in the store. The member also shows the names of the cluster and of
 durable storage, which the node of `names` lacks. Like `write_back`, this module runs in a private network namespace.
-Only recording needs Postgres.
+Only recording needs Postgres. Release 28b3ed13 has neither backups nor clones, so its newest write is the device's.
 """
 
 import contextlib
@@ -12,7 +12,7 @@ import lzma
 import pathlib
 import sys
 import tarfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import requests
@@ -40,19 +40,37 @@ SETTINGS = write_back.SETTINGS | {
     "cluster.name": "a",
     "wal": [{"name": STREAM, "connection": f"host=127.0.0.1 port={POSTGRES_PORT} user=postgres sslmode=disable", "location": ARCHIVE}],
 }
-EXPORTS = ["disk", "disk@monday", "clone"]
 PAGES = ["cluster", f"cluster/locate?bucket={OBJECT_BUCKET}&key=k", "write-back", "write-back/loss", "wal", "block", "stats"]
 COMMANDS = ["cluster status", f"cluster locate {OBJECT_BUCKET}/k", "write-back status", "wal status", "block list"]
+CHANGES = [
+    "block create other --size=1MiB",
+    "block grow other --size=2MiB",
+    "block set other --writers=many",
+    "block snapshot other@s",
+    "block rollback other@s --yes",
+    "block clone other@s third",
+    "block create spare --size=1MiB",
+    "block delete spare --yes",
+    f"write-back enable {OBJECT_BUCKET}/{write_back.PREFIX} --tolerate=0",
+    "write-back flush",
+]
+# These take no admin port.
+BUCKET_COMMANDS = [f"block export s3://{OBJECT_BUCKET}/block disk@monday image", f"wal verify {ARCHIVE}", f"wal prune {ARCHIVE}"]
 POSTS: list[tuple[str, dict]] = [
     ("wal/flush", {"location": ARCHIVE}),
     ("wal/reset", {"location": ARCHIVE}),
-    ("block/create", {"device": "new", "size_bytes": 1 << 20, "durability": "local", "writers": "one"}),
+    ("wal/prefetch", {"location": ARCHIVE, "after": f"{1:08}{1:016}", "segment_bytes": 1 << 20}),
+    ("block/create", {"device": "new", "size_bytes": 1 << 20, "durability": "local"}),
+    ("block/create(writers)", {"device": "single", "size_bytes": 1 << 20, "durability": "local", "writers": "one"}),
+    ("block/adopt", {"device": "new"}),
     ("block/set", {"device": "new", "writers": "many"}),
     ("block/grow", {"device": "new", "size_bytes": 2 << 20}),
     ("block/snapshot", {"device": "new", "snapshot": "s"}),
     ("block/rollback", {"device": "new", "snapshot": "s"}),
-    ("block/clone", {"device": "copy", "source": "new@s"}),
-    ("block/delete", {"device": "copy"}),
+    ("block/clone", {"device": "copy", "source": "other@s"}),
+    ("block/delete", {"device": "new", "snapshot": "s"}),
+    ("write-back/discard", {"bucket": OBJECT_BUCKET, "key": f"{write_back.PREFIX}absent"}),
+    ("write-back/accept-loss", {"partition": 0}),
     ("write-back/enable", {"bucket": OBJECT_BUCKET, "prefix": write_back.PREFIX, "tolerate": 0}),
     ("write-back/flush", {}),
     ("write-back/drain", {}),
@@ -63,7 +81,7 @@ POSTS: list[tuple[str, dict]] = [
 def record(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> None:
     """What the release reads back is the expectation for later ones."""
     written = in_namespace(__name__, "write", binaries, folder, release)
-    write_json(release / "named_logs.json", {"settings": SETTINGS, "segment": written["segment"]})
+    write_json(release / "named_logs.json", {"settings": SETTINGS, "segment": written["segment"], "data": written})
     (release / "named_logs.xz").write_bytes(lzma.compress((folder / "store").read_bytes()))
     with tarfile.open(release / "named_logs.tar.xz", "w:xz") as archive:
         archive.add(folder / "bucket", "bucket")
@@ -88,21 +106,29 @@ def _member(binaries: Binaries, folder: pathlib.Path, proxy: Recorder, settings:
     return write_back.start_node(binaries, folder, proxy, settings | {"cluster.secret_file": folder / "secret"})
 
 
-def _device_digests(nbd_port: int) -> dict[str, str]:
+def _has_command(binaries: Binaries, line: str) -> bool:
+    return binaries.run("nilas", *line.split()[:2], "-h", status=None).returncode == 0
+
+
+def _device_digests(nbd_port: int, exports: Iterable[str]) -> dict[str, str]:
     digests = {}
-    for export in EXPORTS:
+    for export in exports:
         with Connection(nbd_port, export) as disk:
             digests[export] = hashlib.sha256(disk.read(0, disk.size)).hexdigest()
     return digests
 
 
-def _write_devices(binaries: Binaries, node: Node, nbd_port: int) -> None:
+def _write_devices(binaries: Binaries, node: Node, nbd_port: int) -> list[str]:
+    """Returns the exports, of which the last is writable."""
     binaries.run("nilas", "block", "create", "disk", "--size=1MiB", admin(node))
     for offset, day in [(0, "monday"), (100_000, "tuesday")]:
         with Connection(nbd_port, "disk") as disk:
             disk.write(offset, content(day, 300_000))
         binaries.run("nilas", "block", "snapshot", f"disk@{day}", admin(node))
+    if not _has_command(binaries, "block clone"):
+        return ["disk@monday", "disk"]
     binaries.run("nilas", "block", "clone", "disk@monday", "clone", admin(node))
+    return ["disk@monday", "disk", "clone"]
 
 
 def _small_postgres(site: Site) -> Postgres:
@@ -121,14 +147,18 @@ def _write(binaries: Binaries, folder: pathlib.Path) -> dict[str, Any]:
             binaries.run("nilas", "write-back", "enable", f"{OBJECT_BUCKET}/{write_back.PREFIX}", "--tolerate=0", admin(node))
             server.require_standby(STREAM)
             source = ["-d", server.connection, f"--pg-basebackup={site.binaries}/pg_basebackup"]
-            binaries.run("nilas", "wal", "backup", ARCHIVE, *source, admin(node), env=environment(node.endpoint))
-            _write_devices(binaries, node, nbd_port)
-            with Connection(nbd_port, "clone") as disk:
+            if _has_command(binaries, "wal backup"):
+                binaries.run("nilas", "wal", "backup", ARCHIVE, *source, admin(node), env=environment(node.endpoint))
+            else:
+                server.sql("INSERT INTO commits VALUES (0, 'an archived commit')", "SELECT pg_switch_wal()")
+                requests.post(f"http://127.0.0.1:{node.admin_port}/admin/wal/flush", json={"location": ARCHIVE}, timeout=SECONDS_MAX)
+            exports = _write_devices(binaries, node, nbd_port)
+            with Connection(nbd_port, exports[-1]) as disk:
                 proxy.play(*refused_uploads("wal/"), *refused_uploads("block/"))
                 disk.write(200_000, content("clone", 70_000))
                 disk.flush()
             segment = server.sql("INSERT INTO commits VALUES (1, 'the last commit')", "SELECT pg_walfile_name(pg_current_wal_lsn())")
-            devices = _device_digests(nbd_port)
+            devices = _device_digests(nbd_port, exports)
             kill(node)
         s3 = origin.boto3()
         for entry in s3.list_objects_v2(Bucket=OBJECT_BUCKET)["Contents"]:
@@ -142,30 +172,59 @@ def _files(folder: pathlib.Path) -> dict[str, bytes]:
     return {str(path.relative_to(folder)): path.read_bytes() for path in sorted(folder.rglob("*")) if path.is_file()}
 
 
+def _oldest_segment(folder: pathlib.Path) -> pathlib.Path:
+    return min(folder.glob("bucket/wal/0*"))
+
+
 def _read_archive(binaries: Binaries, folder: pathlib.Path, node: Node, segment: str) -> dict[str, Any]:
     def wal(verb: str, *arguments: object) -> None:
         binaries.run("nilas", "wal", verb, ARCHIVE, *arguments, env=environment(node.endpoint))
 
     wal("restore", segment, folder / "segment", admin(node))
-    wal("verify")
-    wal("recover", folder / "recovered", admin(node))
     restored = (folder / "segment").read_bytes()
-    return {
-        "has_last_commit": b"the last commit" in restored,
-        "segment": hashlib.sha256(restored).hexdigest(),
-        "backup": hashlib.sha256(b"".join(_files(folder / "recovered" / "base").values())).hexdigest(),
-    }
+    found = {"has_last_commit": b"the last commit" in restored, "segment": hashlib.sha256(restored).hexdigest()}
+    archived = _oldest_segment(folder)
+    wal("restore", archived.name, folder / "archived", admin(node))
+    assert (folder / "archived").read_bytes() == archived.read_bytes()
+    if (folder / "bucket/wal/backups").exists():
+        wal("verify")
+        wal("recover", folder / "recovered", admin(node))
+        found["backup"] = hashlib.sha256(b"".join(_files(folder / "recovered" / "base").values())).hexdigest()
+    return found
 
 
-def _names(binaries: Binaries, node: Node) -> Iterator[str]:
-    url = f"http://127.0.0.1:{node.admin_port}/admin"
+def _route_names(node: Node, method: str, path: str, body: object = None) -> Iterator[str]:
+    """Nothing for a route or argument that the release lacks. A remark in brackets is only part of the name."""
+    url = f"http://127.0.0.1:{node.admin_port}/admin/{path.partition('(')[0]}"
+    responses: list[requests.Response] = []
+
+    def is_final() -> bool:
+        responses.append(requests.request(method, url, json=body, timeout=SECONDS_MAX))
+        return responses[-1].status_code != 503
+
+    until(f"{path} need not be repeated", is_final, SECONDS_MAX)
+    response = responses[-1]
+    if response.status_code != 404 and "unknown field" not in response.text:
+        yield from names.route_names(f"{method} /admin/{path.partition('?')[0]}", response)
+
+
+def _names(binaries: Binaries, folder: pathlib.Path, node: Node) -> Iterator[str]:
     yield from names.metric_names(node.admin("/metrics"))
     for page in PAGES:
-        yield from names.route_names(f"GET /admin/{page.partition('?')[0]}", requests.get(f"{url}/{page}", timeout=SECONDS_MAX))
-    for line in COMMANDS:
-        yield from names.command_names(binaries, line, admin(node))
+        yield from _route_names(node, "GET", page)
+    # Without credentials, it reports an error for the archive.
+    yield from names.command_names(binaries, "wal status", admin(node))
+    for line in COMMANDS + CHANGES + BUCKET_COMMANDS:
+        if _has_command(binaries, line):
+            unnamed = [] if line in BUCKET_COMMANDS else [admin(node)]
+            unnamed += [f"--before={_oldest_segment(folder).name}"] if "prune" in line else []
+            yield from names.command_names(binaries, line, *unnamed, cwd=folder, env=environment(node.endpoint))
+    stream = {"location": f"{ARCHIVE}-attached", "connection": f"host=127.0.0.1 port={POSTGRES_PORT} user=postgres", "slot": "attached"}
+    # The fields depend on how far the stream has got, and are those of `GET /admin/wal`.
+    yield from (it for it in _route_names(node, "PUT", "wal/streams/attached", stream) if it.startswith("route "))
+    yield from _route_names(node, "DELETE", "wal/streams/attached")
     for path, body in POSTS:
-        yield from names.route_names(f"POST /admin/{path}", requests.post(f"{url}/{path}", json=body, timeout=SECONDS_MAX))
+        yield from _route_names(node, "POST", path, body)
 
 
 def _read(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> dict[str, Any]:
@@ -178,12 +237,13 @@ def _read(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> di
 
             def has_recovered() -> bool:
                 status = json.loads(node.admin("/admin/write-back"))
-                is_whole = status["is_backlog_complete"] and not status["degraded_partitions"]
+                is_whole = status.get("is_backlog_complete", not status["unavailable_partitions"]) and not status["degraded_partitions"]
                 return is_whole and all(log["state"] == "ok" for log in status["logs"])
 
             until("the logs are recovered", has_recovered, SECONDS_MAX)
-            data = {"devices": _device_digests(nbd_port)} | _read_archive(binaries, folder, node, recorded["segment"])
-            return {"data": data, "names": sorted(set(_names(binaries, node)))}
+            devices = _device_digests(nbd_port, recorded["data"]["devices"])
+            data = {"devices": devices} | _read_archive(binaries, folder, node, recorded["segment"])
+            return {"data": data, "names": sorted(set(_names(binaries, folder, node)))}
 
 
 def main(action: str, *paths: str) -> None:

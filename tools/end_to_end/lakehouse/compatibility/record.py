@@ -3,13 +3,14 @@
     python -m lakehouse.compatibility.record FOLDER_WITH_RELEASED_BINARIES released/VERSION
 
 First copy the previous release's `configuration` folder there, and add the new settings to its files.
+A part that is already recorded stays as it is.
 """
 
 import argparse
 import pathlib
 import tempfile
 
-from . import configuration, device, directory, heat, lake, named_logs, names, write_back
+from . import configuration, device, directory, heat, lake, named_logs, names, services, write_back
 from .binaries import Binaries
 
 
@@ -17,18 +18,32 @@ def _record_names(binaries: Binaries, folder: pathlib.Path, release: pathlib.Pat
     (release / "names.txt").write_text("".join(f"{name}\n" for name in sorted(names.collect(binaries, folder))))
 
 
+PARTS = {
+    "configuration": configuration.record,
+    "device": device.record,
+    "directory": directory.record,
+    "heat": heat.record,
+    "write_back": write_back.record,
+    "named_logs": named_logs.record,
+    "lake": lake.record,
+    "services": services.record,
+    "names": _record_names,
+}
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binaries", type=pathlib.Path, help="the folder with the four programs")
     parser.add_argument("release", type=pathlib.Path, help="the folder to write to")
+    parser.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS), help="for a release that lacks the other parts")
     arguments = parser.parse_args()
     binaries, release = Binaries(arguments.binaries.resolve()), arguments.release.resolve()
-    if (release / "names.txt").exists():
-        parser.error(f"{release} is already recorded; name a new folder")
-    parts = [configuration.record, device.record, directory.record, heat.record, write_back.record, named_logs.record]
-    for record in (*parts, lake.record, _record_names):
+    for part in arguments.only:
+        if any(release.glob(f"{part}.*")):
+            print(f"{part} is already recorded; if that failed, delete {release / part}.* and try again")
+            continue
         with tempfile.TemporaryDirectory() as folder:
-            record(binaries, pathlib.Path(folder), release)
+            PARTS[part](binaries, pathlib.Path(folder), release)
 
 
 if __name__ == "__main__":
