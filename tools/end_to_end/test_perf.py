@@ -351,6 +351,7 @@ def test_a_peer_hit_counts_the_cpu_time_of_both_nodes(tmp_path):
 @pytest.mark.long
 @pytest.mark.timeout(900)
 def test_a_large_node_is_measured_against_every_target(tmp_path):
+    programs.iceberg_compaction()
     done = perf("large-node", NODE, "--json", "--mappings=10000", f"--record={tmp_path}", NILAS_PYTHON=sys.executable)
     ratios = json.loads(done.stdout)["ratios"]
     assert [ratio["aim"] for ratio in ratios] == [550, 2, 0, 0.5, *[0.7, 1.3] * 2, 1.1, 3, *[2] * 4, 280, 5.67]
@@ -362,6 +363,7 @@ def test_a_large_node_is_measured_against_every_target(tmp_path):
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_write_back_is_measured_against_every_target(tmp_path):
+    programs.iceberg_compaction()
     record = recorded(tmp_path, "write-back", NODE, "--quick", f"--folder={tmp_path}")
     assert sorted(ratio["aim"] for ratio in record["ratios"]) == [0.1, 0.35, 0.5, 0.5, 0.5, 0.55, 0.8, 1, 1.05, 4]
     figures = record["figures"]

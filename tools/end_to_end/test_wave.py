@@ -33,6 +33,7 @@ def test_nodes_run_the_binary_that_a_benchmark_has_chosen(monkeypatch, tmp_path)
 @pytest.mark.long
 @pytest.mark.timeout(900)
 def test_every_engine_reads_the_same_rows_in_every_way(tmp_path):
+    programs.iceberg_compaction()
     try:
         programs.debian("nginx", "nginx-light")
     except programs.Missing as missing:

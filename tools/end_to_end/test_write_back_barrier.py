@@ -11,7 +11,7 @@ import pyarrow
 import pytest
 import requests
 
-from lakehouse import compaction, engine, handmade, tables
+from lakehouse import compaction, engine, handmade, programs, tables
 from lakehouse.catalog_proxy import TABLES, CallerCatalog
 from lakehouse.cluster import under_load
 from lakehouse.process import free_ports
@@ -115,6 +115,7 @@ def test_a_snapshot_is_committed_only_after_its_data_files_are_at_the_origin(wri
 
 
 def test_a_compaction_is_committed_only_after_its_output_is_at_the_origin(cluster, seaweed, table):
+    programs.iceberg_compaction()
     append = with_pyiceberg(seaweed, cluster["a"], table)
     for number in range(3):
         append(number)

@@ -21,8 +21,9 @@ const SYSTEM_PYTHON: &str = "/usr/bin/python3";
 /// The error is [`io::ErrorKind::Unsupported`] if this user cannot install a suitable Python.
 pub fn prepare(root: &Path) -> io::Result<PathBuf> {
     let requirements = root.join(REQUIREMENTS);
-    let folder =
-        root.join("target").join(format!("python-{:016x}", hash(&fs::read(&requirements)?)));
+    let folder = root
+        .join("target")
+        .join(format!("python-{:016x}", hash(&fs::read_to_string(&requirements)?)));
     let python = folder.join("bin").join("python");
     let done = folder.join("done");
     if done.exists() {
@@ -97,9 +98,11 @@ fn succeed(command: &mut Command, otherwise: &str) -> io::Result<()> {
     if status.success() { Ok(()) } else { Err(io::Error::other(otherwise)) }
 }
 
-/// A name for the list's content: another list is another environment.
-fn hash(bytes: &[u8]) -> u64 {
+/// A name for the list's packages and versions, without their environment markers.
+fn hash(list: &str) -> u64 {
+    let pins = list.lines().map(|line| line.split_once(';').map_or(line, |(pin, _)| pin));
+    let pins: String = pins.flat_map(|pin| [pin, "\n"]).collect();
     let mut hasher = nilas_base::HashSet::<u8>::default().hasher().build_hasher();
-    hasher.write(bytes);
+    hasher.write(pins.as_bytes());
     hasher.finish()
 }

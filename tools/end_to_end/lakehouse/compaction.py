@@ -3,10 +3,9 @@
 import random
 import urllib.parse
 
-import iceberg_compaction
 import pyarrow
 
-from . import tables
+from . import programs, tables
 from .endpoint import REGION
 from .seaweed import TABLE_BUCKET
 from .watch import range_of
@@ -49,6 +48,7 @@ def rewrite(seaweed, name, endpoint=None):
         "s3.region": REGION,
         "s3.path-style-access": "true",
     }
+    iceberg_compaction = programs.iceberg_compaction()
     catalog = iceberg_compaction.RestCatalog("lake", seaweed.catalog_url, f"s3://{TABLE_BUCKET}", properties)
     how = iceberg_compaction.CompactionConfig(strategy="full")
     iceberg_compaction.Compaction(catalog, f"{tables.NAMESPACE}.{name}", how).run()

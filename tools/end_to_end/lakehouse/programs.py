@@ -2,6 +2,7 @@
 
 import contextlib
 import fcntl
+import importlib
 import os
 import shlex
 import shutil
@@ -66,6 +67,14 @@ def conda(program, pinned_package):
             source = ["--override-channels", "--channel", "conda-forge", pinned_package]
             run_installer(["micromamba", "create", "--yes", "--quiet", *place, *source])
     return str(folder / "bin" / program)
+
+
+def iceberg_compaction() -> Any:
+    """The module. It has a wheel only for Python 3.11, and its source is a large Rust build."""
+    try:
+        return importlib.import_module("iceberg_compaction")
+    except ModuleNotFoundError:
+        raise Missing("iceberg-compaction needs Python 3.11: put that on the PATH as python3, and delete target/python-*") from None
 
 
 def announce(installer: str, folder: object, *packages: str) -> None:

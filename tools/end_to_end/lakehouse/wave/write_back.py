@@ -12,11 +12,10 @@ import tempfile
 import time
 from typing import Any
 
-import iceberg_compaction
 import pyarrow
 import pyarrow.compute
 
-from .. import tables
+from .. import programs, tables
 from ..endpoint import REGION, Endpoint
 from ..seaweed import TABLE_BUCKET, Seaweed
 
@@ -90,6 +89,7 @@ class Writers:
             "s3.region": REGION,
             "s3.path-style-access": "true",
         }
+        iceberg_compaction = programs.iceberg_compaction()
         catalog = iceberg_compaction.RestCatalog("lake", self.seaweed.catalog_url, f"s3://{TABLE_BUCKET}", properties)
         return iceberg_compaction.Compaction(catalog, name, iceberg_compaction.CompactionConfig(strategy="full"))
 
