@@ -154,6 +154,8 @@ def test_nothing_is_deleted_while_a_live_file_is_missing(lake, pattern):
     with pytest.raises(QueryFailed, match=live.name):
         table.sql("VACUUM {} ORPHANS")
     assert all(path.exists() for path in [orphan, *old])
+    # A damaged table would stop deletion in the tables of other tests.
+    table.sql("DROP TABLE {}")
 
 
 def test_nothing_is_deleted_while_a_manifest_is_unreadable(lake):
@@ -162,6 +164,7 @@ def test_nothing_is_deleted_while_a_manifest_is_unreadable(lake):
     [manifest], orphan = table.files("*-m0.avro"), table.plant()
     lake.s3.put_object(Bucket="lake", Key=table.key(manifest), Body=b"damaged")
     assert "cannot be read" in table.sweep()["problem"] and orphan.exists()
+    table.sql("DROP TABLE {}")
 
 
 def test_only_old_orphans_of_known_kinds_in_the_tables_own_folder_go(lake):
@@ -249,7 +252,7 @@ def test_the_history_from_before_a_move_is_not_taken_for_another_catalog(lake):
         table.sql("VACUUM {}")
 
 
-@pytest.mark.parametrize("pattern", ["*-m0.avro", "snap-*.avro"])
+@pytest.mark.parametrize("pattern", ["*-m0.avro", pytest.param("snap-*.avro", marks=pytest.mark.long)])
 def test_a_damaged_table_counts_as_a_user_of_older_tables_until_it_is_dropped(lake, pattern):
     user, owner = Table(lake, {}), Table(lake, AT_ONCE | NO_GRACE)
     owner.write(1)
