@@ -190,7 +190,7 @@ def test_a_subquery_sets_several_columns_from_one_row(query):
 
 
 def test_the_wildcard_of_a_changed_table_has_only_its_columns(query, shared):
-    text = "DELETE FROM t WHERE EXISTS (SELECT t.* EXCEPT SELECT * FROM t o)"
+    text = "DELETE FROM t WHERE EXISTS (SELECT t.* FROM u EXCEPT SELECT * FROM t o)"
     assert query.sql(text, schema=shared[0])[0][0] == 0
 
 
