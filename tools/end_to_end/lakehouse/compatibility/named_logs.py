@@ -193,7 +193,7 @@ def _read_archive(binaries: Binaries, folder: pathlib.Path, node: Node, segment:
     return found
 
 
-def _route_names(node: Node, method: str, path: str, body: object = None) -> Iterator[str]:
+def _route_names(node: Node, method: str, path: str, body: Any = None) -> Iterator[str]:
     """Nothing for a route or argument that the release lacks. A remark in brackets is only part of the name."""
     url = f"http://127.0.0.1:{node.admin_port}/admin/{path.partition('(')[0]}"
     responses: list[requests.Response] = []

@@ -76,7 +76,7 @@ trigger = [
 """,
 }
 # A stored idempotency key has a digest of its request, which covers the types that parameters get.
-KEYED_WRITES = {
+KEYED_WRITES: dict[str, Any] = {
     "/v1/tables/shop.ids/commit": {"rows": [{"id": 2}]},
     "/v1/query": {
         "sql": "INSERT INTO shop.ids SELECT $1 WHERE $2 < $3 AND $4 <> '' AND $5 AND $6 IS NULL AND cardinality($7) = 2",
@@ -194,7 +194,7 @@ def _write_with_keys(up: Up) -> None:
         assert response.ok, response.text
 
 
-def _platform(up: Up, method: str, path: str, body: object = None) -> requests.Response:
+def _platform(up: Up, method: str, path: str, body: Any = None) -> requests.Response:
     url = up.variables["NILAS_PLATFORM_ENDPOINT"] + path
     return requests.request(method, url, json=body, auth=_keys(up), timeout=SECONDS_MAX)
 
