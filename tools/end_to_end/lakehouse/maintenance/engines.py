@@ -20,7 +20,8 @@ def is_conflict(error: Exception) -> bool:
     if isinstance(error, QueryFailed):
         return error.status == 409
     if isinstance(error, (duckdb.Error, SparkFailed)):
-        return any(word in str(error) for word in ("409", "CommitFailedException", "ValidationException", "outdated"))
+        signs = ("409", "CommitFailedException", "ValidationException", "outdated", "has been concurrently modified")
+        return any(sign in str(error) for sign in signs)
     return isinstance(error, CommitFailedException) or type(error).__name__ == "ValidationException"
 
 
