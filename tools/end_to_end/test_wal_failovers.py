@@ -183,7 +183,7 @@ STEPS = [Run.failover, Run.switchover, Run.restart_node, Run.back_up_and_prune, 
 @sizes("rounds", len(STEPS), 50)
 @pytest.mark.timeout(7200)  # Each wait has its own deadline.
 def test_every_recovery_has_each_acknowledged_commit_or_stops(scene, rounds, version):
-    rng = random.Random(int(os.environ.get("NILAS_SEED", version)))
+    rng = random.Random(int(os.environ.get("NILAS_SEED", version or 15)))
     steps = STEPS + rng.choices(STEPS + [Run.failover], k=rounds - len(STEPS))
     rng.shuffle(steps)
     run = Run(scene, rng)
