@@ -16,6 +16,7 @@ def gate(*arguments):
     return subprocess.run([BINARIES / "nilas-perf", "instructions", *arguments], capture_output=True, text=True)
 
 
+@pytest.mark.timeout(900)  # Valgrind is slow beside the other tests.
 def test_the_hot_path_is_within_its_budgets_and_takes_no_lock():
     done = gate()
     assert done.returncode == 0, done.stdout + done.stderr
