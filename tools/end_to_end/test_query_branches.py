@@ -5,6 +5,7 @@ import json
 import pytest
 
 from lakehouse import spark
+from lakehouse.cluster import wait_until
 from lakehouse.query import CatalogRelay, is_commit
 from lakehouse.query_changes import all_pages, check_delta
 from lakehouse.query_definitions import ChangedTable, refusal
@@ -36,6 +37,11 @@ def head(table, name="main"):
 def compact(table, process=None):
     body = {"namespace": [table.namespace], "is_idle": True}
     return (process or table.query).request("POST", f"/v1/tables/{table}/maintenance/compact", body).checked().json()["commits"]
+
+
+def wait_for_compaction(table, process=None):
+    """A few files are due only once the table has been idle for longer than the pauses between their commits."""
+    wait_until(lambda: compact(table, process) == 1, lambda: f"{table} was not compacted")
 
 
 def test_every_write_goes_to_the_branch_until_it_is_published(query):
@@ -92,7 +98,7 @@ def test_automatic_compaction_keeps_main_an_ancestor_of_the_branch(query):
     query.sql(f"INSERT INTO {branch(table)} VALUES (4)")
     assert compact(table) == 0
     table.alter("FAST FORWARD TO audit")
-    assert compact(table) == 1
+    wait_for_compaction(table)
     assert head(table, "audit") == head(table)
 
 
@@ -114,7 +120,7 @@ def test_a_forgotten_branch_stops_holding_up_compaction(query, seaweed):
 
     with CatalogRelay(seaweed) as relay, query.start(catalog_url=relay.url) as relayed:
         relay.intercept = backdate
-        assert compact(table, relayed) == 1
+        wait_for_compaction(table, relayed)
     table.alter("FAST FORWARD TO audit")
     assert ids(query, table) == [0, 1, 2, 3, 4]
 
