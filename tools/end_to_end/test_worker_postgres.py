@@ -95,6 +95,9 @@ def test_events_are_refused_while_postgres_is_down_or_a_standby_and_jobs_run_aft
     wait_for_postgres(workers.platform)
     assert workers.platform.child.text().count("during recovery") == 1
     assert_a_job_runs(workers)
+    # A promoted standby can lack commits, so the worker is marked until an operator confirms its outputs.
+    wait_until(lambda: "failed over" in workers.call("GET", "/v1/deployments/empty").get("incomplete", ""), workers.platform.child.text)
+    assert workers.call("POST", "/v1/deployments/empty/skip")["dismissed"] == 1
 
 
 def test_a_job_whose_notification_was_lost_starts_after_the_reconnect(workers):
