@@ -30,7 +30,7 @@ pub enum PlatformCommand {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Measures containers beside runc and nginx, and databases beside pg_ctl and PgBouncer, each target as a ratio.
+    /// Measures containers beside runc and nginx, and databases beside Postgres and PgBouncer, each target as a ratio.
     #[command(disable_help_flag = true)]
     Services {
         /// Passed on to `python -m lakehouse.services_speed`.

@@ -1,4 +1,4 @@
-"""Measures containers beside `runc run` and nginx, and databases beside `pg_ctl` and PgBouncer. Each target is a ratio."""
+"""Measures containers beside `runc run` and nginx, and databases beside Postgres and PgBouncer. Each target is a ratio."""
 
 import argparse
 import concurrent.futures
@@ -173,7 +173,7 @@ def settings_of(database: Database) -> dict[str, str]:
 def measure_wake(workers: Workers, site: Site, report: Report, rounds: int) -> None:
     database, peer = Database.create(workers.platform, "waking", idle="1s"), site.create(16)
     url = database.url
-    options = " ".join(f"--{name}={value}" for name, value in {**settings_of(database), "port": peer.port}.items())
+    options = [f"--{name}={value}" for name, value in {**settings_of(database), "port": peer.port}.items()]
 
     def query(target: str, began: float) -> Timed:
         with psycopg.connect(target, autocommit=True) as connection:
@@ -185,16 +185,19 @@ def measure_wake(workers: Workers, site: Site, report: Report, rounds: int) -> N
         database.wait_for("asleep")
         return timed
 
-    def on_pg_ctl() -> Timed:
-        began = time.perf_counter()
-        site.run("pg_ctl", "start", "-D", peer.data, "-o", options, "-l", peer.data.with_suffix(".log"))
-        try:
-            return query(peer.connection, began)
-        finally:
-            site.run("pg_ctl", "stop", "-D", peer.data)
+    def on_postgres() -> Timed:
+        """Follows the server's log, because `pg_ctl start` would round the time up to a tenth of a second."""
+        command, began = site.command("postgres", "-D", peer.data, *options), time.perf_counter()
+        with subprocess.Popen(command, cwd=site.folder, env={}, stderr=subprocess.PIPE, text=True) as server:
+            try:
+                assert server.stderr and any("ready to accept connections" in line for line in server.stderr), "Postgres has ended"
+                return query(peer.connection, began)
+            finally:
+                server.terminate()
+                server.communicate()
 
     database.wait_for("asleep")
-    compare(report, "wake", {"nilas": on_nilas, "pg_ctl": on_pg_ctl}, rounds, START_TIME_MAX)
+    compare(report, "wake", {"nilas": on_nilas, "postgres": on_postgres}, rounds, START_TIME_MAX)
 
 
 def measure_port(workers: Workers, site: Site, report: Report, arguments: argparse.Namespace) -> None:
