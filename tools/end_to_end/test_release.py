@@ -59,11 +59,18 @@ def follow_quickstart(folder, path, enter=()):
 
 
 @pytest.fixture(scope="module")
-def wheel(tmp_path_factory):
+def commit():
+    """For the programs' version. Builds that name it differently cannot share the programs."""
+    return output("git", "rev-parse", "--short=12", "HEAD", cwd=REPOSITORY).strip()
+
+
+@pytest.fixture(scope="module")
+def wheel(commit, tmp_path_factory):
     """Makes the release build. packages.py checks the wheel with auditwheel."""
     if not shutil.which("micromamba"):
         pytest.skip("install micromamba, which supplies glibc 2.28")
-    return output(sys.executable, DEPLOY / "packages.py", "--only=wheel", "--output", tmp_path_factory.mktemp("wheel")).strip()
+    command = [sys.executable, DEPLOY / "packages.py", "--only=wheel", "--output", tmp_path_factory.mktemp("wheel")]
+    return output(*command, env=os.environ | {"BUILD_COMMIT": commit}).strip()
 
 
 @pytest.fixture(scope="module")
@@ -113,7 +120,7 @@ def test_the_quickstart_works_from_the_debian_packages(installed, buildah, tmp_p
 
 @needs_root
 @pytest.mark.usefixtures("wheel")
-def test_the_quickstart_works_in_the_image(buildah, tmp_path):
+def test_the_quickstart_works_in_the_image(buildah, commit, tmp_path):
     """Builds both stages. Rust's image is Debian's, with this machine's toolchain and crates mounted."""
     toolchain = output("rustc", "--print=sysroot").strip()
     cargo_home = os.environ.get("CARGO_HOME", pathlib.Path.home() / ".cargo")
@@ -128,7 +135,7 @@ def test_the_quickstart_works_in_the_image(buildah, tmp_path):
     output(*buildah, "commit", "--rm", "base", RUST_IMAGE)
     volumes = [f"--volume={path}:{path}" for path in (toolchain, cargo_home, TARGET)]
     flags = ["--pull-never", "--format=docker", "--build-arg=QUERY=1", "--build-arg=PLATFORM=1", "--tag=nilas"]
-    output(*buildah, "build", *IN_CHROOT, *volumes, *flags, REPOSITORY)
+    output(*buildah, "build", *IN_CHROOT, *volumes, *flags, f"--build-arg=BUILD_COMMIT={commit}", REPOSITORY)
     output(*buildah, "from", "--pull-never", "--name=lake", "nilas")
     enter = [*buildah, "run", *IN_CHROOT, "lake"]
     assert output(*enter, "id", "-u") == "10001\n"
@@ -136,9 +143,9 @@ def test_the_quickstart_works_in_the_image(buildah, tmp_path):
 
 
 @pytest.mark.usefixtures("wheel")
-def test_the_quickstart_works_from_a_git_url(tmp_path):
+def test_the_quickstart_works_from_a_git_url(commit, tmp_path):
     # Under the same URL, Cargo would take the crates of an earlier commit for up to date.
-    clone = tmp_path / output("git", "rev-parse", "HEAD", cwd=REPOSITORY).strip()
+    clone = tmp_path / commit
     output("git", "clone", "--bare", REPOSITORY, clone)
     variables = {"REPOSITORY_URL": clone.as_uri(), "CARGO_TARGET_DIR": str(TARGET), "CARGO_INSTALL_ROOT": str(tmp_path)}
     manual = page.read("README.md") + page.read("docs/DEPLOYMENT.md")
