@@ -10,6 +10,7 @@ import signal
 import pyarrow.parquet
 import pytest
 
+from lakehouse import programs
 from lakehouse.docs.sandbox import SEARCH_PATH
 from lakehouse.docs.terminal import Terminal
 from lakehouse.http_service import HttpService
@@ -63,6 +64,7 @@ def add_parquet_file(bucket):
 
 
 def test_the_servers_instructions_work_as_pasted(terminal, tmp_path):
+    programs.debian("curl")
     flags = [f"--server.{key}=127.0.0.1:{port}" for key, port in zip(("listen", "admin"), free_ports(2))]
     with printed_by("nilas-server", "aws s3 ls\n", tmp_path, *flags) as output:
         paste_client_settings(terminal, sections(output), add_parquet_file(tmp_path / "nilas-data" / "lake"))

@@ -98,7 +98,7 @@ class Host(Node):
         self.endpoint = Endpoint(port, NODE_ACCESS_KEY, NODE_SECRET_KEY, ca_bundle)
 
     def relocate(self, text):
-        text = re.sub(r"/(etc/nilas|etc/fstab|etc/systemd|etc/sysctl\.d|var/\w+/nilas|run/secrets)", rf"{self.root}\g<0>", text)
+        text = re.sub(r"/(etc/nilas|etc/fstab|etc/systemd|etc/sysctl\.d|var/(?!tmp/)\w+/nilas|run/secrets)", rf"{self.root}\g<0>", text)
         for fixed, free in [(9000, self.endpoint.port), (9001, self.admin_port)]:
             text = re.sub(rf"(0\.0\.0\.0|127\.0\.0\.1):{fixed}\b", f"127.0.0.1:{free}", text)
         text = re.sub(r":9002\b", f":{self.peer_port}", text.replace("0.0.0.0:9002", "127.0.0.1:9002"))

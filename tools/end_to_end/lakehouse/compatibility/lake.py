@@ -10,7 +10,7 @@ from typing import Any
 
 import boto3
 
-from .. import postgres
+from .. import postgres, programs
 from ..client import until
 from ..up import Up
 from .binaries import Binaries, write_json
@@ -58,6 +58,7 @@ def pack(folder: pathlib.Path, file: pathlib.Path) -> None:
 
 
 def unpack(release: pathlib.Path, folder: pathlib.Path, part: str = "lake") -> pathlib.Path:
+    programs.debian("xz", "xz-utils")
     subprocess.run(["tar", "--extract", "--no-same-owner", "--file", release / f"{part}.tar.xz"], cwd=folder, check=True)
     return folder / "lake"
 
