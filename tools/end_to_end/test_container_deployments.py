@@ -78,6 +78,7 @@ def test_a_failed_start_shows_in_the_list_and_in_the_doctor(workers: Workers) ->
         probe.await_log("the secret LOST")
         assert "failing: the secret LOST" in workers.nilas("deployments").stdout
         assert "failing: the secret LOST" in cli.nilas("doctor", "--config", workers.folder / "nilas.toml", status=None).stdout
+        assert "Warning: the secret LOST" in workers.nilas("resume", "failing").stdout
 
 
 def test_a_rollback_returns_to_the_digest_even_if_the_record_is_the_same(workers: Workers, tmp_path: pathlib.Path) -> None:

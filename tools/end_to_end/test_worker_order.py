@@ -7,7 +7,7 @@ import uuid
 
 import pytest
 
-from lakehouse import runs, sdk
+from lakehouse import cli, runs, sdk
 from lakehouse.compatibility.history import binaries_of
 from lakehouse.pipeline import Pipelines, on_commit, pipelines
 from lakehouse.postgres import Site
@@ -118,7 +118,9 @@ def test_a_failed_commit_stops_its_subscription_until_it_is_retried_or_skipped(l
     assert (status["waiting"], status["stopped"], flow.ids()) == (3, cause, []) and "poison" in cause
     assert f"nilas retry {status['blocked_by']}" in lake.nilas("deployments").stdout
     lake.until(lambda: b"nilas_platform_stopped_subscriptions 1" in lake.platform.request("GET", "/metrics").body)
+    assert f"{flow.name} is stopped" in cli.nilas("doctor", "--config", lake.folder / "nilas.toml", status=None).stdout
     flow.deploy('attempts = 1\nenv.POISON = "2"')
+    assert lake.change(flow.name, "resume")["warnings"] == [f"it is still stopped: {cause}"]
     lake.call("POST", f"/v1/runs/{status['blocked_by']}/retry")
     assert flow.stopped() != cause
     lake.nilas("skip", flow.name)

@@ -10,6 +10,7 @@ pub mod databases;
 mod freshness;
 mod images;
 mod journal;
+mod obstacles;
 mod outputs;
 mod placement;
 mod prepare;
@@ -184,7 +185,11 @@ pub struct Author<S = Context> {
 
 impl Author {
     async fn apply(self, change: Change) -> Result<Json<Applied>> {
-        let applied = journal::apply(Arc::clone(&self.context), change, self.access_key).await?;
+        let mut applied =
+            journal::apply(Arc::clone(&self.context), change, self.access_key).await?;
+        if applied.revision.state == State::Active {
+            applied.warnings.extend(obstacles::find(&self.context, &applied.revision).await);
+        }
         if applied.revision.record.kind == Kind::Container {
             tokio::spawn(images::remove_unused(self.context));
         }

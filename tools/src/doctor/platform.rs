@@ -1,5 +1,5 @@
 //! The doctor's check of `[platform]`: whether `nilas-platform` runs, and whether it can run and isolate workers.
-//! It also reports containers and databases that fail.
+//! It also reports workers, containers and databases that fail.
 
 use nilas_engine::config::{Config, endpoint_url};
 use nilas_engine::startup::diagnosis::Check;
@@ -53,6 +53,7 @@ pub(super) async fn check(config: &Config, is_node_running: bool) -> Vec<Check> 
     }
     if platform.postgres.is_some() {
         checks.push(workers(&url, &key).await);
+        checks.extend(pipelines(&url, &key).await);
         checks.extend(sandbox(&url, &key).await);
         for kind in ["containers", "databases"] {
             checks.extend(services(&url, &key, kind).await);
@@ -119,6 +120,25 @@ async fn workers(url: &str, key: &Key) -> Check {
     };
     let cure = "Make Postgres available, or remove platform.postgres.";
     warning("workers", &cause, "No worker runs.", cure)
+}
+
+/// Reports each worker that is stopped, or whose outputs lack something.
+async fn pipelines(url: &str, key: &Key) -> Vec<Check> {
+    const NAME: &str = "pipelines";
+    let listing = match get(url, "/v1/deployments", Some(key)).await {
+        Ok(listing) => listing,
+        Err(cause) => return vec![Check::skipped(NAME, &cause)],
+    };
+    let mut checks = Vec::new();
+    for deployment in list(&listing["deployments"]) {
+        let name = text(&deployment["name"]);
+        for state in ["stopped", "incomplete"].into_iter().filter(|it| deployment[it].is_string()) {
+            let cause = format!("{name} is {state}: {}", text(&deployment[state]));
+            let cure = format!("See `nilas runs {name}`.");
+            checks.push(warning(NAME, &cause, "Its outputs may lack rows.", &cure));
+        }
+    }
+    checks
 }
 
 async fn sandbox(url: &str, key: &Key) -> Vec<Check> {

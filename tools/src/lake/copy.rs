@@ -243,7 +243,7 @@ fn copy_local_files(original: &Lake, copy: &Lake, outcome: &mut Outcome) -> Resu
             ));
         }
     }
-    outcome.notes.push("keys, settings, containers' volumes, and workers' queues and state are not copied; workers start paused".to_owned());
+    outcome.notes.push("keys, settings, containers' volumes, and workers' queues and state are not copied; workers start paused, and maintenance is off until you set platform.maintenance".to_owned());
     Ok(())
 }
 

@@ -82,7 +82,7 @@ pub(super) struct Applied {
     #[serde(skip_serializing_if = "Option::is_none")]
     url: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<&'static str>,
+    pub warnings: Vec<String>,
     /// The numbers of `waiting` and `running` runs that undeploying a worker has cancelled.
     #[serde(skip_serializing_if = "Option::is_none")]
     cancelled: Option<Value>,
@@ -91,13 +91,14 @@ pub(super) struct Applied {
 impl Applied {
     /// `earlier` was the latest revision before the change.
     fn new(context: &Context, revision: Revision, earlier: Option<&Revision>) -> Applied {
+        let warnings = match revision.state {
+            State::Undeployed => Vec::new(),
+            _ => placement::warnings(context, &revision.record, earlier.map(|it| &it.record)),
+        };
         Applied {
             changed: earlier.is_none_or(|earlier| earlier.sequence != revision.sequence),
             url: revision.url(&context.platform),
-            warnings: match revision.state {
-                State::Undeployed => Vec::new(),
-                _ => placement::warnings(context, &revision.record, earlier.map(|it| &it.record)),
-            },
+            warnings: warnings.into_iter().map(str::to_owned).collect(),
             cancelled: None,
             revision,
         }
