@@ -39,7 +39,8 @@ def main() -> None:
         cli.NILAS, node.SERVER = folder / "nilas", folder / "nilas-server"
         report = Report(machine_facts() | {"commits": arguments.commits, "snapshots": snapshots, "file_rows": arguments.file_rows})
         if arguments.only != "ageing":
-            with Up(folder / "compaction", variables=SETTINGS, program=cli.NILAS) as up:
+            # These parts request their compactions. The scheduler's reads of its ledger would count as the first query's.
+            with Up(folder / "compaction", variables=SETTINGS | {"NILAS_PLATFORM_MAINTENANCE": "false"}, program=cli.NILAS) as up:
                 lake = Lake(up)
                 compaction.measure_first_query(lake, report, arguments.file_rows)
                 compaction.measure_beside(lake, report, arguments.file_rows)

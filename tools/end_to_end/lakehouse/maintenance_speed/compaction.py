@@ -15,8 +15,7 @@ ALONE_SECONDS = 2
 
 
 def create(lake: Lake, table: str, file_rows: int) -> None:
-    """The scheduler leaves the table alone, so that `compact` decides the moment."""
-    lake.sql(f"CREATE TABLE {table} (id BIGINT, amount BIGINT, visitor VARCHAR) WITH ('nilas.maintenance.enabled' = false)")
+    lake.sql(f"CREATE TABLE {table} (id BIGINT, amount BIGINT, visitor VARCHAR)")
     for number in range(FILES):
         lake.sql(f"INSERT INTO {table} {rows(number * file_rows, (number + 1) * file_rows)}")
 
