@@ -133,7 +133,8 @@ def test_the_quickstart_works_in_the_image(buildah, commit, tmp_path):
     }
     output(*buildah, "config", *(f"--env={name}={value}" for name, value in variables.items()), "base")
     output(*buildah, "commit", "--rm", "base", RUST_IMAGE)
-    volumes = [f"--volume={path}:{path}" for path in (toolchain, cargo_home, TARGET)]
+    # Cargo records sources outside a crate's folder by their absolute paths, and compiles again if they are missing.
+    volumes = [f"--volume={path}:{path}" for path in (toolchain, cargo_home, REPOSITORY)]
     flags = ["--pull-never", "--format=docker", "--build-arg=QUERY=1", "--build-arg=PLATFORM=1", "--tag=nilas"]
     output(*buildah, "build", *IN_CHROOT, *volumes, *flags, f"--build-arg=BUILD_COMMIT={commit}", REPOSITORY)
     output(*buildah, "from", "--pull-never", "--name=lake", "nilas")
