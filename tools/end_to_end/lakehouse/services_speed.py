@@ -196,8 +196,17 @@ def measure_wake(workers: Workers, site: Site, report: Report, rounds: int) -> N
                 server.terminate()
                 server.communicate()
 
+    def on_pg_ctl() -> Timed:
+        """Its figures are a released part of `--json`."""
+        began = time.perf_counter()
+        site.run("pg_ctl", "start", "-D", peer.data, "-o", " ".join(options), "-l", peer.data.with_suffix(".log"))
+        try:
+            return query(peer.connection, began)
+        finally:
+            site.run("pg_ctl", "stop", "-D", peer.data)
+
     database.wait_for("asleep")
-    compare(report, "wake", {"nilas": on_nilas, "postgres": on_postgres}, rounds, START_TIME_MAX)
+    compare(report, "wake", {"nilas": on_nilas, "postgres": on_postgres, "pg_ctl": on_pg_ctl}, rounds, START_TIME_MAX)
 
 
 def measure_port(workers: Workers, site: Site, report: Report, arguments: argparse.Namespace) -> None:
