@@ -32,8 +32,10 @@ printf 'name = "hello"\nkind = "worker"\nmain = "main"\nattempts = 1\n' >worker/
 printf '#!/bin/sh\ntest ! -e /etc/nilas/nilas.toml\n' >worker/main && chmod +x worker/main
 nilas deploy worker
 nilas run hello --wait
-nilas db create app
+nilas db create app --cpu 1.5
 psql "$(nilas db url app)" -c 'CREATE TABLE kept AS SELECT 7'
+grep -x 150 /sys/fs/cgroup/system.slice/nilas-platform.service/nilas-*/cpu.weight
+nilas db alter app --cpu 1
 mkdir site
 printf 'name = "site"\nkind = "container"\nimage = "%s"\npublic = true\n' "$(cat /image-name)" >site/deployment.toml
 nilas deploy site

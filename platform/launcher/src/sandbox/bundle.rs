@@ -11,7 +11,9 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{MemfdFlags, StatVfsMountFlags};
 use serde_json::{Value, json};
 
-use super::{Limits, Mount, PROGRAM_INSIDE, Plan, SCRATCH_INSIDE, Spec, init, network, snapshot};
+use super::{
+    Limits, Mount, PROGRAM_INSIDE, Plan, SCRATCH_INSIDE, Spec, cgroup, init, network, snapshot,
+};
 use crate::nobody::{NOBODY, ONLY_ROOT_VARIABLE, User, give_to};
 
 /// Processes and threads of a sandbox.
@@ -19,6 +21,11 @@ const PROCESSES_MAX: u32 = 512;
 const CPU_PERIOD_MICROS: u64 = 100_000;
 /// The least that the kernel accepts.
 const CPU_QUOTA_MICROS_MIN: u64 = 1000;
+/// The default CPU weight of a cgroup, in v1 and in v2.
+const V1_SHARES_PER_CORE: f64 = 1024.0;
+const V2_WEIGHT_PER_CORE: f64 = 100.0;
+/// cgroup v2 has no greater weight than that of so many cores.
+const WEIGHTED_CORES_MAX: f64 = 100.0;
 
 /// Often symbolic links into `/usr`.
 const SYSTEM_DIRECTORIES: [&str; 6] = ["usr", "bin", "sbin", "lib", "lib32", "lib64"];
@@ -245,11 +252,20 @@ pub(super) fn resources(memory_bytes: u64, cpu: f64, limits: Limits) -> Value {
     let quota = ((cpu * CPU_PERIOD_MICROS as f64) as u64).max(CPU_QUOTA_MICROS_MIN);
     // `swap` limits the sum of memory and swap.
     let swap = (limits == Limits::All).then_some(memory_bytes);
-    json!({
+    let mut resources = json!({
         "memory": {"limit": memory_bytes, "swap": swap},
         "cpu": {"quota": quota, "period": CPU_PERIOD_MICROS},
         "pids": {"limit": PROCESSES_MAX},
-    })
+    });
+    // With the default weight, all of a sandbox's processes together would compete like one thread.
+    let cores = cpu.clamp(1.0, WEIGHTED_CORES_MAX);
+    if cgroup::is_v2() {
+        // Versions of runc differ in the weight that they derive from shares.
+        resources["unified"] = json!({"cpu.weight": format!("{:.0}", cores * V2_WEIGHT_PER_CORE)});
+    } else {
+        resources["cpu"]["shares"] = json!((cores * V1_SHARES_PER_CORE) as u64);
+    }
+    resources
 }
 
 /// Linux lets only a process with this capability map user 0 into a new user namespace. Entering that ends it.

@@ -11,7 +11,7 @@ use rustix::fs::Mode;
 
 use super::directory::PID_FILE;
 use super::supervision::Supervision;
-use super::{Isolation, Limits, Plan, bundle, network, probe, snapshot};
+use super::{Isolation, Limits, Plan, bundle, cgroup, network, probe, snapshot};
 use crate::files;
 
 /// The exit code if the sandbox could not be set up, as in Docker.
@@ -78,6 +78,10 @@ fn run_isolated(plan: &Plan, isolation: &Isolation, scratch: &Path) -> io::Resul
     let (spec, directory) = (&plan.spec, &plan.directory);
     let _configuration = bundle::write(plan, isolation.limits, scratch)?;
     network::enter_namespaces(spec)?;
+    if isolation.limits != Limits::None {
+        // A failure only costs time.
+        let _ = std::thread::Builder::new().spawn(cgroup::prepare_for_moves);
+    }
     for (variable, port) in &spec.ports {
         if plan.root.is_some() && spec.environment[variable] != port.to_string() {
             let real = &spec.environment[variable];
