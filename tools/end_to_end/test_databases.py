@@ -272,6 +272,16 @@ def test_the_owner_is_no_superuser_and_a_wake_undoes_a_lockout(database: Databas
     database.sql("SET default_transaction_read_only = off", 'ALTER DATABASE "my-app" RESET ALL')
 
 
+def test_a_lockout_is_undone_after_a_crash_that_follows_a_sleep(database: Database) -> None:
+    database.sql("SELECT 1")
+    database.wait_for("asleep")
+    with contextlib.closing(database.connect()) as session:
+        session.execute("SET ROLE NONE; ALTER ROLE SESSION_USER PASSWORD 'forgotten'")
+        os.kill(database.postmaster(), signal.SIGKILL)
+        database.wait_for("failed")
+    assert database.sql("SELECT 1") == [(1,)]
+
+
 def test_commits_survive_a_crash_and_a_failed_start_is_an_error(workers: Workers, database: Database) -> None:
     with contextlib.closing(database.connect()) as session:
         session.execute("CREATE TABLE crashed AS SELECT 7")
@@ -394,6 +404,19 @@ def test_a_frozen_container_holds_no_lock(workers: Workers, database: Database, 
         assert container.get()["count"] == 1
         database.sql(f"SET lock_timeout = '{WAIT_SECONDS_MAX}s'", "SELECT pg_advisory_xact_lock(7)")
         assert container.get()["count"] == 2
+
+
+def test_a_server_competes_for_processors_in_proportion_to_its_cpu(workers: Workers, database: Database) -> None:
+    if not workers.call("GET", "/v1/sandbox")["limits"]:
+        pytest.skip("needs cgroups: run the tests as root")
+    root = pathlib.Path("/sys/fs/cgroup")
+    file, per_core = ("cpu.weight", 100) if (root / "cgroup.controllers").exists() else ("cpu.shares", 1024)
+    for cpu in (1.5, 1):
+        database.call("POST", "/alter", {"cpu": cpu})
+        with database.connect():
+            sandbox = (workers.path / "databases" / database.id / "lock").read_text()
+            weights = [pathlib.Path(folder, file) for folder, _, files in os.walk(root) if folder.endswith(sandbox) and file in files]
+            assert [int(it.read_text()) for it in weights] == [cpu * per_core]
 
 
 def test_options_can_be_changed_whether_it_runs_or_sleeps(workers: Workers, database: Database) -> None:

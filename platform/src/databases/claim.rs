@@ -77,12 +77,15 @@ pub(super) struct Claim {
     pub archive: Archive,
     /// What a recovery may have lost.
     pub warning: Option<&'static str>,
+    /// The ID of the last run, if the directory was exactly as that run's clean stop had left it.
+    pub resumed_run: Option<String>,
 }
 
 impl Claim {
     /// That of a new database.
     pub(super) fn new(method: Method) -> Claim {
-        Claim { id: random_id(), generation: 1, archive: Archive::new(1, method), warning: None }
+        let archive = Archive::new(1, method);
+        Claim { id: random_id(), generation: 1, archive, warning: None, resumed_run: None }
     }
 
     /// Makes a new archive the current one, now that it has its first backup. Clients may connect afterwards.

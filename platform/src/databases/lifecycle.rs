@@ -1,6 +1,7 @@
 //! The task of a database from a wake to the next sleep: it starts the server, keeps its logins current, and stops it.
 //! However the task ends, the slot returns to `Asleep`.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +24,8 @@ use crate::shared::services::capacity::{Demand, Reservation};
 const ALLOCATION_WAIT_MAX: Duration = Duration::from_secs(10);
 const ROLES_TIME_MAX: Duration = Duration::from_secs(60);
 const ROLES_RETRY: Duration = Duration::from_secs(2);
+/// A client that has just arrived may be waiting for the stop.
+const ROLES_BEFORE_SLEEP_TIME_MAX: Duration = Duration::from_secs(2);
 
 pub struct Lifecycle {
     pub databases: Arc<Databases>,
@@ -87,8 +90,29 @@ impl Lifecycle {
     }
 
     async fn prepare(&self, server: &Server, is_new: bool) -> Result<()> {
-        self.update_roles(server, is_new).await?;
+        let users = logins::users(&self.databases, &self.record);
+        let wanted = server.resumed_run().map(|run| self.checked_roles(run, &users));
+        if wanted.is_some() && wanted == self.slot.state.borrow().checked_roles {
+            self.slot.state.send_modify(|state| state.users = users);
+        } else {
+            self.update_roles(server, is_new).await?;
+        }
         server.open().await
+    }
+
+    fn checked_roles(&self, run: &str, users: &BTreeSet<String>) -> roles::Checked {
+        let idle = self.record.database().idle();
+        roles::Checked { run: run.to_owned(), users: users.clone(), idle }
+    }
+
+    /// Spares the client of the next wake a session of the superuser. If this fails, that wake updates the roles.
+    async fn update_roles_before_sleep(&self, server: &Server) {
+        let updating = timeout(ROLES_BEFORE_SLEEP_TIME_MAX, self.update_roles(server, false));
+        if let Ok(Ok(())) = updating.await {
+            self.slot.state.send_modify(|state| {
+                state.checked_roles = Some(self.checked_roles(server.run_id(), &state.users));
+            });
+        }
     }
 
     async fn update_roles(&self, server: &Server, is_new: bool) -> Result<()> {
@@ -120,7 +144,7 @@ impl Lifecycle {
         });
         let server = &instance.server;
         tokio::select! {
-            () = self.until_idle(instance) => {}
+            () = self.until_idle(instance) => self.update_roles_before_sleep(server).await,
             () = self.until_outdated() => {}
             () = self.stop.cancelled() => {}
             cause = server.exited() => {

@@ -8,6 +8,7 @@
 //! `postgres`, whose settings the owner cannot change.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
 use postgres_protocol::password::scram_sha_256;
@@ -33,6 +34,15 @@ const LOGINS: &str = "
     WHERE oid IN (SELECT member FROM pg_auth_members WHERE roleid = 'owner'::regrole)";
 const END_SESSIONS: &str =
     "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = ANY($1)";
+
+/// What the roles were last updated for. Passwords and the database's name do not change while this process runs.
+#[derive(PartialEq, Eq)]
+pub(super) struct Checked {
+    /// The run that has admitted no client since.
+    pub run: String,
+    pub users: BTreeSet<String>,
+    pub idle: Duration,
+}
 
 /// Creates the owner and the database in a new server.
 pub async fn create_database(client: &Client, name: &str) -> Result<()> {

@@ -69,6 +69,15 @@ impl Server {
         self.claim.generation
     }
 
+    pub(super) fn run_id(&self) -> &str {
+        &self.claim.id
+    }
+
+    /// The run from whose clean stop it has started.
+    pub(super) fn resumed_run(&self) -> Option<&str> {
+        self.claim.resumed_run.as_deref()
+    }
+
     /// What its recovery may have lost.
     pub fn warning(&self) -> Option<&'static str> {
         self.claim.warning

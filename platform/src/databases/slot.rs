@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::activity::Activity;
 use super::lifecycle::Lifecycle;
+use super::roles;
 use super::server::{Server, Source};
 use crate::databases::Databases;
 use crate::shared::error::{ApiError, ErrorKind, Result};
@@ -42,6 +43,8 @@ pub struct State {
     pub instance: Option<Arc<Instance>>,
     /// The users whose roles the instance has.
     pub users: BTreeSet<String>,
+    /// Left by a server that has gone to sleep, for the next one.
+    pub(super) checked_roles: Option<roles::Checked>,
     /// Why the last start or server failed. A successful start clears it.
     pub error: Option<ApiError>,
     pub start_failed_at: Option<Instant>,

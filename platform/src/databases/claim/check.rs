@@ -99,6 +99,16 @@ impl<'a> Observed<'a> {
             || (self.ledger.status == Status::Stopped && checkpoint > Some(self.ledger.checkpoint))
     }
 
+    /// The ID of the ledger's last run, if that has stopped cleanly and nothing has used the directory since.
+    pub(super) fn cleanly_stopped_run(&self) -> Option<String> {
+        let (directory, run) = (self.volume.directory.as_ref()?, self.ledger.run.as_ref()?);
+        let is_untouched = self.ledger.status == Status::Stopped
+            && self.lineage() == Some(Lineage::Same)
+            && directory.is_shut_down
+            && directory.checkpoint == Ok(self.ledger.checkpoint);
+        is_untouched.then(|| run.id.clone())
+    }
+
     /// Fails if the ledger is from before a recovery.
     pub(super) fn check_generation(&self, registered: u64) -> Result<()> {
         let generation = self.ledger.generation;

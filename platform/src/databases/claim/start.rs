@@ -26,6 +26,7 @@ impl Claim {
         let (seen, current) = (Observed::new(host, ledger).await?, ledger.current()?);
         let is_continuous = seen.check_wake(host).await?;
         self.generation = ledger.generation;
+        self.resumed_run = seen.cleanly_stopped_run();
         let run = Some(self.record_run(host).await?);
         if is_continuous && !current.is_closed && current.method == self.archive.method {
             self.archive = current.clone();
