@@ -233,6 +233,7 @@ impl Client {
         };
         let number = |name| usize::try_from(error["position"][name].as_u64()?).ok();
         let position = number("line").zip(number("column"));
+        let message = if hint.is_empty() { message } else { message.trim_end_matches('.') };
         RequestError { failure: exit.because(format!("{message}{hint}")), position }
     }
 
