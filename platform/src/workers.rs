@@ -29,6 +29,7 @@ pub struct Workers {
     context: Arc<Context>,
     feed: feed::Feed,
     compared: restores::Compared,
+    state_owners: state::owners::Known,
     metrics: jobs::metrics::Metrics,
 }
 
@@ -47,6 +48,7 @@ impl Workers {
             context: Arc::clone(context),
             feed,
             compared: Default::default(),
+            state_owners: Default::default(),
             metrics: Default::default(),
         }
     }
@@ -74,5 +76,6 @@ pub fn spawn(workers: &Arc<Workers>, maintenance: Arc<dyn DailyPass>, tasks: &mu
     tasks.spawn(jobs::retention::run(workers.clone()));
     tasks.spawn(restores::run(workers.clone()));
     tasks.spawn(schedule::followers::run(workers.clone()));
+    tasks.spawn(schedule::late_runs::run(workers.clone()));
     tasks.spawn(schedule::ticker::run(workers.clone()));
 }

@@ -223,6 +223,19 @@ def test_a_batch_with_other_bounds_sends_nothing_again_after_a_restore(lake):
     assert lake.postgres("SELECT body FROM queue_messages WHERE queue = 'relayed'") == "4"
 
 
+@pytest.mark.parametrize("fault", ["loss", pytest.param("restore", marks=pytest.mark.long)])
+def test_lost_state_is_shown_although_postgres_has_no_trace_of_it(lake, fault):
+    stateful, stateless = (runs.deploy(lake, python(code), "") for code in ("ctx.client.state.set('total', 7)", "pass"))
+    backup = lake.back_up_postgres() if fault == "restore" else None
+    assert lake.finished(lake.start_run(stateful))["state"] == "succeeded" and not incomplete(lake, stateful)
+    lake.replace_postgres(backup)
+    lake.change(stateful, "resume")
+    lake.until(lambda: "its state" in incomplete(lake, stateful))
+    lake.change(stateful, "skip")
+    assert lake.finished(lake.start_run(stateful))["state"] == "succeeded"
+    assert not incomplete(lake, stateful) and not incomplete(lake, stateless)
+
+
 def test_a_failover_is_shown_although_the_counter_has_not_gone_back(lake):
     name = runs.deploy(lake, shell(""), 'trigger = [{webhook = "HOOK"}]')
     lake.server.kill()

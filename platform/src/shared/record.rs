@@ -237,6 +237,23 @@ impl Record {
     pub fn written_tables(&self) -> impl Iterator<Item = &TableName> {
         self.outputs.values().map(|output| &output.table).chain(&self.grants.write)
     }
+
+    /// Whether it may read a table that another deployment writes.
+    pub(crate) fn reads_from(&self, writer: &Record) -> bool {
+        writer.name != self.name && writer.written_tables().any(|it| self.grants.read.contains(it))
+    }
+
+    /// The secrets that it needs, each after the path of its key in `deployment.toml`.
+    pub(crate) fn needed_secrets(&self) -> Vec<(String, &str)> {
+        let listed = self.secrets.iter().enumerate();
+        let mut all = Vec::from_iter(listed.map(|(index, it)| (format!("secrets.{index}"), &**it)));
+        for (index, trigger) in self.triggers.iter().enumerate() {
+            if let Trigger::Webhook { secret } = trigger {
+                all.push((format!("trigger.{index}.webhook"), secret));
+            }
+        }
+        all
+    }
 }
 
 /// Checks the name of a deployment, output or queue. Such a name is safe in paths, URLs and metric labels.

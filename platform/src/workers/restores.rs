@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::shared::document::{Document, Format};
 use crate::shared::error::Result;
 use crate::shared::postgres::notify;
-use crate::workers::{Workers, jobs, queues};
+use crate::workers::{Workers, jobs, queues, state};
 
 /// Each count costs a PUT.
 const COUNT_INTERVAL: Duration = Duration::from_secs(10);
@@ -77,7 +77,8 @@ async fn compare_after_connect(workers: &Workers) -> Result<Option<Duration>> {
     if !workers.journal.freshness.is_confirmed(workers.database.epoch()) {
         return Ok(Some(REVISIONS_PAUSE));
     }
-    ensure_compared(workers).await.map(|()| None)
+    ensure_compared(workers).await?;
+    state::owners::reconcile(workers).await.map(|()| None)
 }
 
 async fn count(workers: &Workers) -> Result<Option<Duration>> {

@@ -1,6 +1,8 @@
 //! `/v1/state/{key}`: the JSON values of a deployment, such as watermarks. Only a job's current attempt can use them,
 //! so one that has lost its lease cannot overwrite what its successor has stored. A container's replicas share them.
 
+pub(super) mod owners;
+
 use std::sync::Arc;
 
 use axum::Router;
@@ -129,6 +131,7 @@ async fn write(
     let value: Box<RawValue> =
         request::parse(&request::bytes(body, request::BODY_BYTES_MAX).await?)?;
     in_time(async {
+        owners::register(&workers, deployment).await?;
         let mut client = workers.database.client().await?;
         let transaction = client.transaction().await?;
         let is_new = !target.take(&transaction, &headers).await?;

@@ -17,7 +17,8 @@ use crate::exit::{Exit, Report};
 use crate::up::offline::{Access, Lake};
 
 /// The containers' claims keep a stateful container from starting on an empty volume.
-const PLATFORM_FOLDERS: [&str; 3] = ["_nilas/code/", "_nilas/containers/", "_nilas/positions/"];
+const PLATFORM_FOLDERS: [&str; 4] =
+    ["_nilas/code/", "_nilas/containers/", "_nilas/positions/", "_nilas/state/"];
 /// Their objects are copied only if the catalog or the platform needs them.
 const MANAGED_FOLDERS: [&str; 3] = ["_nilas/", "tables/", "external/"];
 /// What a start leaves in a directory. It does not work with any other lake.

@@ -19,6 +19,8 @@ const MIGRATIONS: &[&str] = &[
     include_str!("../../../migrations/8_operations.sql"),
     include_str!("../../../migrations/9_gaps.sql"),
     include_str!("../../../migrations/10_restores.sql"),
+    include_str!("../../../migrations/11_late_runs.sql"),
+    include_str!("../../../migrations/12_state_owners.sql"),
 ];
 
 /// `IF NOT EXISTS` would demand the right to create schemas from a user who already owns this one.

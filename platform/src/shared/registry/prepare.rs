@@ -152,15 +152,8 @@ fn check_files(context: &Context, record: &Record) -> Result<()> {
 }
 
 async fn check_secrets(context: &Context, record: &Record, lines: &Lines) -> Result<()> {
-    for (index, name) in record.secrets.iter().enumerate() {
-        let secret = context.secret(name).await;
-        secret.map_err(|error| lines.error(&format!("secrets.{index}"), error))?;
-    }
-    for (index, trigger) in record.triggers.iter().enumerate() {
-        if let Trigger::Webhook { secret: name } = trigger {
-            let secret = context.secret(name).await;
-            secret.map_err(|error| lines.error(&format!("trigger.{index}.webhook"), error))?;
-        }
+    for (key, name) in record.needed_secrets() {
+        context.secret(name).await.map_err(|error| lines.error(&key, error))?;
     }
     Ok(())
 }

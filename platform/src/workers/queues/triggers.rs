@@ -29,6 +29,10 @@ const ADVANCE: &str = "
         SELECT CASE WHEN is_split THEN set_aside WHEN state = 'failed' THEN set_aside + 1 END FROM jobs
         WHERE id = job AND revision = (SELECT revision FROM deployments WHERE name = $1)
     ), 0) WHERE deployment = $1 AND queue = $2";
+/// `$4` is when the batch's first message was sent.
+const NOTE_EXPECTED: &str = "
+    UPDATE jobs SET expected_at = least(now(), $4::timestamptz + wait_ms * interval '1 millisecond')
+    FROM queue_triggers AS own WHERE own.deployment = $1 AND queue = $2 AND id = $3";
 
 #[derive(Serialize)]
 struct Batch<'a> {
@@ -99,6 +103,7 @@ async fn start(transaction: Transaction<'_>, deployment: &str, queue: &str) -> R
     }
     let event = event(queue, missed, &messages);
     let job = jobs::enqueue(&transaction, deployment, jobs::Trigger::Queue, &event).await?;
+    transaction.execute(NOTE_EXPECTED, &[&deployment, &queue, &job.id, &first.sent_at]).await?;
     transaction.execute(ADVANCE, &[&deployment, &queue, &last.offset, &job.id]).await?;
     Ok(transaction.commit().await?)
 }

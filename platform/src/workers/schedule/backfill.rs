@@ -2,6 +2,7 @@
 //! With `redo` it also runs the others again, as after the fix of a bug.
 
 pub(crate) mod followers;
+pub(crate) mod late_runs;
 mod readers;
 mod redo;
 
@@ -107,8 +108,9 @@ impl Backfill {
         if self.redo {
             transaction.execute(SETTLE, &[&name, &range.start, &range.end]).await?;
             followers::mark_queued(&transaction, name, range, step).await?;
-            if let (Some(record), None) = (&record, step) {
-                let readers = readers::plan(&transaction, record, range).await?;
+            if step.is_none() {
+                let pipeline = readers::Pipeline::load(&transaction, name).await?;
+                let readers = pipeline.plan(&transaction, range, readers::Reason::Redo).await?;
                 counts["followers"] = readers.followers.into();
                 counts["next_commands"] = readers.commands.into();
             }

@@ -20,6 +20,7 @@ struct Next {
     event: String,
     identity: String,
     mark: Mark,
+    kind: StepKind,
     is_last: bool,
 }
 
@@ -39,8 +40,10 @@ pub(super) async fn decide(attempt: &Attempt<'_>) -> Result<Work, Failure> {
     let Some(next) = choose(attempt, &mut subscriber, &name, &Branch::of(&table)).await? else {
         return Ok(Work::Done);
     };
-    store::replace_event(attempt, &next.event, &next.identity, !next.is_last).await?;
     let committed_at = Timestamp::from_millisecond(next.mark.timestamp_ms).unwrap_or_default();
+    // A first event or a reset can have a snapshot of any age.
+    let expected_at = (next.kind == StepKind::Change).then_some(committed_at);
+    store::replace_event(attempt, &next.event, &next.identity, expected_at, !next.is_last).await?;
     forgotten::mark(attempt, Some(committed_at)).await?;
     if job.is_skipped {
         subscriber.move_to(next.mark).await?;
@@ -82,7 +85,7 @@ async fn choose(
         let event = event::of_step(name, step, &mark, own.seq);
         let identity = Trigger::Event.identity(&event);
         let event = serde_json::to_string(&event).expect("an event has a JSON form");
-        Some(Next { event, identity, mark, is_last: step.is_last })
+        Some(Next { event, identity, mark, kind: step.kind, is_last: step.is_last })
     };
     let mut mark = subscriber.locate(main).await?;
     let mut next = after(&mark);

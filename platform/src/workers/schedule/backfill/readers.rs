@@ -1,4 +1,4 @@
-//! Finds the workers downstream of a redo, and stores a step for each, which `followers` carries out.
+//! Finds the workers downstream of a redo or late run, and stores a step for each, which `followers` carries out.
 //! Unlike subscribers, scheduled workers get no event when past rows change.
 
 use deadpool_postgres::Transaction;
@@ -11,9 +11,25 @@ use crate::shared::registry;
 use crate::shared::schedule::Interval;
 use crate::workers::schedule::{order, store};
 
+/// The step absorbs the worker's earlier one in the round, unless that has made its jobs.
 const ADD_STEP: &str = "
-    INSERT INTO redo_steps (round, origin, deployment, writers, interval_start, interval_end, queued_at)
-    VALUES ($1, $2, $3, $4, $5, $6, CASE WHEN $2::text = $3::text THEN now() END)";
+    WITH earlier AS (DELETE FROM redo_steps WHERE round = $1 AND deployment = $3 AND queued_at IS NULL RETURNING *)
+    INSERT INTO redo_steps (round, origin, deployment, writers, interval_start, interval_end, reason, queued_at)
+    SELECT $1, $2, $3, $4, least($5, min(interval_start)), greatest($6, max(interval_end)), $7,
+        CASE WHEN $2::text = $3 AND $5 IS NOT NULL THEN now() END
+    FROM earlier";
+
+/// Why past rows of a worker have changed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reason {
+    /// Its intervals have been queued again.
+    Redo,
+    LateRun,
+}
+
+/// A worker, and then those that read what it writes, directly or through others. Outside a cycle, each follows its
+/// writers. It is empty if the worker is not deployed.
+pub(super) struct Pipeline(Vec<Record>);
 
 /// The scheduled workers downstream, each after its writers.
 #[derive(Default)]
@@ -32,48 +48,79 @@ struct Step {
     is_redone: bool,
 }
 
-/// Stores the steps that follow a redo of `origin`. The range grows to whole intervals at each worker.
-pub(super) async fn plan(
-    transaction: &Transaction<'_>,
-    origin: &Record,
-    range: Interval,
-) -> Result<Readers> {
-    let records: Vec<Record> =
-        registry::all_live(transaction).await?.into_iter().map(|it| it.record).collect();
-    let mut steps =
-        vec![Step { record: origin.clone(), writers: Vec::new(), range, is_redone: true }];
-    let mut readers = Readers::default();
-    for record in downstream(records, &origin.name) {
-        let mut step = Step { record, writers: Vec::new(), range, is_redone: false };
-        for earlier in &steps {
-            if reads_from(&step.record, std::slice::from_ref(&earlier.record)) {
-                step.writers.push(earlier.record.name.clone());
-                step.range = span(step.range, earlier.range);
-            }
+impl Pipeline {
+    pub(super) async fn load(transaction: &Transaction<'_>, name: &str) -> Result<Pipeline> {
+        let records = registry::all_live(transaction).await?.into_iter().map(|it| it.record);
+        let (mut reached, mut others): (Vec<Record>, Vec<Record>) =
+            records.partition(|it| it.name == name);
+        while let Some(index) = others.iter().position(|it| reads_from(it, &reached)) {
+            reached.push(others.remove(index));
         }
-        if let Some(own) = ended_intervals(transaction, &step.record, step.range).await? {
-            if can_follow(&step.record) {
-                readers.followers.push(step.record.name.clone());
-            } else if own.start < own.end {
-                readers.commands.push(command(&step.record, own));
-            }
-            step.range = span(step.range, own);
-            // An interval that has not ended yet may still run before the redo is finished.
-            step.is_redone = step.record.written_tables().next().is_some();
+        let mut sorted = Vec::new();
+        while !reached.is_empty() {
+            let is_next = |it: &Record| it.name == name || !reads_from(it, &reached);
+            sorted.push(reached.remove(reached.iter().position(is_next).unwrap_or(0)));
         }
-        steps.push(step);
+        Ok(Pipeline(sorted))
     }
-    while steps.last().is_some_and(|it| !it.is_redone) {
-        steps.pop();
+
+    /// The names of the later workers that write a table.
+    pub(super) fn readers(&self) -> Vec<&str> {
+        let writing = self.0.iter().skip(1).filter(|it| it.written_tables().next().is_some());
+        writing.map(|it| it.name.as_str()).collect()
     }
-    let round = random_id();
-    for Step { record, writers, range, is_redone } in steps {
-        let (start, end) = is_redone.then_some((range.start, range.end)).unzip();
-        transaction
-            .execute(ADD_STEP, &[&round, &origin.name, &record.name, &writers, &start, &end])
-            .await?;
+
+    /// Stores the steps that follow a change of the first worker's rows. The range grows to whole intervals at each worker.
+    pub(super) async fn plan(
+        self,
+        transaction: &Transaction<'_>,
+        range: Interval,
+        reason: Reason,
+    ) -> Result<Readers> {
+        let mut records = self.0.into_iter();
+        let Some(record) = records.next() else { return Ok(Readers::default()) };
+        let (origin, is_redone) = (record.name.clone(), reason == Reason::Redo);
+        let mut steps = vec![Step { record, writers: Vec::new(), range, is_redone }];
+        let mut readers = Readers::default();
+        for record in records {
+            let mut step = Step { record, writers: Vec::new(), range, is_redone: false };
+            for earlier in &steps {
+                if step.record.reads_from(&earlier.record) {
+                    step.writers.push(earlier.record.name.clone());
+                    step.range = span(step.range, earlier.range);
+                }
+            }
+            if let Some(own) = ended_intervals(transaction, &step.record, step.range).await? {
+                if can_follow(&step.record) {
+                    readers.followers.push(step.record.name.clone());
+                } else if own.start < own.end {
+                    readers.commands.push(command(&step.record, own));
+                }
+                step.range = span(step.range, own);
+                // An interval that has not ended yet may still run before the redo is finished.
+                step.is_redone = step.record.written_tables().next().is_some();
+            }
+            steps.push(step);
+        }
+        while steps.last().is_some_and(|it| !it.is_redone) {
+            steps.pop();
+        }
+        let (round, reason) = match reason {
+            Reason::Redo => (random_id(), "a redo"),
+            // One round for all, so that the steps of a reader that nobody attends to do not pile up.
+            Reason::LateRun => (format!("late/{origin}"), "a late run"),
+        };
+        for Step { record, writers, range, is_redone } in steps {
+            let (start, end) = is_redone.then_some((range.start, range.end)).unzip();
+            transaction
+                .execute(
+                    ADD_STEP,
+                    &[&round, &origin, &record.name, &writers, &start, &end, &reason],
+                )
+                .await?;
+        }
+        Ok(readers)
     }
-    Ok(readers)
 }
 
 /// Whether running an interval again only replaces its rows. Grants alone cannot show that, since any program may read
@@ -126,23 +173,6 @@ async fn ended_intervals(
     Ok(Some(Interval { start, end }))
 }
 
-/// The workers that read what `name` writes, directly or through others. Outside a cycle, each follows its writers.
-fn downstream(records: Vec<Record>, name: &str) -> Vec<Record> {
-    let (mut reached, mut others): (Vec<Record>, Vec<Record>) =
-        records.into_iter().partition(|it| it.name == name);
-    while let Some(index) = others.iter().position(|it| reads_from(it, &reached)) {
-        reached.push(others.remove(index));
-    }
-    reached.retain(|it| it.name != name);
-    let mut sorted = Vec::new();
-    while !reached.is_empty() {
-        let index = reached.iter().position(|it| !reads_from(it, &reached)).unwrap_or(0);
-        sorted.push(reached.remove(index));
-    }
-    sorted
-}
-
 fn reads_from(reader: &Record, writers: &[Record]) -> bool {
-    let others = writers.iter().filter(|it| it.name != reader.name);
-    others.flat_map(Record::written_tables).any(|table| reader.grants.read.contains(table))
+    writers.iter().any(|writer| reader.reads_from(writer))
 }
