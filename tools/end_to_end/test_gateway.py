@@ -41,6 +41,15 @@ async def main():
 
 asyncio.run(main())
 """
+REFUSER = """
+import os, socket
+
+listener = socket.create_server(("127.0.0.1", int(os.environ["PORT"])))
+while True:
+    with listener.accept()[0] as connection:
+        if connection.recv(1):
+            connection.sendall(RESPONSE)
+"""
 DONE = b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\nConnection: close\r\n\r\ndone"
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n"
 HANDSHAKE = ["Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13", f"Sec-WebSocket-Key: {'A' * 22}=="]
@@ -175,6 +184,14 @@ def test_large_bodies_arrive_whole_from_a_server_of_http_1_0(api):
         server = stack.enter_context(contextlib.closing(api.accept()))
         server.send(b"HTTP/1.0 200 OK\r\n\r\n" + server.file.read(int(server.head()[1]["content-length"])))
     assert response.result().body == body
+
+
+@pytest.mark.parametrize("response", [DONE, DONE.replace(b"Connection: close\r\n", b"")], ids=["closing", "silent"])
+def test_the_response_to_an_unread_upload_arrives(workers, response):
+    workers.deploy('name = "refuser"\nkind = "container"\nmain = "main.py"', {"main.py": REFUSER.replace("RESPONSE", repr(response))})
+    with Container(workers.platform, "refuser") as container:
+        for _ in range(30):
+            assert container.request(method="POST", body=bytes(16 << 20)).body == b"done"
 
 
 def test_head_keeps_its_length_and_a_client_of_http_1_0_gets_no_chunks(api):

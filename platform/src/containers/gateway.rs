@@ -4,6 +4,7 @@
 //! of `headers`. A WebSocket is either passed on by `tunnel` or held by `hibernation`.
 
 mod affinity;
+mod early_response;
 mod headers;
 mod hibernation;
 mod listener;
@@ -24,6 +25,7 @@ use http_body_util::Either;
 use hyper::body::Incoming;
 
 use self::affinity::Affinity;
+use self::early_response::Upload;
 use self::listener::Client;
 pub use self::listener::serve;
 pub use self::pool::Pool;
@@ -47,7 +49,7 @@ async fn handle(client: Arc<Client>, request: Request<Incoming>) -> Response {
     let is_websocket = headers::asks_for_websocket(&head);
     headers::prepare_request(&mut head, &client.address, client.containers.platform.scheme());
     let response = if !is_websocket {
-        let request = Request::from_parts(head, Either::Left(body));
+        let request = Request::from_parts(head, Either::Left(Upload::new(body)));
         target.send(&client.containers, lease, request).await.and_then(Reply::into_response)
     } else if hibernation::applies(lease.revision()) {
         // A container that accepts a socket must get its `close`, even if the client leaves meanwhile.

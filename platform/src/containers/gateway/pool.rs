@@ -6,19 +6,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{Either, Full};
-use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use super::early_response::{ServerStream, Upload};
+
 /// A POST fails if the server closes the connection just then, since it cannot be repeated. So this is well below
 /// the keep-alive time of common servers, of which Gunicorn's two seconds are the shortest.
 const IDLE_MAX: Duration = Duration::from_millis(500);
 
 /// A client's body, or an event of a socket.
-pub(super) type RequestBody = Either<Incoming, Full<Bytes>>;
+pub(super) type RequestBody = Either<Upload, Full<Bytes>>;
 
 /// An HTTP connection to a replica. It closes once it is dropped and its last exchange has ended.
 pub(super) struct Connection {
@@ -28,7 +29,7 @@ pub(super) struct Connection {
 
 impl Connection {
     pub async fn new(stream: TcpStream) -> io::Result<Connection> {
-        let handshake = http1::handshake(TokioIo::new(stream)).await;
+        let handshake = http1::handshake(TokioIo::new(ServerStream::new(stream))).await;
         let (sender, connection) = handshake.map_err(io::Error::other)?;
         Ok(Connection { sender, task: tokio::spawn(connection.with_upgrades()) })
     }
