@@ -49,7 +49,7 @@ pub(super) enum Phase {
     /// It was ready, and gets no requests until it passes a health check.
     Unhealthy,
     Ready,
-    /// It finishes its requests, and gets no more.
+    /// It finishes its requests, and gets no more, except those of [sessions](Fleet::keeps_sessions).
     Draining,
     Suspending,
     Frozen,
@@ -77,6 +77,10 @@ pub(super) struct Replica {
     pub phase_since: Instant,
     pub created_at: Instant,
     pub in_flight: usize,
+    /// When its last request with session affinity ended.
+    pub session_used_at: Option<Instant>,
+    /// Whether it has passed its last health check, and has refused no connection since.
+    is_healthy: bool,
     pub reserved: Resources,
     /// Requests wait for new ceilings, since they may need the memory.
     pub is_resizing: bool,
@@ -188,7 +192,23 @@ impl Fleet {
 
     /// The replica of a client's session, if it still takes requests.
     pub fn choose_again(&mut self, id: &str) -> Option<&mut Replica> {
-        self.available().find(|it| it.id == id && settings(&it.revision).session_affinity)
+        match self.replicas.iter().position(|it| it.id == id && self.keeps_sessions(it)) {
+            Some(index) => self.replicas.get_mut(index),
+            None => {
+                self.available().find(|it| it.id == id && settings(&it.revision).session_affinity)
+            }
+        }
+    }
+
+    /// Whether a replica drains only because there is less load, and so still serves the clients that are bound to it.
+    pub fn keeps_sessions(&self, replica: &Replica) -> bool {
+        let is_surplus = replica.phase == Phase::Draining
+            && replica.version == self.latest.number
+            && self.wanted > 0;
+        is_surplus
+            && replica.is_healthy
+            && !replica.is_evicted
+            && settings(&replica.revision).session_affinity
     }
 
     fn available(&mut self) -> impl Iterator<Item = &mut Replica> {
@@ -221,6 +241,8 @@ impl Fleet {
             phase_since: now,
             created_at: now,
             in_flight: 0,
+            session_used_at: None,
+            is_healthy: false,
             reserved: Resources::default(),
             is_resizing: false,
             is_evicted: false,
@@ -233,7 +255,7 @@ impl Fleet {
     /// Notes a passed health check. The first one of the latest version makes it take over.
     pub fn mark_healthy(&mut self, number: u64, now: Instant) {
         let Some(replica) = self.find(number) else { return };
-        replica.problem = None;
+        (replica.problem, replica.is_healthy) = (None, true);
         if !matches!(replica.phase, Phase::Starting | Phase::Unhealthy) {
             return;
         }
@@ -249,7 +271,9 @@ impl Fleet {
 
     /// Keeps further requests from a replica.
     pub fn mark_unhealthy(&mut self, number: u64, now: Instant) {
-        if let Some(replica) = self.find(number).filter(|it| it.phase == Phase::Ready) {
+        let Some(replica) = self.find(number) else { return };
+        replica.is_healthy = false;
+        if replica.phase == Phase::Ready {
             replica.enter(Phase::Unhealthy, now);
         }
     }

@@ -24,6 +24,8 @@ const DRAIN_MAX: Duration = Duration::from_secs(15 * 60);
 const URGENT_DRAIN_MAX: Duration = Duration::from_secs(30);
 /// The same at the end of a term, when the gateway has waited for the requests already.
 const CLOSING_DRAIN_MAX: Duration = Duration::from_millis(500);
+/// How long a surplus replica waits for the next request of a session. Long polling sends that at once.
+const SESSION_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// How long a pause or the end of a term waits for an instance that is waking, so that it can be suspended again.
 const WAKE_WAIT_MAX: Duration = Duration::from_secs(30);
 /// A new version that takes longer to start leaves the waiting requests to the previous one.
@@ -181,7 +183,9 @@ impl Situation<'_> {
     }
 
     fn finish_draining(&self, replica: &Replica) -> Option<Step> {
-        if replica.phase != Phase::Draining {
+        let awaits_session = self.fleet.keeps_sessions(replica)
+            && replica.session_used_at.is_some_and(|at| self.now - at < SESSION_PAUSE_MAX);
+        if replica.phase != Phase::Draining || awaits_session {
             return None;
         }
         if replica.in_flight == 0 {

@@ -268,6 +268,7 @@ impl Drop for Lease {
         let state = &mut *self.service.state();
         let Some(replica) = state.fleet.find(self.replica) else { return };
         replica.in_flight -= 1;
+        replica.session_used_at = self.session.is_some().then(Instant::now);
         if replica.phase != Phase::Ready || !state.waiting.is_empty() {
             self.service.needs_control.notify_one();
         }

@@ -103,6 +103,25 @@ fn a_surplus_replica_keeps_its_requests_and_returns_when_it_is_needed() {
 }
 
 #[test]
+fn a_surplus_replica_serves_its_sessions_until_they_end_or_it_fails() {
+    for is_failing in [false, true] {
+        let mut world = World::serving("session_affinity = true", 32);
+        (world.fleet.replicas[0].in_flight, world.fleet.replicas[1].in_flight) = (2, 1);
+        (world.waiting, world.fleet.replicas[1].id) = (0, "second".into());
+        assert_eq!(world.after(60), [(1, Ready), (1, Draining)]);
+        let replica = world.fleet.choose_again("second").unwrap();
+        (replica.in_flight, replica.session_used_at) = (0, Some(world.now));
+        assert_eq!(world.after(9), [(1, Ready), (1, Draining)]);
+        assert_eq!(world.fleet.choose().unwrap().number, 1);
+        if is_failing {
+            world.fleet.mark_unhealthy(2, world.now);
+        }
+        assert_eq!(world.fleet.choose_again("second").is_none(), is_failing);
+        assert_eq!(world.after(u64::from(!is_failing)), [(1, Ready), (1, Stopping)]);
+    }
+}
+
+#[test]
 fn a_replaced_replica_drains_once_its_successor_is_healthy_and_for_a_limited_time() {
     let mut world = World::serving("replicas_max = 1", 1);
     world.fleet.replicas[0].in_flight = 1;
