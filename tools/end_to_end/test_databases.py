@@ -282,6 +282,20 @@ def test_a_lockout_is_undone_after_a_crash_that_follows_a_sleep(database: Databa
     assert database.sql("SELECT 1") == [(1,)]
 
 
+def test_a_connection_waits_while_a_crashed_server_ends_its_processes(database: Database) -> None:
+    with contextlib.closing(database.connect()) as session:
+        pids = {}
+        for pid in database.processes():
+            with contextlib.suppress(OSError):
+                pids[pathlib.Path(f"/proc/{pid}/cmdline").read_text().strip("\0 ")] = pid
+        # Postgres kills it after five seconds.
+        os.kill(pids["postgres: background writer"], signal.SIGSTOP)
+        os.kill(pids["postgres: checkpointer"], signal.SIGKILL)
+        with pytest.raises(psycopg.OperationalError):
+            session.execute("SELECT pg_sleep(600)")
+    assert database.sql("SELECT 1") == [(1,)]
+
+
 def test_commits_survive_a_crash_and_a_failed_start_is_an_error(workers: Workers, database: Database) -> None:
     with contextlib.closing(database.connect()) as session:
         session.execute("CREATE TABLE crashed AS SELECT 7")

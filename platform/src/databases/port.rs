@@ -35,6 +35,10 @@ const STARTUP_MESSAGES_MAX: usize = 3;
 const WAKE_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long the end of a server can take to become known. That of a Pod takes seconds.
 const EXIT_WAIT_MAX: Duration = Duration::from_secs(15);
+/// A slower server is left to the time limit of the login.
+const FIRST_RESPONSE_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How the SQLSTATE field begins in the errors and notices of a server that shuts down or has crashed.
+const SHUTDOWN_CODES: &[u8] = b"\0C57P0";
 const CANCEL_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long a refused client has to read the reason.
 const LINGER_MAX: Duration = Duration::from_secs(1);
@@ -115,16 +119,18 @@ async fn cancel(databases: &Databases, request: &[u8]) {
     join_all(deliveries).await;
 }
 
-/// Wakes a database and connects to it. If its server turns out to have just ended, this waits for the next one.
+/// Wakes a database and sends it the startup message. If its server turns out to have just ended, this waits for the
+/// next one.
 async fn connect(
     databases: &Arc<Databases>,
     slot: &Arc<Slot>,
     record: &Record,
     user: &str,
+    message: &[u8],
 ) -> Result<(Awake, TcpStream), Refusal> {
     loop {
         let awake = slot.wake(databases, record, Some(user)).await?;
-        let error = match awake.server().connect().await {
+        let error = match begin_login(awake.server(), message).await {
             Ok(stream) => return Ok((awake, stream)),
             Err(error) => error,
         };
@@ -134,14 +140,23 @@ async fn connect(
     }
 }
 
-/// A new connection to a server, which has been sent its first message.
-async fn forward(server: &Server, message: &[u8]) -> Result<TcpStream, Refusal> {
-    begin(server.connect().await.map_err(unreachable)?, message).await
+/// Fails if the server is ending. After a crash, it still accepts connections until all its processes have exited.
+async fn begin_login(server: &Server, message: &[u8]) -> io::Result<TcpStream> {
+    let (stream, mut response) = (forward(server, message).await?, [0; 128]);
+    let Ok(peeked) = timeout(FIRST_RESPONSE_WAIT_MAX, stream.peek(&mut response)).await else {
+        return Ok(stream);
+    };
+    if peeked? == 0 || response.windows(SHUTDOWN_CODES.len()).any(|it| it == SHUTDOWN_CODES) {
+        return Err(io::Error::other("it is shutting down"));
+    }
+    Ok(stream)
 }
 
-async fn begin(mut stream: TcpStream, message: &[u8]) -> Result<TcpStream, Refusal> {
+/// A new connection to a server, which has been sent its first message.
+async fn forward(server: &Server, message: &[u8]) -> io::Result<TcpStream> {
+    let mut stream = server.connect().await?;
     services::keep_alive(&stream);
-    stream.write_all(message).await.map_err(unreachable)?;
+    stream.write_all(message).await?;
     Ok(stream)
 }
 
@@ -155,7 +170,7 @@ struct Client {
     stream: Box<dyn Stream>,
     is_encrypted: bool,
     startup_deadline: Instant,
-    /// The last message that was read, with its length.
+    /// The last message that was read, with its length. During a wake, what has followed the startup message.
     message: Vec<u8>,
 }
 
@@ -215,24 +230,25 @@ impl Client {
         }
         let slot = databases.slot(record);
         let _place = slot.admit()?;
-        let (ending, startup_bytes) = (databases.services.sessions.begin(user), self.message.len());
+        let (ending, startup) =
+            (databases.services.sessions.begin(user), std::mem::take(&mut self.message));
         let woken = tokio::select! {
             biased;
-            woken = timeout(WAKE_TIME_MAX, connect(databases, &slot, record, user)) => woken,
+            woken = timeout(WAKE_TIME_MAX, connect(databases, &slot, record, user, &startup)) => woken,
             () = self.until_closed() => return Ok(()),
         };
-        let (mut awake, server) = woken.map_err(|_| {
+        let (mut awake, mut server) = woken.map_err(|_| {
             let message = format!(
                 "the database {name} was not ready within {WAKE_TIME_MAX:?}; see \
                  `nilas logs {name}`, and connect again"
             );
             Refusal::new(code::CANNOT_CONNECT_NOW, message)
         })??;
-        let server = begin(server, &self.message).await?;
+        server.write_all(&self.message).await.map_err(unreachable)?;
         // A revocation ends the sessions that Postgres lists, which a login in progress is not among.
         let is_allowed = || logins::exists(databases, record, user);
         let mut session = Session::new(awake.activity());
-        session.note_requests(&self.message[startup_bytes..]);
+        session.note_requests(&self.message);
         let renewal = Renewal::new(session, awake.server().record().database().idle());
         let relaying = relay::run(&mut *self.stream, server, Some(renewal), is_allowed);
         let relayed = ending.run_until_cancelled(relaying).await;
@@ -261,7 +277,7 @@ impl Client {
         let instance = started.ok().flatten().ok_or_else(asleep)?;
         let admitted = instance.server.admit_stream(user).await;
         admitted.map_err(|error| Refusal::new(code::CANNOT_CONNECT_NOW, error.message))?;
-        let server = forward(&instance.server, &self.message).await?;
+        let server = forward(&instance.server, &self.message).await.map_err(unreachable)?;
         relay::run(&mut *self.stream, server, None, || true).await.map(drop)
     }
 
