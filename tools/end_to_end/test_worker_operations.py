@@ -242,6 +242,9 @@ def test_webhooks_of_stripe_shopify_and_gitlab_are_verified_and_count_once(lake)
         signature = base64.b64encode(hmac.digest(secret.encode(), body, "sha256")).decode()
         return {"x-shopify-hmac-sha256": signature, "x-shopify-webhook-id": "a"}
 
+    def shopify_events(secret):
+        return {"shopify-hmac-sha256": shopify(secret)["x-shopify-hmac-sha256"], "shopify-webhook-id": "c"}
+
     def gitlab(secret):
         return {"x-gitlab-token": secret, "idempotency-key": "b"}
 
@@ -250,7 +253,7 @@ def test_webhooks_of_stripe_shopify_and_gitlab_are_verified_and_count_once(lake)
 
     lake.secret("HOOK", SECRET)
     lake.deploy_script("hook", settings='trigger = [{webhook = "HOOK"}]')
-    for sender in (stripe, shopify, gitlab):
+    for sender in (stripe, shopify, shopify_events, gitlab):
         assert post(sender("wrong")).status == 401
         first, again = (post(sender(SECRET)).json() for _ in range(2))
         data = lake.finished(first["id"])["event"]["data"]

@@ -12,9 +12,10 @@ use subtle::ConstantTimeEq;
 const GITHUB: &str = "x-hub-signature-256";
 const GITLAB: &str = "x-gitlab-token";
 const SHOPIFY: &str = "x-shopify-hmac-sha256";
+const SHOPIFY_EVENTS: &str = "shopify-hmac-sha256";
 const STRIPE: &str = "stripe-signature";
 /// Headers that the event omits.
-pub(super) const CREDENTIALS: [&str; 8] = [
+pub(super) const CREDENTIALS: [&str; 9] = [
     "authorization",
     "proxy-authorization",
     "cookie",
@@ -22,11 +23,13 @@ pub(super) const CREDENTIALS: [&str; 8] = [
     GITHUB,
     GITLAB,
     SHOPIFY,
+    SHOPIFY_EVENTS,
     STRIPE,
 ];
 /// Headers that a sender repeats when it delivers the same request again. GitLab sends the first. Its
 /// `X-Gitlab-Event-UUID` and Shopify's `X-Shopify-Event-Id` are shared by different requests.
-const IDENTITIES: [&str; 3] = ["idempotency-key", "x-github-delivery", "x-shopify-webhook-id"];
+const IDENTITIES: [&str; 4] =
+    ["idempotency-key", "x-github-delivery", "x-shopify-webhook-id", "shopify-webhook-id"];
 /// As in Stripe's libraries. Stripe signs each retry with a new time.
 const STRIPE_AGE_SECONDS_MAX: u64 = 300;
 
@@ -43,7 +46,7 @@ pub(super) fn verify(
     let tokens = [bearer.map(|(_, token)| token), header(GITLAB)];
     let signatures = [
         header(GITHUB).and_then(|it| hex::decode(it.strip_prefix(b"sha256=")?).ok()),
-        header(SHOPIFY).and_then(|it| STANDARD.decode(it).ok()),
+        header(SHOPIFY).or(header(SHOPIFY_EVENTS)).and_then(|it| STANDARD.decode(it).ok()),
     ];
     if tokens.iter().flatten().any(|it| is_same(it.trim_ascii(), secret.as_bytes()))
         || signatures.iter().flatten().any(|it| is_same(it, &sign(secret, "", body)))
