@@ -28,7 +28,7 @@ use crate::shared::holds::DailyPass;
 pub struct Workers {
     context: Arc<Context>,
     feed: feed::Feed,
-    compared: restores::Compared,
+    continuity: restores::Continuity,
     state_owners: state::owners::Known,
     metrics: jobs::metrics::Metrics,
 }
@@ -47,7 +47,7 @@ impl Workers {
         Workers {
             context: Arc::clone(context),
             feed,
-            compared: Default::default(),
+            continuity: Default::default(),
             state_owners: Default::default(),
             metrics: Default::default(),
         }

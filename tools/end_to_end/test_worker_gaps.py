@@ -244,6 +244,24 @@ def test_a_failover_is_shown_although_the_counter_has_not_gone_back(lake):
     lake.until(lambda: "failed over" in lake.postgres(f"SELECT cause FROM incomplete_deployments WHERE deployment = '{name}'"))
 
 
+def test_a_disk_snapshot_is_shown_although_the_bucket_has_missed_the_lost_messages(lake):
+    def counter():
+        return int(lake.postgres("SELECT counter FROM continuity"))
+
+    name = runs.deploy(lake, shell(""), 'trigger = [{queue = "unsaved"}]')
+    lake.finished(lake.start_run(name))
+    lake.change(name, "pause")
+    lake.node.stop()
+    snapshot, before = lake.server.base_backup(), counter()
+    # The platform has noted the first count by the time of the third.
+    lake.until(lambda: send(lake, "queue", "unsaved", 1) or counter() > before + 2)
+    lake.server.destroy()
+    snapshot.rename(lake.server.data)
+    lake.server.start()
+    lake.node.start_again()
+    lake.until(lambda: "was restored" in lake.postgres(f"SELECT cause FROM incomplete_deployments WHERE deployment = '{name}'"))
+
+
 @pytest.mark.long
 def test_a_copy_of_the_files_and_a_new_database_are_noticed_but_a_restart_is_not(lake):
     def restart_and_count():

@@ -1,28 +1,32 @@
 //! Notices that Postgres may have gone back in time, and marks the workers that depend on what it has lost.
 //!
-//! A counter rises in Postgres and is then copied to the bucket: at each start, and at intervals while jobs or messages
-//! arrive. A database whose counter is behind the copy was restored. No sender waits for the bucket, so the counter
-//! misses a loss of less than one interval. Two signs do not depend on the time: a loaded dump has other OIDs, and a
-//! promoted server has another timeline. A disk snapshot has neither. The registry recognises a new database.
+//! A counter in Postgres rises at each start, and whenever jobs or messages arrive. This process remembers its value,
+//! and copies it to the bucket at intervals. A database whose counter is behind either was restored. No sender waits
+//! for the counter, so it misses a loss that no count has followed. Two signs do not depend on the time: a loaded dump
+//! has other OIDs, and a promoted server has another timeline. A disk snapshot has neither. The registry recognises a
+//! new database.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use deadpool_postgres::GenericClient;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::shared::document::{Document, Format};
 use crate::shared::error::Result;
 use crate::shared::postgres::notify;
 use crate::workers::{Workers, jobs, queues, state};
 
-/// Each count costs a PUT.
-const COUNT_INTERVAL: Duration = Duration::from_secs(10);
+/// Each count costs a commit.
+const COUNT_INTERVAL: Duration = Duration::from_millis(250);
+/// Each copy costs a PUT.
+const COPY_INTERVAL: Duration = Duration::from_secs(10);
 const REVISIONS_PAUSE: Duration = Duration::from_millis(200);
 
-/// `$1` is the bucket's counter. Returns a row if the database was restored.
+/// `$1` is the highest counter that is known. Returns a row if the database was restored.
 const DETECT: &str = "
     WITH restored AS (
         UPDATE continuity SET counter = greatest(counter, $1), table_oid = tableoid::bigint,
@@ -33,11 +37,18 @@ const DETECT: &str = "
         SELECT count(note_lost_period(name, counted_at)) FROM (SELECT DISTINCT name FROM revisions) AS known
     ) FROM restored";
 const COUNT: &str = "UPDATE continuity SET counter = counter + 1, counted_at = now()
-    WHERE EXISTS (SELECT FROM deployments) OR EXISTS (SELECT FROM queues) RETURNING counter";
+    WHERE EXISTS (SELECT FROM deployments) OR EXISTS (SELECT FROM queues)
+    RETURNING (SELECT database_id FROM registry), counter";
 
-/// The database's epoch in which this process last compared the counters.
+/// What this process knows of the counter.
 #[derive(Default)]
-pub(super) struct Compared(watch::Sender<Option<u64>>);
+pub(super) struct Continuity {
+    /// The database's epoch in which it last compared the counters.
+    compared_in: watch::Sender<Option<u64>>,
+    /// Its highest count in each database, by the database's ID.
+    counts: watch::Sender<BTreeMap<String, i64>>,
+    needs_copy: Notify,
+}
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Stored {
@@ -55,6 +66,7 @@ pub(super) async fn run(workers: Arc<Workers>) {
         workers.repeat(what, "restores", || compare_after_connect(&workers)),
         workers.repeat(what, jobs::TOPIC, || count(&workers)),
         workers.repeat(what, queues::TRIGGERS_TOPIC, || count(&workers)),
+        workers.repeat(what, "restores", || copy_next_count(&workers)),
     );
 }
 
@@ -66,7 +78,7 @@ pub(super) async fn mark_lost(transaction: &impl GenericClient, name: &str) -> R
 
 /// Looks for a restore, unless this process has done so since it last connected.
 pub(super) async fn ensure_compared(workers: &Workers) -> Result<()> {
-    let is_compared = *workers.compared.0.borrow() == Some(workers.database.epoch());
+    let is_compared = *workers.continuity.compared_in.borrow() == Some(workers.database.epoch());
     if !is_compared {
         compare(workers).await?;
     }
@@ -87,7 +99,7 @@ async fn count(workers: &Workers) -> Result<Option<Duration>> {
     if !workers.journal.freshness.is_confirmed(epoch) {
         return Ok(Some(REVISIONS_PAUSE));
     }
-    let document = compare(workers).await?;
+    ensure_compared(workers).await?;
     let client = workers.database.client().await?;
     // Counting in a database that has not been compared could hide its restore.
     if workers.database.epoch() != epoch {
@@ -95,25 +107,46 @@ async fn count(workers: &Workers) -> Result<Option<Duration>> {
     }
     let Some(row) = client.query_opt(COUNT, &[]).await? else { return Ok(None) };
     drop(client);
-    let counter: i64 = row.get(0);
-    let raise =
-        |old: Option<Stored>| Ok(Stored { counter: old.map_or(0, |it| it.counter).max(counter) });
-    let copied = document.update(raise).await;
+    workers.continuity.counts.send_modify(|counts| {
+        let highest = counts.entry(row.get(0)).or_default();
+        *highest = row.get::<_, i64>(1).max(*highest);
+    });
+    workers.continuity.needs_copy.notify_one();
     tokio::time::sleep(COUNT_INTERVAL).await;
-    copied.map(|_| None)
+    Ok(None)
 }
 
-/// Records a restore if there was one, and returns the bucket's copy of the counter.
-async fn compare(workers: &Workers) -> Result<Document<'_, Stored>> {
+async fn copy_next_count(workers: &Workers) -> Result<Option<Duration>> {
+    let needs_copy = &workers.continuity.needs_copy;
+    needs_copy.notified().await;
+    // The count that follows the confirmation asks again.
+    if workers.journal.freshness.is_confirmed(workers.database.epoch()) {
+        let copied = copy(workers).await.inspect_err(|_| needs_copy.notify_one());
+        tokio::time::sleep(COPY_INTERVAL).await;
+        copied?;
+    }
+    Ok(Some(Duration::ZERO))
+}
+
+async fn copy(workers: &Workers) -> Result<()> {
+    let (document, counter) = compare(workers).await?;
+    let raise =
+        |old: Option<Stored>| Ok(Stored { counter: old.map_or(0, |it| it.counter).max(counter) });
+    document.update(raise).await.map(drop)
+}
+
+/// Records a restore if there was one. Returns the bucket's copy of the counter, and the highest value that is known.
+async fn compare(workers: &Workers) -> Result<(Document<'_, Stored>, i64)> {
     let (epoch, platform) = (workers.database.epoch(), &workers.platform);
     let select = "SELECT database_id FROM registry";
     let id: String = workers.database.client().await?.query_one(select, &[]).await?.get(0);
     let path = platform.storage.path("_nilas/continuity").join(format!("{id}.json"));
     let document = platform.documents.at::<Stored>(path);
-    // The copy is read first, so another process's count in between cannot put it ahead.
+    // These are read first, so a count in between cannot put them ahead.
     let copied = document.read().await?.map_or(0, |it| it.counter);
+    let highest = workers.continuity.counts.borrow().get(&id).map_or(copied, |it| copied.max(*it));
     let client = workers.database.client().await?;
-    if let Some(row) = client.query_opt(DETECT, &[&copied]).await? {
+    if let Some(row) = client.query_opt(DETECT, &[&highest]).await? {
         let since: Timestamp = row.get(0);
         tracing::warn!(
             "Postgres was restored or has failed over, so the messages, events, backfills and state \
@@ -121,6 +154,6 @@ async fn compare(workers: &Workers) -> Result<Document<'_, Stored>> {
         );
         notify(&client, jobs::TOPIC).await?;
     }
-    workers.compared.0.send_replace(Some(epoch));
-    Ok(document)
+    workers.continuity.compared_in.send_replace(Some(epoch));
+    Ok((document, highest))
 }
