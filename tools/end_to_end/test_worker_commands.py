@@ -207,6 +207,7 @@ def test_altered_code_is_not_run_and_a_deploy_repairs_it(workers, tmp_path):
         (output("shop.new") + '[output.second]\ntable = "shop.second"\ncolumns = ["n intgr"]', 8, "intgr"),
         (output("shop.new") + ON_COMMIT + 'subject = "lake.shop.new"', 6, "refused -> table shop.new -> refused"),
         ('grants.write = ["lake.shop.orders"]\n' + ON_COMMIT, 4, "closes a cycle"),
+        ('trigger = [{queue = "a"}]\n' + output("shop.new") + 'mode = "replace_interval"\ninterval_column = "n"', 7, "no interval to replace"),
         ("cpu =\u00a02", 3, "spaces and quotes"),
         ("#" * 70_000, 1, "longer than"),
     ],

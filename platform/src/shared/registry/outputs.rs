@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use super::prepare::{Prepared, exists, located};
+use crate::shared::cloud_event::COMMIT_TYPE;
 use crate::shared::error::Result;
-use crate::shared::record::{Lines, Output, OutputMode, Record};
+use crate::shared::record::{Lines, Output, OutputMode, Record, Trigger};
 use crate::shared::tables::{CREATED_BY, History, TableName, Tables, fits_type, split_column};
 
 /// The type of each column, by its name in lower case.
@@ -14,8 +15,14 @@ type Columns = BTreeMap<String, String>;
 /// Also normalises the tables' names.
 pub(super) async fn check(tables: &Tables, record: &mut Record, lines: &Lines) -> Result<()> {
     let mut earlier: BTreeMap<TableName, Output> = BTreeMap::new();
+    let lacks_interval = record.triggers.iter().any(has_no_interval);
     for (name, output) in &mut record.outputs {
         let path = format!("output.{name}");
+        if lacks_interval && output.mode == OutputMode::ReplaceInterval {
+            let message = "runs for a queue, a webhook or a commit have no interval to replace; \
+                           use a cron trigger, or the mode merge";
+            return Err(lines.error(&format!("{path}.mode"), message).into());
+        }
         output.table = tables.normalise(output.table.clone());
         if let Some(other) = earlier.insert(output.table.clone(), output.clone())
             && ([other.mode, output.mode] != [OutputMode::Append; 2]
@@ -29,6 +36,15 @@ pub(super) async fn check(tables: &Tables, record: &mut Record, lines: &Lines) -
             .map_err(|(key, cause)| lines.error(&format!("{path}.{key}"), cause))?;
     }
     Ok(())
+}
+
+/// Any other event may have an interval in its data.
+fn has_no_interval(trigger: &Trigger) -> bool {
+    match trigger {
+        Trigger::Queue { .. } | Trigger::Webhook { .. } => true,
+        Trigger::Event { event_type, .. } => event_type == COMMIT_TYPE,
+        Trigger::Cron(_) => false,
+    }
 }
 
 async fn describe(tables: &Tables, table: &TableName) -> Result<Columns> {

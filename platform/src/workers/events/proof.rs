@@ -59,11 +59,9 @@ pub(super) fn verify(
             Err("the time in Stripe-Signature is more than five minutes from the platform's; \
                         send the event again, and check the platform's clock")
         }
-        None => Err(
-            "send the webhook's secret as `Authorization: Bearer SECRET` or X-Gitlab-Token, or \
-                     sign the body with it in X-Hub-Signature-256, Stripe-Signature or \
-                     X-Shopify-Hmac-Sha256",
-        ),
+        None => Err("the secret or signature is missing or wrong; send the webhook's secret as \
+             `Authorization: Bearer SECRET` or X-Gitlab-Token, or sign the body with it in \
+             X-Hub-Signature-256, Stripe-Signature or X-Shopify-Hmac-Sha256"),
     }
 }
 
