@@ -2,6 +2,8 @@
 
 -- For a commit or a batch, when it would have started if nothing had held it up. Its job can be much younger.
 ALTER TABLE jobs ADD expected_at timestamptz;
+-- When its last pause ended, or it was deployed after an absence.
+ALTER TABLE deployments ADD resumed_at timestamptz NOT NULL DEFAULT now();
 CREATE INDEX jobs_started_intervals ON jobs (deployment, interval_end, id DESC)
     WHERE interval_end IS NOT NULL AND state IN ('running', 'succeeded');
 
@@ -22,6 +24,7 @@ BEGIN
     -- A reader's tick can be set to follow a slow interval, but not to avoid slow events.
     IF NEW.trigger = 'manual' OR NEW.generation = 1 AND NOT NEW.is_part AND NOT NEW.is_backfill
         AND (CASE NEW.trigger WHEN 'cron' THEN NEW.finished_at ELSE NEW.started_at END) < due + ordinary_delay
+        AND NOT EXISTS (SELECT FROM deployments WHERE name = NEW.deployment AND resumed_at > due)
     THEN
         RETURN NULL;
     END IF;
@@ -29,7 +32,7 @@ BEGIN
         CASE WHEN NEW.is_backfill THEN NEW.interval_start ELSE due - interval '1 microsecond' END,
         CASE WHEN NEW.is_backfill THEN due ELSE NEW.finished_at END,
         NEW.finished_at
-    WHERE EXISTS (SELECT FROM schedules WHERE deployment <> NEW.deployment AND state <> 'removed')
+    WHERE EXISTS (SELECT FROM schedules WHERE deployment <> NEW.deployment)
         -- The readers of a redo have their steps already.
         AND NOT EXISTS (
             SELECT FROM redo_steps WHERE deployment = NEW.deployment AND queued_at IS NOT NULL

@@ -79,6 +79,72 @@ def test_a_batch_is_late_from_the_end_of_its_wait(lake, wait, is_late):
     assert ("a late run" in incomplete(lake, reader)) == is_late
 
 
+def test_a_short_pause_across_a_tick_makes_a_run_late(lake):
+    worker = runs.deploy(lake, shell(ONE_ROW), 'trigger = [{queue = "held"}]\n' + output("shop.held"))
+    lake.change(worker, "pause")
+    send(lake, "queue", "held", 1)
+    reader = deploy_ticked_reader(lake, "shop.held")
+    lake.change(worker, "resume")
+    lake.until(lambda: f"a late run of {worker}; run" in incomplete(lake, reader))
+
+
+@pytest.mark.parametrize(
+    ("absent", "change"),
+    [
+        ("subscriber", "redo"),
+        ("subscriber", "redo in progress"),
+        ("reader", "backfill"),
+        *(pytest.param(*it, marks=pytest.mark.long) for it in [("reader", "redo"), ("reader", "redo in progress"), ("subscriber", "backfill")]),
+    ],
+)
+def test_a_change_reaches_a_worker_that_was_undeployed_and_those_after_it(lake, absent, change):
+    prefix = f"{absent}_{change.replace(' ', '_')}"
+    source, copy, report = (f"shop.{prefix}_{it}" for it in ("source", "copy", "report"))
+    stages = {
+        "subscriber": (python("ctx.outputs['rows'].append(ctx.changes())"), on_commit(source) + output(copy) + MERGE),
+        "reader": (
+            python(f"ctx.outputs['rows'].append(ctx.client.sql('SELECT * FROM {copy}'))"),
+            DAILY + f'follow_redo = true\ngrants.read = ["{copy}"]\n' + output(report) + MERGE,
+        ),
+    }
+
+    def deploy_source(value):
+        mode = "" if change == "backfill" else MERGE
+        lake.deploy_script(prefix, rf'printf "id,name\n1,{value}" >"$NILAS_OUTPUT/rows.csv"', DAILY + output(source) + mode)
+
+    deploy_source("old")
+    names = {stage: runs.deploy(lake, *settings) for stage, settings in stages.items()}
+    run_days(lake, prefix, 2, 2)
+    lake.settle(names["subscriber"], source)
+    run_days(lake, names["reader"], 2, 3)
+    last = deploy_reader(lake, report, DAILY)
+    run_days(lake, last, 2, 3)
+    deploy_source("new")
+    lake.change(names[absent], "pause" if change == "redo in progress" else "undeploy")
+    backfill(lake, prefix, *[3 if change == "backfill" else 2] * 2, redo=change != "backfill")
+    assert states(lake, prefix, 2) == ["succeeded"] * 2
+    if change == "redo in progress":
+        lake.change(names[absent], "undeploy")
+    lake.until(lambda: lake.postgres("SELECT count(*) FROM late_runs") == "0")
+    if change == "redo in progress":
+        # The later stages have gone on without the absent worker.
+        lake.until(lambda: "; run `" in incomplete(lake, last))
+        lake.change(last, "skip")
+    assert not incomplete(lake, last) and lake.sql(f"SELECT name FROM {report}") == [["old"]]
+    lake.call("POST", f"/v1/deployments/{names[absent]}/rollback", {"revision": 1})
+    lake.until(lambda: f"of {prefix}; run `nilas backfill {last}" in incomplete(lake, last))
+    assert lake.sql(f"SELECT name FROM {report}") == [["new"]] and not incomplete(lake, names["reader"])
+
+
+def test_the_command_for_a_reader_begins_with_its_first_interval(lake):
+    source = runs.deploy(lake, shell(ONE_ROW), DAILY + output("shop.early") + MERGE)
+    reader = deploy_reader(lake, "shop.early", DAILY)
+    run_days(lake, source, 2, 3)
+    run_days(lake, reader, 3, 3)
+    [command] = backfill(lake, source, 2, 3, redo=True)["next_commands"]
+    assert f"nilas backfill {reader} --from 2025-03-03T00:00:00Z --to 2025-03-04T00:00:00Z" in command
+
+
 def deploy_ticked_reader(lake, table):
     reader = deploy_reader(lake, table, 'trigger = [{cron = "* * * * * *"}]\n')
     lake.until(lambda: any(run["state"] == "succeeded" for run in lake.runs(reader)))

@@ -120,6 +120,7 @@ def test_redone_intervals_replace_their_rows_and_the_contracts_worker_follows(wo
     workers.deploy(record + "new_columns = true", {"worker.py": code})
     workers.deploy_script("report", settings=DAILY + 'grants.read = ["reports.orders"]')
     wait_for([[-30], [-29]])
+    backfill(workers, "report")
     deploy("")
     command = "nilas backfill report --from 2025-03-28T23:00:00Z --to 2025-03-30T22:00:00Z --redo"
     assert backfill(workers, "daily", "--redo").strip().endswith(command)

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::routing::{get, post};
 
-pub(super) use self::backfill::{followers, late_runs};
+pub(super) use self::backfill::{followers, late_runs, missed};
 use crate::workers::Workers;
 
 /// Notified when a schedule may have become due.

@@ -3,6 +3,7 @@
 
 pub(crate) mod followers;
 pub(crate) mod late_runs;
+pub(crate) mod missed;
 mod readers;
 mod redo;
 

@@ -10,7 +10,7 @@ use deadpool_postgres::Transaction;
 use jiff::Timestamp;
 use tokio_postgres::Row;
 
-use super::{Backfill, readers};
+use super::{Backfill, missed, readers};
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::postgres::{notify, pause};
 use crate::shared::record::{OutputMode, Record};
@@ -18,7 +18,7 @@ use crate::shared::schedule::Interval;
 use crate::workers::schedule::store;
 use crate::workers::{Workers, jobs, subscribers};
 
-/// Notified when steps are added or given up.
+/// Notified when steps are added or given up, and when a worker is deployed.
 pub(crate) const TOPIC: &str = "redo";
 
 const MARK_READY: &str = "UPDATE redo_steps AS own SET ready_at = clock_timestamp() WHERE ready_at IS NULL
@@ -64,9 +64,9 @@ pub(super) async fn mark_queued(
 
 /// A step that fails does not hold up the others.
 async fn advance_all(workers: &Workers) -> Result<Option<Duration>> {
+    let mut outcome = missed::plan_returned(workers).await;
     workers.database.client().await?.execute(MARK_READY, &[]).await?;
     let steps = workers.database.client().await?.query(READY, &[]).await?;
-    let mut outcome = Ok(());
     for step in steps {
         match advance(workers, &step).await {
             Ok(true) => {
@@ -89,7 +89,10 @@ async fn advance(workers: &Workers, step: &Row) -> Result<bool> {
         return Ok(true);
     }
     let (id, name): (i64, &str) = (step.get("id"), step.get("deployment"));
-    let Some(record) = subscribers::store::record(workers, name).await? else { return Ok(true) };
+    let Some(record) = subscribers::store::record(workers, name).await? else {
+        missed::keep_steps(&workers.database.client().await?, name).await?;
+        return Ok(true);
+    };
     if !subscribers::has_reached(workers, &record, step.get("ready_at")).await? {
         return Ok(false);
     }

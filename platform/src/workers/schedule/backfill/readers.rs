@@ -4,10 +4,11 @@
 use deadpool_postgres::Transaction;
 use jiff::Timestamp;
 
+use super::missed;
 use crate::shared::error::Result;
 use crate::shared::id::random_id;
-use crate::shared::record::{OutputMode, Record};
-use crate::shared::registry;
+use crate::shared::record::{Kind, OutputMode, Record};
+use crate::shared::registry::{self, Revision, State};
 use crate::shared::schedule::Interval;
 use crate::workers::schedule::{order, store};
 
@@ -18,18 +19,32 @@ const ADD_STEP: &str = "
     SELECT $1, $2, $3, $4, least($5, min(interval_start)), greatest($6, max(interval_end)), $7,
         CASE WHEN $2::text = $3 AND $5 IS NOT NULL THEN now() END
     FROM earlier";
+/// Of the worker `$1`. `first_start` is where the intervals begin that it has had from `$2` on, if that is known.
+const SCHEDULE: &str = "
+    SELECT *, now(), CASE WHEN (forgotten_until > $2) IS NOT TRUE THEN least(interval_start, (
+        SELECT min(interval_start) FROM jobs WHERE deployment = $1 AND interval_end > $2
+    )) END AS first_start FROM schedules WHERE deployment = $1 AND state <> 'removed'";
 
-/// Why past rows of a worker have changed.
+/// Why past rows have changed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reason {
-    /// Its intervals have been queued again.
+pub(super) enum Reason<'a> {
+    /// The intervals of the pipeline's first worker have been queued again.
     Redo,
     LateRun,
+    /// Either has happened to `origin` while the first worker was undeployed.
+    Missed {
+        origin: &'a str,
+        text: &'a str,
+    },
 }
 
-/// A worker, and then those that read what it writes, directly or through others. Outside a cycle, each follows its
-/// writers. It is empty if the worker is not deployed.
-pub(super) struct Pipeline(Vec<Record>);
+/// A worker, and those that read what it writes, directly or through others.
+pub(super) struct Pipeline {
+    /// The worker comes first. Outside a cycle, each follows its writers.
+    deployed: Vec<Record>,
+    /// Those that are undeployed, or are reached only through such a worker.
+    interrupted: Vec<Record>,
+}
 
 /// The scheduled workers downstream, each after its writers.
 #[derive(Default)]
@@ -41,85 +56,127 @@ pub(super) struct Readers {
 }
 
 /// A worker that a redo reaches, and the time for which its rows may change.
-struct Step {
-    record: Record,
-    writers: Vec<String>,
+struct Step<'a> {
+    record: &'a Record,
+    writers: Vec<&'a str>,
     range: Interval,
     is_redone: bool,
 }
 
+/// A scheduled worker's intervals that a change affects.
+struct Affected {
+    all: Interval,
+    /// Without those from before its first.
+    known: Interval,
+}
+
 impl Pipeline {
     pub(super) async fn load(transaction: &Transaction<'_>, name: &str) -> Result<Pipeline> {
-        let records = registry::all_live(transaction).await?.into_iter().map(|it| it.record);
-        let (mut reached, mut others): (Vec<Record>, Vec<Record>) =
-            records.partition(|it| it.name == name);
-        while let Some(index) = others.iter().position(|it| reads_from(it, &reached)) {
-            reached.push(others.remove(index));
+        let (mut reached, mut others, mut away) = (Vec::new(), Vec::new(), Vec::new());
+        for Revision { state, record, .. } in registry::all_latest(transaction).await? {
+            if record.name == name {
+                reached.push(record);
+            } else if state != State::Undeployed {
+                others.push(record);
+            } else if record.kind == Kind::Worker {
+                away.push(record);
+            }
         }
-        let mut sorted = Vec::new();
+        add_readers(&mut reached, &mut others);
+        let count = reached.len();
+        others.append(&mut away);
+        add_readers(&mut reached, &mut others);
+        let (interrupted, mut deployed) = (reached.split_off(count), Vec::new());
         while !reached.is_empty() {
             let is_next = |it: &Record| it.name == name || !reads_from(it, &reached);
-            sorted.push(reached.remove(reached.iter().position(is_next).unwrap_or(0)));
+            deployed.push(reached.remove(reached.iter().position(is_next).unwrap_or(0)));
         }
-        Ok(Pipeline(sorted))
+        Ok(Pipeline { deployed, interrupted })
     }
 
     /// The names of the later workers that write a table.
     pub(super) fn readers(&self) -> Vec<&str> {
-        let writing = self.0.iter().skip(1).filter(|it| it.written_tables().next().is_some());
-        writing.map(|it| it.name.as_str()).collect()
+        let later = self.deployed.iter().skip(1).chain(&self.interrupted);
+        later.filter(|it| it.written_tables().next().is_some()).map(|it| it.name.as_str()).collect()
     }
 
-    /// Stores the steps that follow a change of the first worker's rows. The range grows to whole intervals at each worker.
+    /// Stores the steps that follow a change of rows within the range.
     pub(super) async fn plan(
-        self,
+        &self,
         transaction: &Transaction<'_>,
         range: Interval,
-        reason: Reason,
+        reason: Reason<'_>,
     ) -> Result<Readers> {
-        let mut records = self.0.into_iter();
-        let Some(record) = records.next() else { return Ok(Readers::default()) };
-        let (origin, is_redone) = (record.name.clone(), reason == Reason::Redo);
-        let mut steps = vec![Step { record, writers: Vec::new(), range, is_redone }];
-        let mut readers = Readers::default();
-        for record in records {
-            let mut step = Step { record, writers: Vec::new(), range, is_redone: false };
-            for earlier in &steps {
-                if step.record.reads_from(&earlier.record) {
-                    step.writers.push(earlier.record.name.clone());
-                    step.range = span(step.range, earlier.range);
-                }
+        let Some(first) = self.deployed.first() else { return Ok(Readers::default()) };
+        let (mut steps, readers) = self.steps(transaction, range, reason).await?;
+        let (round, origin, text) = match reason {
+            Reason::Redo => (random_id(), &*first.name, "a redo"),
+            // One round for all, so that the steps of a reader that nobody attends to do not pile up.
+            Reason::LateRun => (format!("late/{}", first.name), &*first.name, "a late run"),
+            Reason::Missed { origin, text } => (random_id(), origin, text),
+        };
+        for record in &self.interrupted {
+            let step = Step::after(&steps, record, range);
+            if !step.writers.is_empty() {
+                missed::add(transaction, &record.name, origin, text, step.range).await?;
             }
-            if let Some(own) = ended_intervals(transaction, &step.record, step.range).await? {
-                if can_follow(&step.record) {
-                    readers.followers.push(step.record.name.clone());
-                } else if own.start < own.end {
-                    readers.commands.push(command(&step.record, own));
-                }
-                step.range = span(step.range, own);
-                // An interval that has not ended yet may still run before the redo is finished.
-                step.is_redone = step.record.written_tables().next().is_some();
-            }
-            steps.push(step);
         }
         while steps.last().is_some_and(|it| !it.is_redone) {
             steps.pop();
         }
-        let (round, reason) = match reason {
-            Reason::Redo => (random_id(), "a redo"),
-            // One round for all, so that the steps of a reader that nobody attends to do not pile up.
-            Reason::LateRun => (format!("late/{origin}"), "a late run"),
-        };
         for Step { record, writers, range, is_redone } in steps {
             let (start, end) = is_redone.then_some((range.start, range.end)).unzip();
             transaction
-                .execute(
-                    ADD_STEP,
-                    &[&round, &origin, &record.name, &writers, &start, &end, &reason],
-                )
+                .execute(ADD_STEP, &[&round, &origin, &record.name, &writers, &start, &end, &text])
                 .await?;
         }
         Ok(readers)
+    }
+
+    /// The range grows to whole intervals at each worker.
+    async fn steps(
+        &self,
+        transaction: &Transaction<'_>,
+        range: Interval,
+        reason: Reason<'_>,
+    ) -> Result<(Vec<Step<'_>>, Readers)> {
+        let (mut steps, mut readers) = (Vec::new(), Readers::default());
+        for record in &self.deployed {
+            let mut step = Step::after(&steps, record, range);
+            if steps.is_empty() && !matches!(reason, Reason::Missed { .. }) {
+                step.is_redone = reason == Reason::Redo;
+            } else if let Some(own) = ended_intervals(transaction, record, step.range).await? {
+                if can_follow(record) {
+                    readers.followers.push(record.name.clone());
+                } else if own.known.start < own.known.end {
+                    readers.commands.push(command(record, own.known));
+                }
+                step.range = span(step.range, own.all);
+                // An interval that has not ended yet may still run before the redo is finished.
+                step.is_redone = record.written_tables().next().is_some();
+            }
+            steps.push(step);
+        }
+        Ok((steps, readers))
+    }
+}
+
+impl<'a> Step<'a> {
+    /// Its range covers `range`, and those of its writers among the `earlier` steps.
+    fn after(earlier: &[Step<'a>], record: &'a Record, range: Interval) -> Step<'a> {
+        let mut step = Step { record, writers: Vec::new(), range, is_redone: false };
+        for writer in earlier.iter().filter(|it| record.reads_from(it.record)) {
+            step.writers.push(&writer.record.name);
+            step.range = span(step.range, writer.range);
+        }
+        step
+    }
+}
+
+/// Moves those of `others` to `reached` that read from it, directly or through each other.
+fn add_readers(reached: &mut Vec<Record>, others: &mut Vec<Record>) {
+    while let Some(index) = others.iter().position(|it| reads_from(it, reached)) {
+        reached.push(others.remove(index));
     }
 }
 
@@ -162,15 +219,16 @@ async fn ended_intervals(
     transaction: &Transaction<'_>,
     reader: &Record,
     range: Interval,
-) -> Result<Option<Interval>> {
-    let select = "SELECT *, now() FROM schedules WHERE deployment = $1 AND state <> 'removed'";
-    let Some(row) = transaction.query_opt(select, &[&reader.name]).await? else { return Ok(None) };
+) -> Result<Option<Affected>> {
+    let row = transaction.query_opt(SCHEDULE, &[&reader.name, &range.start]).await?;
+    let Some(row) = row else { return Ok(None) };
     let (schedule, now) = (store::schedule(&row)?, row.get::<_, Timestamp>("now"));
     let start = schedule.last_ended(range.start).end;
     let covering = schedule.first_from(range.end).start;
     let latest = schedule.last_ended(now).end;
     let end = if reader.overwrites_rows() { latest } else { covering.min(latest) };
-    Ok(Some(Interval { start, end }))
+    let first = row.get::<_, Option<Timestamp>>("first_start").map_or(start, |it| it.max(start));
+    Ok(Some(Affected { all: Interval { start, end }, known: Interval { start: first, end } }))
 }
 
 fn reads_from(reader: &Record, writers: &[Record]) -> bool {
