@@ -60,7 +60,10 @@ pub struct FaultyOrigin {
 impl FaultyOrigin {
     /// One that behaves well, on a port of its own.
     pub fn start() -> FaultyOrigin {
-        FaultyOrigin::start_at("127.0.0.1:0".parse().expect("an address"))
+        // With an address of its own, no other test's server can take its port while it is down.
+        static STARTED: AtomicU64 = AtomicU64::new(0);
+        let [.., high, low] = STARTED.fetch_add(1, Ordering::Relaxed).to_be_bytes();
+        FaultyOrigin::start_at(SocketAddr::from(([127, 77, high, low], 0)))
     }
 
     fn start_at(address: SocketAddr) -> FaultyOrigin {
