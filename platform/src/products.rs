@@ -92,9 +92,16 @@ pub(crate) async fn run(
     let served = products.clone();
     let services = services::run(Arc::clone(context), move || serve_term(served.clone()));
     let services = tokio::spawn(logs::store_during(Arc::clone(context), services));
+    let run_to_end = async {
+        try_join3(work, services, serving.map(Ok)).await?;
+        if !owner::is_displaced(context) {
+            workers::record_stop(&products.workers).await;
+        }
+        Ok(())
+    };
     let connected = async {
         tokio::select! {
-            ended = try_join3(work, services, serving.map(Ok)) => ended.map(drop),
+            ended = run_to_end => ended,
             never = connect_while_owner(context) => match never {},
         }
     };

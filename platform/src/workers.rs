@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 
 pub use self::activate::ACTIVATE;
 pub(crate) use self::jobs::metrics::write as write_metrics;
+pub(crate) use self::restores::record_stop;
 use crate::shared::Context;
 use crate::shared::holds::DailyPass;
 

@@ -262,6 +262,28 @@ def test_a_disk_snapshot_is_shown_although_the_bucket_has_missed_the_lost_messag
     lake.until(lambda: "was restored" in lake.postgres(f"SELECT cause FROM incomplete_deployments WHERE deployment = '{name}'"))
 
 
+@pytest.mark.parametrize("stops_first", ["platform", "postgres"])
+def test_a_disk_snapshot_from_just_before_a_stop_is_shown(lake, stops_first):
+    def counter():
+        return int(lake.postgres("SELECT counter FROM continuity"))
+
+    name = runs.deploy(lake, shell(""), f'trigger = [{{queue = "{stops_first}"}}]')
+    # The next copy of the counter is not due for several seconds after this run.
+    lake.finished(lake.start_run(name))
+    lake.change(name, "pause")
+    snapshot, before = lake.server.base_backup(), counter()
+    send(lake, "queue", stops_first, 1)
+    if stops_first == "postgres":
+        lake.until(lambda: send(lake, "queue", stops_first, 1) or counter() > before + 2)
+        lake.server.kill()
+    lake.platform.stop()
+    lake.server.destroy()
+    snapshot.rename(lake.server.data)
+    lake.server.start()
+    lake.restart()
+    lake.until(lambda: "Postgres was restored" in incomplete(lake, name))
+
+
 @pytest.mark.long
 def test_a_copy_of_the_files_and_a_new_database_are_noticed_but_a_restart_is_not(lake):
     def restart_and_count():

@@ -1,7 +1,7 @@
 //! Notices that Postgres may have gone back in time, and marks the workers that depend on what it has lost.
 //!
 //! A counter in Postgres rises at each start, and whenever jobs or messages arrive. This process remembers its value,
-//! and copies it to the bucket at intervals. A database whose counter is behind either was restored. No sender waits
+//! and copies it to the bucket at intervals and at its stop. A database whose counter is behind either was restored. No sender waits
 //! for the counter, so it misses a loss that no count has followed. Two signs do not depend on the time: a loaded dump
 //! has other OIDs, and a promoted server has another timeline. A disk snapshot has neither. The registry recognises a
 //! new database.
@@ -14,6 +14,7 @@ use deadpool_postgres::GenericClient;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
 
 use crate::shared::document::{Document, Format};
 use crate::shared::error::Result;
@@ -24,6 +25,8 @@ use crate::workers::{Workers, jobs, queues, state};
 const COUNT_INTERVAL: Duration = Duration::from_millis(250);
 /// Each copy costs a PUT.
 const COPY_INTERVAL: Duration = Duration::from_secs(10);
+/// For each of the last count and its copy.
+const STOP_TIME_MAX: Duration = Duration::from_secs(2);
 const REVISIONS_PAUSE: Duration = Duration::from_millis(200);
 
 /// `$1` is the highest counter that is known. Returns a row if the database was restored.
@@ -66,8 +69,24 @@ pub(super) async fn run(workers: Arc<Workers>) {
         workers.repeat(what, "restores", || compare_after_connect(&workers)),
         workers.repeat(what, jobs::TOPIC, || count(&workers)),
         workers.repeat(what, queues::TRIGGERS_TOPIC, || count(&workers)),
-        workers.repeat(what, "restores", || copy_next_count(&workers)),
+        workers.shutdown.run_until_cancelled(keep_copying(&workers)),
     );
+}
+
+/// Counts what has arrived since the last count, and copies the counter, even if Postgres has ended first.
+pub(crate) async fn record_stop(workers: &Workers) {
+    if workers.continuity.counts.borrow().is_empty() {
+        return;
+    }
+    if let Ok(Err(error)) = timeout(STOP_TIME_MAX, try_count(workers)).await {
+        tracing::debug!("cannot raise the counter that shows a restore: {error}");
+    }
+    if !matches!(timeout(STOP_TIME_MAX, copy(workers)).await, Ok(Ok(()))) {
+        tracing::warn!(
+            "the bucket cannot be written, so a disk snapshot of Postgres from shortly before this \
+             stop would not be recognised as a restore"
+        );
+    }
 }
 
 /// Marks a worker that has returned in a new database.
@@ -94,6 +113,15 @@ async fn compare_after_connect(workers: &Workers) -> Result<Option<Duration>> {
 }
 
 async fn count(workers: &Workers) -> Result<Option<Duration>> {
+    let retry = try_count(workers).await?;
+    if retry.is_none() {
+        sleep(COUNT_INTERVAL).await;
+    }
+    Ok(retry)
+}
+
+/// Returns when to try again, if the database cannot count yet.
+async fn try_count(workers: &Workers) -> Result<Option<Duration>> {
     let epoch = workers.database.epoch();
     // Workers that were deployed after the backup need their mark too.
     if !workers.journal.freshness.is_confirmed(epoch) {
@@ -112,38 +140,47 @@ async fn count(workers: &Workers) -> Result<Option<Duration>> {
         *highest = row.get::<_, i64>(1).max(*highest);
     });
     workers.continuity.needs_copy.notify_one();
-    tokio::time::sleep(COUNT_INTERVAL).await;
     Ok(None)
 }
 
-async fn copy_next_count(workers: &Workers) -> Result<Option<Duration>> {
+async fn keep_copying(workers: &Workers) {
     let needs_copy = &workers.continuity.needs_copy;
-    needs_copy.notified().await;
-    // The count that follows the confirmation asks again.
-    if workers.journal.freshness.is_confirmed(workers.database.epoch()) {
-        let copied = copy(workers).await.inspect_err(|_| needs_copy.notify_one());
-        tokio::time::sleep(COPY_INTERVAL).await;
-        copied?;
+    loop {
+        needs_copy.notified().await;
+        if let Err(error) = copy(workers).await {
+            tracing::warn!("cannot copy the counter that shows a restore of Postgres: {error}");
+            needs_copy.notify_one();
+        } else if workers.journal.freshness.is_confirmed(workers.database.epoch()) {
+            // This notices a dump that is loaded without a reconnect. If it fails, the next count brings another.
+            let _ = compare(workers).await;
+        }
+        sleep(COPY_INTERVAL).await;
     }
-    Ok(Some(Duration::ZERO))
 }
 
+/// It does not need Postgres.
 async fn copy(workers: &Workers) -> Result<()> {
-    let (document, counter) = compare(workers).await?;
-    let raise =
-        |old: Option<Stored>| Ok(Stored { counter: old.map_or(0, |it| it.counter).max(counter) });
-    document.update(raise).await.map(drop)
+    let counts = workers.continuity.counts.borrow().clone();
+    for (id, count) in counts {
+        let raise =
+            |old: Option<Stored>| Ok(Stored { counter: old.map_or(0, |it| it.counter).max(count) });
+        document(workers, &id).update(raise).await?;
+    }
+    Ok(())
 }
 
-/// Records a restore if there was one. Returns the bucket's copy of the counter, and the highest value that is known.
-async fn compare(workers: &Workers) -> Result<(Document<'_, Stored>, i64)> {
-    let (epoch, platform) = (workers.database.epoch(), &workers.platform);
+fn document<'a>(workers: &'a Workers, database_id: &str) -> Document<'a, Stored> {
+    let folder = workers.platform.storage.path("_nilas/continuity");
+    workers.platform.documents.at(folder.join(format!("{database_id}.json")))
+}
+
+/// Records a restore if there was one.
+async fn compare(workers: &Workers) -> Result<()> {
+    let epoch = workers.database.epoch();
     let select = "SELECT database_id FROM registry";
     let id: String = workers.database.client().await?.query_one(select, &[]).await?.get(0);
-    let path = platform.storage.path("_nilas/continuity").join(format!("{id}.json"));
-    let document = platform.documents.at::<Stored>(path);
     // These are read first, so a count in between cannot put them ahead.
-    let copied = document.read().await?.map_or(0, |it| it.counter);
+    let copied = document(workers, &id).read().await?.map_or(0, |it| it.counter);
     let highest = workers.continuity.counts.borrow().get(&id).map_or(copied, |it| copied.max(*it));
     let client = workers.database.client().await?;
     if let Some(row) = client.query_opt(DETECT, &[&highest]).await? {
@@ -155,5 +192,5 @@ async fn compare(workers: &Workers) -> Result<(Document<'_, Stored>, i64)> {
         notify(&client, jobs::TOPIC).await?;
     }
     workers.continuity.compared_in.send_replace(Some(epoch));
-    Ok((document, highest))
+    Ok(())
 }
