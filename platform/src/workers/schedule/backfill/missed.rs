@@ -1,7 +1,7 @@
 //! Keeps a redo or late run for a worker that is undeployed, and continues it from that worker when it returns.
 //! The workers after it do not wait meanwhile, since it may never return.
 
-use deadpool_postgres::GenericClient;
+use deadpool_postgres::{GenericClient, Transaction};
 
 use super::followers;
 use super::readers::{Pipeline, Reason};
@@ -44,19 +44,23 @@ pub(crate) async fn keep_steps(client: &impl GenericClient, name: &str) -> Resul
     notify(client, followers::TOPIC).await
 }
 
-/// Makes steps of the changes whose workers are deployed again.
+/// Makes steps of the changes whose workers are deployed again. One that fails does not hold up the others.
 pub(super) async fn plan_returned(workers: &Workers) -> Result<()> {
     let mut client = workers.database.client().await?;
-    for returned in client.query(RETURNED, &[]).await? {
-        let (name, transaction): (&str, _) = (returned.get(0), client.transaction().await?);
-        let pipeline = Pipeline::load(&transaction, name).await?;
-        let take = "DELETE FROM missed_changes WHERE deployment = $1 RETURNING *";
-        for row in transaction.query(take, &[&name]).await? {
-            let reason = Reason::Missed { origin: row.get("origin"), text: row.get("reason") };
-            pipeline.plan(&transaction, store::interval(&row), reason).await?;
-        }
-        notify(&transaction, jobs::TOPIC).await?;
-        transaction.commit().await?;
+    let mut outcome = Ok(());
+    for row in client.query(RETURNED, &[]).await? {
+        outcome = outcome.and(plan(client.transaction().await?, row.get(0)).await);
     }
-    Ok(())
+    outcome
+}
+
+async fn plan(transaction: Transaction<'_>, name: &str) -> Result<()> {
+    let pipeline = Pipeline::load(&transaction, name).await?;
+    let take = "DELETE FROM missed_changes WHERE deployment = $1 RETURNING *";
+    for row in transaction.query(take, &[&name]).await? {
+        let reason = Reason::Missed { origin: row.get("origin"), text: row.get("reason") };
+        pipeline.plan(&transaction, store::interval(&row), reason).await?;
+    }
+    notify(&transaction, jobs::TOPIC).await?;
+    Ok(transaction.commit().await?)
 }
