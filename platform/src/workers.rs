@@ -79,4 +79,5 @@ pub fn spawn(workers: &Arc<Workers>, maintenance: Arc<dyn DailyPass>, tasks: &mu
     tasks.spawn(schedule::followers::run(workers.clone()));
     tasks.spawn(schedule::late_runs::run(workers.clone()));
     tasks.spawn(schedule::ticker::run(workers.clone()));
+    tasks.spawn(schedule::writers::run(workers.clone()));
 }

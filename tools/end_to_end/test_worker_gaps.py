@@ -108,10 +108,11 @@ def test_scheduled_readers_follow_a_redo_through_a_subscriber_or_show_that_they_
     report = runs.deploy(lake, program, reading + "follow_redo = true\n" + output("shop.report") + MERGE)
     total = runs.deploy(lake, shell(""), reading + output("shop.total") + MERGE)
     appender = runs.deploy(lake, shell(""), reading + output("shop.appended"))
-    lake.change(copy, "pause")
     for name in ("source", report, total, appender):
         backfill(lake, name, 2, 2)
         assert states(lake, name, 1) == ["succeeded"]
+        lake.settle(copy, "shop.source")
+    lake.change(copy, "pause")
     deploy_source("right")
     assert backfill(lake, "source", 2, 2, redo=True)["followers"] == [report]
     lake.until(lambda: lake.postgres(f"SELECT count(ready_at) FROM redo_steps WHERE deployment = '{copy}'") == "1")

@@ -65,18 +65,41 @@ def test_a_reader_that_ticks_while_a_subscriber_is_stopped_is_marked(lake):
     lake.until(lambda: f"a late run of {subscriber}; run" in incomplete(lake, reader))
 
 
-@pytest.mark.parametrize(("wait", "is_late"), [("1s", True), ("10m", False)])
-def test_a_batch_is_late_from_the_end_of_its_wait(lake, wait, is_late):
-    queue = f"waits_{wait}"
-    worker = runs.deploy(lake, shell(ONE_ROW), f'trigger = [{{queue = "{queue}", wait = "{wait}"}}]\n' + output(f"shop.{queue}"))
-    reader = deploy_ticked_reader(lake, f"shop.{queue}")
+@pytest.mark.parametrize("mode", ["", MERGE], ids=["append", "merge"])
+def test_a_backfill_that_a_subscriber_holds_back_reaches_the_reader_that_ran_meanwhile(lake, mode):
+    source, copy = (f"shop.{it}_{len(mode)}" for it in ("backfilled", "copied"))
+    writer = runs.deploy(lake, shell(ONE_ROW), DAILY + output(source) + mode)
+    subscriber = runs.deploy(lake, python("ctx.outputs['rows'].append(ctx.changes())"), on_commit(source) + output(copy) + MERGE)
+    reader = deploy_reader(lake, copy, DAILY)
+    lake.change(subscriber, "pause")
+    run_days(lake, writer, 2, 2)
+    run_days(lake, reader, 1, 2)
+    lake.change(subscriber, "resume")
+    lake.until(lambda: f"run `nilas backfill {reader} --from 2025-03-02T00:00:00Z --to 2025-03-03T00:00:00Z" in incomplete(lake, reader))
+
+
+def test_a_reset_is_late_from_the_position_of_its_subscriber(lake):
+    lake.sql("CREATE TABLE shop.expired (id bigint)")
+    lake.sql("ALTER TABLE shop.expired SET TBLPROPERTIES ('history.expire.max-snapshot-age-ms' = '1')")
+    subscriber = runs.deploy(lake, shell(ONE_ROW), on_commit("shop.expired") + output("shop.rebuilt"))
+    lake.sql("INSERT INTO shop.expired VALUES (1)")
+    lake.settle(subscriber, "shop.expired")
+    lake.change(subscriber, "undeploy")
+    for statement in ["INSERT INTO shop.expired VALUES (2)"] * 2 + ["VACUUM shop.expired"]:
+        lake.sql(statement)
+    reader = deploy_ticked_reader(lake, "shop.rebuilt")
+    lake.until(lambda: all(run["state"] != "running" for run in lake.runs(reader)))
+    lake.call("POST", f"/v1/deployments/{subscriber}/rollback", {"revision": 1})
+    lake.until(lambda: f"a late run of {subscriber}; run" in incomplete(lake, reader))
+
+
+def test_a_batch_is_late_from_its_first_message(lake):
+    worker = runs.deploy(lake, shell(ONE_ROW), 'trigger = [{queue = "waits", wait = "10m"}]\n' + output("shop.waits"))
     lake.change(worker, "pause")
-    send(lake, "queue", queue, 1)
-    lake.postgres(f"UPDATE queue_messages SET sent_at = now() - interval '10 minutes' WHERE queue = '{queue}'")
+    send(lake, "queue", "waits", 1)
+    reader = deploy_ticked_reader(lake, "shop.waits")
     lake.change(worker, "resume")
-    assert states(lake, worker, 1) == ["succeeded"]
-    lake.until(lambda: lake.postgres("SELECT count(*) FROM late_runs") == "0")
-    assert ("a late run" in incomplete(lake, reader)) == is_late
+    lake.until(lambda: f"a late run of {worker}; run" in incomplete(lake, reader))
 
 
 def test_a_short_pause_across_a_tick_makes_a_run_late(lake):
@@ -150,11 +173,3 @@ def deploy_ticked_reader(lake, table):
     lake.until(lambda: any(run["state"] == "succeeded" for run in lake.runs(reader)))
     lake.change(reader, "pause")
     return reader
-
-
-def test_a_reader_with_the_tick_of_its_writer_gets_a_warning(lake):
-    writer = runs.deploy(lake, shell(""), DAILY.replace("@daily", "@hourly") + output("shop.hours"))
-    racing, later = (deploy_reader(lake, "shop.hours", DAILY.replace("@daily", cron)) for cron in ("@daily", "10 0 * * *"))
-    for name, count in [(writer, 1), (racing, 1), (later, 0)]:
-        warnings = lake.change(name, "resume").get("warnings", [])
-        assert [it.partition(",")[0] for it in warnings] == [f"{racing} starts at the same time as {writer}"] * count

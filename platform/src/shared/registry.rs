@@ -36,7 +36,7 @@ pub use outputs::extend_table;
 pub use placement::check_placement;
 pub use prepare::{Prepared, Upload};
 pub use retention::remove_unused_code;
-pub use revision::{Deployed, Revision, State, all_latest, all_live, is_container, live};
+pub use revision::{Deployed, Revision, State, all_latest, is_container, live};
 
 use crate::shared::caller::Admin;
 use crate::shared::error::{ApiError, ErrorKind, Result};

@@ -1,10 +1,12 @@
-//! Gives each interval of a cron schedule its job. `store` keeps the next interval, `ticker` advances it, and
-//! `backfill` runs past ones. The arithmetic is in `shared::schedule`.
+//! Gives each interval of a cron schedule its job. `store` keeps the next interval, `ticker` advances it, `writers`
+//! delays a job until its input is there, and `backfill` runs past intervals. The arithmetic is in `shared::schedule`.
 
 mod backfill;
 pub(super) mod order;
 pub(crate) mod store;
 pub(crate) mod ticker;
+mod upstream;
+pub(super) mod writers;
 
 use std::sync::Arc;
 

@@ -33,7 +33,7 @@ pub(crate) async fn put(transaction: &impl GenericClient, deployment: &Deploymen
     let upsert = "INSERT INTO deployments VALUES ($1, $2, $3, $4, $5, $6, $7)
         ON CONFLICT (name) DO UPDATE SET
             revision = $2, paused = $3, concurrency = $4, attempts = $5, webhook_secret = $6, record = $7,
-            resumed_at = CASE WHEN deployments.paused THEN now() ELSE deployments.resumed_at END";
+            late_before = CASE WHEN deployments.paused THEN now() ELSE deployments.late_before END";
     transaction
         .execute(upsert, &[name, revision, is_paused, concurrency, attempts, secret, record])
         .await?;

@@ -32,7 +32,9 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long a cancellation waits for the program to end before it responds.
 const CANCEL_WAIT_MAX: Duration = Duration::from_secs(10);
 const STATES: [&str; 5] = ["waiting", "running", "succeeded", "failed", "cancelled"];
-const COLUMNS: &str = "id, deployment, trigger, state, generation, revision, created_at, run_at,
+/// A job that is held for its writers (`schedule::writers`) shows as due.
+const COLUMNS: &str = "id, deployment, trigger, state, generation, revision, created_at,
+    coalesce(nullif(run_at, '9999-01-01Z'), created_at) AS run_at,
     started_at, finished_at, interval_start, interval_end, error";
 
 const SUMMARY: &str = "

@@ -4,6 +4,7 @@
 use deadpool_postgres::GenericClient;
 use jiff::Timestamp;
 
+use super::writers::HELD;
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::harness::Failure;
 use crate::shared::record::{OutputMode, Record};
@@ -54,13 +55,16 @@ pub(super) async fn require_newest(
     )))
 }
 
-/// Makes the waiting intervals run oldest first, whenever their jobs were made. One that has started keeps its turn.
+/// Makes the waiting intervals run oldest first, whenever their jobs were made. One that has started keeps its turn,
+/// and one that waits for its writers comes last.
 pub(super) async fn sort_waiting(client: &impl GenericClient, name: &str) -> Result<()> {
-    let update = "UPDATE jobs SET run_at = now() - place * interval '1 microsecond' FROM (
+    let update = format!(
+        "UPDATE jobs SET run_at = now() - place * interval '1 microsecond' FROM (
             SELECT id, row_number() OVER (ORDER BY interval_end DESC) AS place FROM jobs
-            WHERE deployment = $1 AND state = 'waiting' AND trigger = 'cron' AND precedence = 0
-        ) AS sorted WHERE jobs.id = sorted.id";
-    client.execute(update, &[&name]).await?;
+            WHERE deployment = $1 AND state = 'waiting' AND trigger = 'cron' AND precedence = 0 AND run_at < {HELD}
+        ) AS sorted WHERE jobs.id = sorted.id"
+    );
+    client.execute(&update, &[&name]).await?;
     Ok(())
 }
 

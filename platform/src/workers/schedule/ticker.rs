@@ -7,7 +7,7 @@ use std::time::Duration;
 use deadpool_postgres::Transaction;
 use tokio_postgres::Row;
 
-use super::{TOPIC, store};
+use super::{TOPIC, store, writers};
 use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::postgres;
 use crate::shared::schedule::{Catchup, Interval, Schedule};
@@ -19,7 +19,7 @@ const SCHEDULES_AT_ONCE_MAX: i64 = 50;
 const LOCKED_PAUSE: Duration = Duration::from_millis(50);
 /// It asks for success, not for the absence of anything else: a job that another process has just added is not visible
 /// when Postgres checks the locked row again.
-const CAN_ADVANCE: &str = "state = 'active'
+pub(super) const CAN_ADVANCE: &str = "state = 'active'
     AND (awaited_job IS NULL OR (SELECT state FROM jobs WHERE id = awaited_job) = 'succeeded')";
 
 pub(crate) async fn run(workers: Arc<Workers>) {
@@ -60,6 +60,8 @@ async fn advance(transaction: &Transaction<'_>, row: &Row) -> Result<()> {
         }
         other => other?,
     };
+    let added = Vec::from_iter(jobs.iter().filter(|job| job.is_new).map(|job| job.id));
+    writers::hold(transaction, &added).await?;
     let (since, until) = (store::interval(row).start, due.first().unwrap_or(&next).start);
     if since < until {
         tracing::warn!(

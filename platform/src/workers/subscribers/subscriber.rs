@@ -15,8 +15,6 @@ use crate::shared::record::{Record, Trigger};
 use crate::shared::tables::{Table, TableName};
 use crate::workers::Workers;
 
-/// How far a writer's clock may be ahead of the database's.
-const CLOCK_SKEW_MS_MAX: i64 = 60_000;
 const START: &str = "
     SELECT stream, start, since, has_started, head.event, head.state, head.created_at, now() FROM subscribers LEFT JOIN (
         SELECT event, state, created_at FROM open_commits WHERE deployment = $1 AND stream = $2 ORDER BY precedence, id LIMIT 1
@@ -58,6 +56,11 @@ impl<'a> Subscriber<'a> {
     /// A time before the positions were read, by the database's clock.
     pub fn loaded_at(&self) -> Timestamp {
         self.row.get("now")
+    }
+
+    /// When the trigger was first deployed. For one of an earlier release, that can be unknown; then it is now.
+    pub fn deployed_at(&self) -> Timestamp {
+        self.row.get::<_, Timestamp>("since").min(self.loaded_at())
     }
 
     /// When the stream's first job was made. The feed may have yet to make it.
@@ -168,11 +171,7 @@ pub(crate) async fn has_reached(
         let Some(next) = main.index_after(&subscriber.locate(&main).await?) else {
             return Ok(false);
         };
-        if main
-            .snapshots
-            .get(next)
-            .is_some_and(|it| it.timestamp_ms <= time.as_millisecond() + CLOCK_SKEW_MS_MAX)
-        {
+        if main.snapshots.get(next).is_some_and(|it| it.timestamp_ms <= time.as_millisecond()) {
             return Ok(false);
         }
     }

@@ -20,6 +20,8 @@ use crate::workers::{Workers, jobs, subscribers};
 
 /// Notified when steps are added or given up, and when a worker is deployed.
 pub(crate) const TOPIC: &str = "redo";
+/// How far the clock that stamps a commit may be ahead of Postgres's.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
 const MARK_READY: &str = "UPDATE redo_steps AS own SET ready_at = clock_timestamp() WHERE ready_at IS NULL
     AND NOT EXISTS (SELECT FROM redo_steps WHERE round = own.round AND deployment = ANY (own.writers))";
@@ -93,7 +95,8 @@ async fn advance(workers: &Workers, step: &Row) -> Result<bool> {
         missed::keep_steps(&workers.database.client().await?, name).await?;
         return Ok(true);
     };
-    if !subscribers::has_reached(workers, &record, step.get("ready_at")).await? {
+    let ready_at: Timestamp = step.get("ready_at");
+    if !subscribers::has_reached(workers, &record, ready_at + CLOCK_SKEW_MAX).await? {
         return Ok(false);
     }
     let Some(range) = stale_range(workers, &record, step).await? else { return Ok(true) };

@@ -1,0 +1,125 @@
+"""A scheduled reader gets the rows of the events before its tick, or shows that it has run without them."""
+
+import pytest
+
+from lakehouse import runs
+from lakehouse.pipeline import on_commit, pipelines
+from lakehouse.runs import output, python, shell
+from test_worker_gaps import MERGE, ONE_ROW, SECRET, incomplete, send, states
+
+YEARLY = 'trigger = [{cron = "@yearly", catchup = "parallel"}]\n'
+COPY_CHANGES = python("ctx.outputs['rows'].append(ctx.changes())")
+
+
+@pytest.fixture(scope="module")
+def lake(tmp_path_factory):
+    with pipelines(tmp_path_factory.mktemp("readers")) as lake:
+        lake.secret("HOOK", SECRET)
+        yield lake
+
+
+class Pipeline:
+    """A writer that runs until it is released, a subscriber of its table, and a scheduled reader of the subscriber's."""
+
+    def __init__(self, lake, folder, prefix, trigger):
+        self.lake, self.gate = lake, folder / "gate"
+        first, second, self.report = (f"shop.{prefix}_{it}" for it in ("first", "second", "report"))
+        script = f"until [ -e {self.gate} ]; do sleep 0.05; done; {ONE_ROW}"
+        self.writer = runs.deploy(lake, shell(script), trigger + "\n" + output(first))
+        self.subscriber = runs.deploy(lake, COPY_CHANGES, on_commit(first) + output(second) + MERGE)
+        program = python(f"ctx.outputs['rows'].append(ctx.client.sql('SELECT * FROM {second}'))")
+        self.reader = runs.deploy(lake, program, f'{YEARLY}grants.read = ["{second}"]\n' + output(self.report))
+        self.unrelated = runs.deploy(lake, python("ctx.client.sql('SELECT 1')"), YEARLY)
+
+    def release(self):
+        """A worker that ticks later has run by then, so the reader has had its chance to start too early."""
+        tick(self.lake, self.unrelated)
+        states(self.lake, self.unrelated, 1)
+        self.gate.touch()
+
+    def assert_has_row(self):
+        assert states(self.lake, self.reader, 1) == ["succeeded"]
+        assert self.lake.sql(f"SELECT id FROM {self.report}") == [[1]]
+        self.lake.until(lambda: self.lake.postgres("SELECT count(*) FROM late_runs") == "0")
+        assert not incomplete(self.lake, self.reader)
+
+    def assert_is_marked(self):
+        [run] = self.lake.runs(self.reader)
+        assert run["state"] == "succeeded" and self.lake.sql(f"SELECT id FROM {self.report}") == []
+        self.lake.until(lambda: "a late run of" in incomplete(self.lake, self.reader))
+        # The step starts before the tick, so it covers the interval that lacks the row.
+        assert self.lake.postgres(f"SELECT interval_start < '{run['interval_end']}' FROM redo_steps WHERE deployment = '{self.reader}'") == "t"
+
+
+def tick(lake, *names):
+    """Ends the workers' open intervals now."""
+    lake.postgres(f"UPDATE schedules SET interval_end = now(), due_at = now() WHERE deployment = ANY ('{{{','.join(names)}}}'); NOTIFY nilas, 'schedules'")
+
+
+@pytest.mark.parametrize("kind", ["cron", "queue", "webhook", "commit"])
+def test_a_reader_waits_for_an_earlier_event_to_pass_all_stages(lake, tmp_path, kind):
+    lake.sql(f"CREATE TABLE shop.{kind}_input (id bigint)")
+    triggers = {
+        "cron": YEARLY,
+        "queue": 'trigger = [{queue = "unfilled", wait = "10m"}]',
+        "webhook": 'trigger = [{webhook = "HOOK"}]',
+        "commit": on_commit("shop.commit_input"),
+    }
+    pipeline = Pipeline(lake, tmp_path, kind, triggers[kind])
+    if kind == "commit":
+        lake.sql("INSERT INTO shop.commit_input VALUES (1)")
+    elif kind != "cron":
+        send(lake, kind, "unfilled" if kind == "queue" else pipeline.writer, 1)
+    tick(lake, pipeline.writer, pipeline.reader)
+    pipeline.release()
+    pipeline.assert_has_row()
+
+
+def test_a_reader_waits_after_a_short_outage_across_its_tick(lake, tmp_path):
+    pipeline = Pipeline(lake, tmp_path, "outage", 'trigger = [{queue = "outage"}]')
+    pause = f"UPDATE deployments SET paused = NOT paused WHERE name = '{pipeline.writer}'"
+    # As if the platform had ended before it could make the message's job.
+    lake.postgres(pause)
+    send(lake, "queue", "outage", 1)
+    lake.platform.kill()
+    lake.postgres(pause)
+    tick(lake, pipeline.reader)
+    lake.restart()
+    pipeline.release()
+    pipeline.assert_has_row()
+
+
+def test_a_reader_is_marked_if_a_later_stage_holds_the_rows_back(lake, tmp_path):
+    pipeline = Pipeline(lake, tmp_path, "paused", 'trigger = [{queue = "paused"}]')
+    lake.change(pipeline.subscriber, "pause")
+    send(lake, "queue", "paused", 1)
+    tick(lake, pipeline.reader)
+    pipeline.release()
+    states(lake, pipeline.reader, 1)
+    lake.change(pipeline.subscriber, "resume")
+    lake.settle(pipeline.subscriber, "shop.paused_first")
+    pipeline.assert_is_marked()
+
+
+@pytest.mark.parametrize("is_old", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_a_reader_gives_up_on_a_slow_run_and_is_marked(lake, tmp_path, is_old):
+    queue = f"slow_{is_old}".lower()
+    pipeline = Pipeline(lake, tmp_path, queue, f'trigger = [{{queue = "{queue}"}}]')
+    send(lake, "queue", queue, 1)
+    lake.until(lambda: [run["state"] for run in lake.runs(pipeline.writer)] == ["running"])
+    if is_old:
+        lake.postgres(f"UPDATE jobs SET first_started_at = now() - interval '2 minutes' WHERE deployment = '{pipeline.writer}'")
+    tick(lake, pipeline.reader)
+    states(lake, pipeline.reader, 1)
+    pipeline.release()
+    pipeline.assert_is_marked()
+
+
+def test_readers_in_a_cycle_do_not_wait_for_each_other(lake):
+    lake.sql("CREATE TABLE shop.right (id bigint, name varchar)")
+    pairs = [("shop.right", "shop.left"), ("shop.left", "shop.right")]
+    names = [runs.deploy(lake, shell(ONE_ROW), f'{YEARLY}grants.read = ["{read}"]\n' + output(written)) for read, written in pairs]
+    before = lake.postgres("SELECT now()")
+    tick(lake, *names)
+    assert [states(lake, name, 1) for name in names] == [["succeeded"]] * 2
+    assert lake.postgres(f"SELECT count(*) FROM deployments WHERE late_before > '{before}'") == "0"
