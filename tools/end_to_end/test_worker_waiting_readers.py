@@ -5,7 +5,7 @@ import pytest
 from lakehouse import runs
 from lakehouse.pipeline import on_commit, pipelines
 from lakehouse.runs import output, python, shell
-from test_worker_gaps import MERGE, ONE_ROW, SECRET, incomplete, send, states
+from test_worker_gaps import DAILY, MERGE, ONE_ROW, SECRET, backfill, incomplete, send, states
 
 YEARLY = 'trigger = [{cron = "@yearly", catchup = "parallel"}]\n'
 COPY_CHANGES = python("ctx.outputs['rows'].append(ctx.changes())")
@@ -113,6 +113,41 @@ def test_a_reader_gives_up_on_a_slow_run_and_is_marked(lake, tmp_path, is_old):
     states(lake, pipeline.reader, 1)
     pipeline.release()
     pipeline.assert_is_marked()
+
+
+def deploy_linked(lake, link, name, schedule, gate):
+    """A sender that runs until the gate exists, its receiver, and a reader that counts the receiver's rows in `shop.NAME`."""
+    action = f"queue('{name}').send([1])" if link == "queue" else f"emit('{name}', 1)"
+    program = python(f"import time\nwhile not os.path.exists('{gate}'): time.sleep(0.05)\nctx.client.{action}")
+    sender = runs.deploy(lake, program, schedule + (f'grants.queues = ["{name}"]' if link == "queue" else ""))
+    trigger = f'queue = "{name}"' if link == "queue" else f'event = "{name}", source = "/deployments/{sender}"'
+    receiver = runs.deploy(lake, shell(ONE_ROW), f"trigger = [{{{trigger}}}]\n" + output(f"shop.{name}_rows"))
+    count = python(f"ctx.outputs['rows'].append(ctx.client.sql('SELECT 1 AS id, count(*)::varchar AS name FROM shop.{name}_rows'))")
+    reader = runs.deploy(lake, count, f'{schedule}follow_redo = true\ngrants.read = ["shop.{name}_rows"]\n' + output(f"shop.{name}") + MERGE)
+    return sender, receiver, reader
+
+
+@pytest.mark.parametrize("link", ["queue", "event"])
+def test_a_reader_waits_for_a_worker_that_sends_to_its_writer(lake, tmp_path, link):
+    sender, _, reader = deploy_linked(lake, link, f"sent_{link}", YEARLY, tmp_path / "gate")
+    unrelated = runs.deploy(lake, python("ctx.client.sql('SELECT 1')"), YEARLY)
+    tick(lake, sender, reader, unrelated)
+    states(lake, unrelated, 1)
+    (tmp_path / "gate").touch()
+    assert states(lake, reader, 1) == ["succeeded"] and lake.sql(f"SELECT name FROM shop.sent_{link}") == [["1"]]
+
+
+@pytest.mark.parametrize("link", ["queue", "event"])
+def test_a_reader_follows_the_backfill_of_such_a_sender(lake, tmp_path, link):
+    sender, receiver, reader = deploy_linked(lake, link, f"filled_{link}", DAILY, tmp_path)
+    lake.change(receiver, "pause")
+    for name in (reader, sender):
+        backfill(lake, name, 2, 2)
+        states(lake, name, 1)
+    lake.until(lambda: lake.postgres(f"SELECT count(ready_at) FROM redo_steps WHERE deployment = '{receiver}'") == "1")
+    assert "it waits for the workers before it" in incomplete(lake, reader)
+    lake.change(receiver, "resume")
+    lake.until(lambda: lake.sql(f"SELECT name FROM shop.filled_{link}") == [["1"]] and not incomplete(lake, reader))
 
 
 def test_readers_in_a_cycle_do_not_wait_for_each_other(lake):

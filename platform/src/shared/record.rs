@@ -238,9 +238,19 @@ impl Record {
         self.outputs.values().map(|output| &output.table).chain(&self.grants.write)
     }
 
-    /// Whether it may read a table that another deployment writes.
+    /// Whether another deployment may write a table that it reads, or send it messages or events.
     pub(crate) fn reads_from(&self, writer: &Record) -> bool {
-        writer.name != self.name && writer.written_tables().any(|it| self.grants.read.contains(it))
+        let is_sent_by_writer = |trigger: &Trigger| match trigger {
+            Trigger::Queue { queue, .. } => writer.grants.queues.contains(queue),
+            Trigger::Event { source: Some(source), .. } => {
+                let path = source.strip_prefix("/deployments/");
+                path.and_then(|it| it.split('/').next()) == Some(&writer.name)
+            }
+            _ => false,
+        };
+        writer.name != self.name
+            && (writer.written_tables().any(|it| self.grants.read.contains(it))
+                || self.triggers.iter().any(is_sent_by_writer))
     }
 
     /// The secrets that it needs, each after the path of its key in `deployment.toml`.

@@ -1,4 +1,4 @@
-//! Finds the workers whose rows reach a worker's tables, directly or through other tables.
+//! Finds the workers whose rows reach a worker's tables, directly or through other tables, queues and events.
 
 use deadpool_postgres::GenericClient;
 use tokio_postgres::types::Json;

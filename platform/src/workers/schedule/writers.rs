@@ -37,6 +37,17 @@ const BEGIN: &str = "
         WHERE name = $1 AND EXISTS (SELECT FROM queue_triggers WHERE deployment = $1 AND is_deployed AND wait_ms > 0)
         RETURNING pg_notify('nilas', $2)
     ) SELECT now()";
+/// Whether the worker `$1` has yet to handle a message from before `$2`, or the job of such an event other than a tick.
+pub(super) const HAS_INPUT: &str = r#"
+    EXISTS (
+        SELECT FROM jobs WHERE deployment = $1 AND (state = 'waiting' OR state = 'running')
+            AND trigger NOT IN ('cron', 'manual') AND coalesce(expected_at, created_at) <= $2
+    ) OR EXISTS (
+        SELECT FROM queue_triggers AS own WHERE deployment = $1 AND is_deployed AND $2 >= least(
+            (SELECT sent_at FROM queue_messages WHERE queue = own.queue AND "offset" > position ORDER BY "offset" LIMIT 1),
+            (SELECT min(sent_at) FROM queue_parts WHERE deployment = $1 AND queue = own.queue)
+        )
+    )"#;
 const GIVE_UP: &str =
     "UPDATE deployments SET late_before = greatest(late_before, clock_timestamp()) WHERE name = $1";
 
@@ -151,17 +162,13 @@ async fn wait_for(workers: &Workers, writer: &Record, deadline: Instant) -> Resu
 fn progress() -> String {
     let can_advance = ticker::CAN_ADVANCE;
     format!(
-        r#"WITH open AS NOT MATERIALIZED (
+        "WITH open AS NOT MATERIALIZED (
             SELECT * FROM jobs WHERE deployment = $1 AND (state = 'waiting' OR state = 'running')
                 AND trigger <> 'manual' AND NOT is_backfill
-        ) SELECT EXISTS (SELECT FROM open WHERE coalesce(interval_end, expected_at, created_at) <= $2)
-            OR EXISTS (SELECT FROM schedules WHERE deployment = $1 AND due_at <= $2 AND {can_advance})
-            OR EXISTS (SELECT FROM queue_parts WHERE deployment = $1 AND sent_at <= $2)
-            OR EXISTS (SELECT FROM queue_triggers AS own WHERE deployment = $1 AND is_deployed AND $2 >= (
-                SELECT sent_at FROM queue_messages WHERE queue = own.queue AND "offset" > position ORDER BY "offset" LIMIT 1
-            )) AS has_events,
+        ) SELECT {HAS_INPUT} OR EXISTS (SELECT FROM open WHERE interval_end <= $2)
+            OR EXISTS (SELECT FROM schedules WHERE deployment = $1 AND due_at <= $2 AND {can_advance}) AS has_events,
             NOT EXISTS (SELECT FROM deployments WHERE name = $1 AND NOT paused)
             OR EXISTS (SELECT FROM stopped_subscriptions WHERE deployment = $1)
-            OR EXISTS (SELECT FROM open WHERE first_started_at < now() - interval '1 minute') AS is_stuck"#
+            OR EXISTS (SELECT FROM open WHERE first_started_at < now() - interval '1 minute') AS is_stuck"
     )
 }

@@ -16,6 +16,7 @@ use crate::shared::postgres::{notify, pause};
 use crate::shared::record::{OutputMode, Record};
 use crate::shared::schedule::Interval;
 use crate::workers::schedule::store;
+use crate::workers::schedule::writers::HAS_INPUT;
 use crate::workers::{Workers, jobs, subscribers};
 
 /// Notified when steps are added or given up, and when a worker is deployed.
@@ -95,8 +96,7 @@ async fn advance(workers: &Workers, step: &Row) -> Result<bool> {
         missed::keep_steps(&workers.database.client().await?, name).await?;
         return Ok(true);
     };
-    let ready_at: Timestamp = step.get("ready_at");
-    if !subscribers::has_reached(workers, &record, ready_at + CLOCK_SKEW_MAX).await? {
+    if !has_received_changes(workers, &record, step).await? {
         return Ok(false);
     }
     let Some(range) = stale_range(workers, &record, step).await? else { return Ok(true) };
@@ -122,6 +122,19 @@ async fn advance(workers: &Workers, step: &Row) -> Result<bool> {
         WHERE id = $1 AND queued_at IS NULL AND refusal IS DISTINCT FROM $2 RETURNING pg_notify('nilas', $3)";
     workers.database.client().await?.execute(refuse, &[&id, &refusal, &jobs::TOPIC]).await?;
     Ok(false)
+}
+
+/// Whether the worker has handled the commits, messages and events that its writers had made when the step became ready.
+async fn has_received_changes(workers: &Workers, record: &Record, step: &Row) -> Result<bool> {
+    let ready_at: Timestamp = step.get("ready_at");
+    if !subscribers::has_reached(workers, record, ready_at + CLOCK_SKEW_MAX).await? {
+        return Ok(false);
+    }
+    if step.get::<_, Vec<&str>>("writers").is_empty() {
+        return Ok(true);
+    }
+    let (client, select) = (workers.database.client().await?, format!("SELECT NOT ({HAS_INPUT})"));
+    Ok(client.query_one(&select, &[&record.name, &ready_at]).await?.get(0))
 }
 
 /// The whole intervals that the worker has to run again, if any.
