@@ -56,6 +56,11 @@ def tick(lake, *names):
     lake.postgres(f"UPDATE schedules SET interval_end = now(), due_at = now() WHERE deployment = ANY ('{{{','.join(names)}}}'); NOTIFY nilas, 'schedules'")
 
 
+def wait_for_runs(lake, name):
+    lake.until(lambda: lake.runs(name))
+    return lake.runs(name)
+
+
 @pytest.mark.parametrize("kind", ["cron", "queue", "webhook", "commit"])
 def test_a_reader_waits_for_an_earlier_event_to_pass_all_stages(lake, tmp_path, kind):
     lake.sql(f"CREATE TABLE shop.{kind}_input (id bigint)")
@@ -89,6 +94,61 @@ def test_a_reader_waits_after_a_short_outage_across_its_tick(lake, tmp_path):
     pipeline.assert_has_row()
 
 
+def test_a_reader_waits_for_a_run_that_a_long_outage_has_interrupted(lake, tmp_path):
+    pipeline = Pipeline(lake, tmp_path, "interrupted", 'trigger = [{queue = "interrupted"}]')
+    send(lake, "queue", "interrupted", 1)
+    lake.until(lambda: [run["state"] for run in lake.runs(pipeline.writer)] == ["running"])
+    lake.platform.stop()
+    earlier = "now() - interval '2 minutes'"
+    lake.postgres(f"UPDATE jobs SET first_started_at = {earlier}, started_at = {earlier} WHERE deployment = '{pipeline.writer}'")
+    tick(lake, pipeline.reader)
+    lake.restart()
+    pipeline.release()
+    pipeline.assert_has_row()
+
+
+@pytest.mark.parametrize("command", ["retry", "backfill"])
+def test_a_cancelled_reader_waits_again_when_it_returns(lake, tmp_path, command):
+    pipeline = Pipeline(lake, tmp_path, command, f'trigger = [{{queue = "{command}"}}]')
+    send(lake, "queue", command, 1)
+    if command == "retry":
+        tick(lake, pipeline.reader)
+        [run] = wait_for_runs(lake, pipeline.reader)
+        for action in ("cancel", "retry"):
+            assert lake.call("POST", f"/v1/runs/{run['id']}/{action}")["run_at"] < "9999"
+    else:
+        lake.call("POST", f"/v1/deployments/{pipeline.reader}/backfill", {"from": "2020-01-01", "to": "2021-01-01"})
+    pipeline.release()
+    pipeline.assert_has_row()
+
+
+def test_a_writer_that_is_cancelled_before_its_start_and_retried_is_late(lake, tmp_path):
+    pipeline = Pipeline(lake, tmp_path, "cancelled", 'trigger = [{webhook = "HOOK"}]')
+    pause = f"UPDATE deployments SET paused = NOT paused WHERE name = '{pipeline.writer}'"
+    lake.postgres(pause)
+    send(lake, "webhook", pipeline.writer, 1)
+    [run] = lake.runs(pipeline.writer)
+    lake.call("POST", f"/v1/runs/{run['id']}/cancel")
+    lake.postgres(pause)
+    tick(lake, pipeline.reader)
+    states(lake, pipeline.reader, 1)
+    pipeline.release()
+    lake.call("POST", f"/v1/runs/{run['id']}/retry")
+    pipeline.assert_is_marked()
+
+
+def test_a_schedule_that_a_cancelled_run_blocks_is_shown(lake, tmp_path):
+    script = f"until [ -e {tmp_path}/gate ]; do sleep 0.05; done"
+    name = runs.deploy(lake, shell(script), YEARLY.replace("parallel", "sequential"))
+    tick(lake, name)
+    [run] = wait_for_runs(lake, name)
+    lake.call("POST", f"/v1/runs/{run['id']}/cancel")
+    assert f"use `nilas retry {run['id']}`" in incomplete(lake, name)
+    (tmp_path / "gate").touch()
+    lake.call("POST", f"/v1/runs/{run['id']}/retry")
+    assert not incomplete(lake, name)
+
+
 def test_a_reader_is_marked_if_a_later_stage_holds_the_rows_back(lake, tmp_path):
     pipeline = Pipeline(lake, tmp_path, "paused", 'trigger = [{queue = "paused"}]')
     lake.change(pipeline.subscriber, "pause")
@@ -108,7 +168,7 @@ def test_a_reader_gives_up_on_a_slow_run_and_is_marked(lake, tmp_path, is_old):
     send(lake, "queue", queue, 1)
     lake.until(lambda: [run["state"] for run in lake.runs(pipeline.writer)] == ["running"])
     if is_old:
-        lake.postgres(f"UPDATE jobs SET first_started_at = now() - interval '2 minutes' WHERE deployment = '{pipeline.writer}'")
+        lake.postgres(f"UPDATE jobs SET started_at = now() - interval '2 minutes' WHERE deployment = '{pipeline.writer}'")
     tick(lake, pipeline.reader)
     states(lake, pipeline.reader, 1)
     pipeline.release()

@@ -75,7 +75,10 @@ async fn retry(
     if !filter.force {
         require_safe_retry(&workers, &name, &ids).await?;
     }
-    let count = runs::revive(&workers.database.client().await?, &ids, filter.force).await?;
+    let mut client = workers.database.client().await?;
+    let transaction = client.transaction().await?;
+    let count = runs::revive(&transaction, &ids, filter.force).await?;
+    transaction.commit().await?;
     Ok(Json(json!({ "runs": count })))
 }
 

@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use deadpool_postgres::GenericClient;
+use deadpool_postgres::{GenericClient, Transaction};
 use http::{StatusCode, Uri};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,7 @@ use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::postgres::notify;
 use crate::shared::request;
 use crate::workers::attempt::keys;
+use crate::workers::schedule::writers;
 use crate::workers::{Workers, events};
 
 const LISTED_DEFAULT: i64 = 100;
@@ -266,14 +267,16 @@ pub(crate) async fn require_keys(
 
 /// Gives those of the jobs that failed or were cancelled all their attempts again. Returns their number.
 /// With `force`, later attempts no longer require the keys of earlier ones, and may overwrite newer rows.
-pub(crate) async fn revive(client: &impl GenericClient, ids: &[i64], force: bool) -> Result<u64> {
+pub(crate) async fn revive(transaction: &Transaction<'_>, ids: &[i64], force: bool) -> Result<u64> {
     let update =
         "UPDATE jobs SET state = 'waiting', failures = 0, interruptions = 0, run_at = now(), finished_at = NULL,
             precedence = CASE WHEN stream IS NULL THEN 0 ELSE greatest(precedence, -2) END, is_withdrawn = false,
             is_retried = true, is_forced = $2, is_settled = false,
             first_started_at = CASE WHEN NOT $2 THEN first_started_at END
         WHERE id = ANY ($1) AND state IN ('failed', 'cancelled') AND NOT is_split";
-    Ok(client.execute(update, &[&ids, &force]).await?)
+    let count = transaction.execute(update, &[&ids, &force]).await?;
+    writers::hold(transaction, ids).await?;
+    Ok(count)
 }
 
 async fn cancel(

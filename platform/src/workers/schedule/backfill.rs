@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use tokio_postgres::Row;
 
 use self::redo::Redo;
-use super::{order, store};
+use super::{order, store, writers};
 use crate::shared::caller::Admin;
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::record::Record;
@@ -101,9 +101,8 @@ impl Backfill {
         if record.as_ref().is_some_and(|it| order::must_be_newest(it, self.force)) {
             order::require_newest(&transaction, name, &ids, self.redo).await?;
         }
-        if is_ordered {
-            order::sort_waiting(&transaction, name).await?;
-        }
+        let queued = if is_ordered { order::sort_waiting(&transaction, name).await? } else { ids };
+        writers::hold(&transaction, &queued).await?;
         let (created, skipped) = (jobs.len() - existing.len(), existing.len() as u64 - retried);
         let mut counts = json!({ "created": created, "retried": retried, "skipped": skipped });
         if self.redo {

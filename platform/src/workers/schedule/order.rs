@@ -4,7 +4,6 @@
 use deadpool_postgres::GenericClient;
 use jiff::Timestamp;
 
-use super::writers::HELD;
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::harness::Failure;
 use crate::shared::record::{OutputMode, Record};
@@ -55,17 +54,14 @@ pub(super) async fn require_newest(
     )))
 }
 
-/// Makes the waiting intervals run oldest first, whenever their jobs were made. One that has started keeps its turn,
-/// and one that waits for its writers comes last.
-pub(super) async fn sort_waiting(client: &impl GenericClient, name: &str) -> Result<()> {
-    let update = format!(
-        "UPDATE jobs SET run_at = now() - place * interval '1 microsecond' FROM (
+/// Makes the waiting intervals run oldest first, whenever their jobs were made, and returns those jobs.
+/// One that has started keeps its turn.
+pub(super) async fn sort_waiting(client: &impl GenericClient, name: &str) -> Result<Vec<i64>> {
+    let update = "UPDATE jobs SET run_at = now() - place * interval '1 microsecond' FROM (
             SELECT id, row_number() OVER (ORDER BY interval_end DESC) AS place FROM jobs
-            WHERE deployment = $1 AND state = 'waiting' AND trigger = 'cron' AND precedence = 0 AND run_at < {HELD}
-        ) AS sorted WHERE jobs.id = sorted.id"
-    );
-    client.execute(&update, &[&name]).await?;
-    Ok(())
+            WHERE deployment = $1 AND state = 'waiting' AND trigger = 'cron' AND precedence = 0
+        ) AS sorted WHERE jobs.id = sorted.id RETURNING jobs.id";
+    Ok(client.query(update, &[&name]).await?.iter().map(|row| row.get(0)).collect())
 }
 
 /// Fails an attempt that would overwrite what a later interval has written.

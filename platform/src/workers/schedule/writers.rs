@@ -1,6 +1,6 @@
 //! Makes a scheduled run wait until the workers upstream have handled the events that preceded its tick.
 //!
-//! The ticker *holds* the job of a worker that reads tables, by giving it a `run_at` that never comes. This task goes
+//! A tick, backfill or retry *holds* the job of a worker that reads tables, by giving it a `run_at` that never comes. This task goes
 //! through the writers in order, and then releases the job. If it gives up on a writer, it makes that writer's unfinished
 //! events late, so that `late_runs` corrects or marks the reader. A wait is only in memory: after a restart it begins again.
 
@@ -20,7 +20,7 @@ use crate::shared::record::{Record, Trigger};
 use crate::workers::{Workers, jobs, queues, subscribers};
 
 /// The `run_at` of a held job, as SQL. The index `jobs_held` and `jobs::runs` have the same value.
-pub(super) const HELD: &str = "'9999-01-01Z'";
+const HELD: &str = "'9999-01-01Z'";
 /// Notified when a job is held.
 const TOPIC: &str = "held jobs";
 /// For all writers together.
@@ -58,11 +58,13 @@ struct Waits {
     readers: Vec<String>,
 }
 
-/// Holds those of a tick's jobs whose worker reads a table.
-pub(super) async fn hold(client: &impl GenericClient, ids: &[i64]) -> Result<()> {
+/// Holds those of the jobs that are waiting intervals of a worker which reads a table. One that is between two attempts
+/// keeps its turn.
+pub(crate) async fn hold(client: &impl GenericClient, ids: &[i64]) -> Result<()> {
     let update = format!(
         "UPDATE jobs SET run_at = {HELD} FROM deployments
-        WHERE id = ANY ($1) AND name = deployment AND record #> '{{record,grants,read}}' <> '[]'
+        WHERE id = ANY ($1) AND trigger = 'cron' AND state = 'waiting' AND precedence = 0
+            AND name = deployment AND record #> '{{record,grants,read}}' <> '[]'
         RETURNING pg_notify('nilas', $2)"
     );
     client.execute(&update, &[&ids, &TOPIC]).await?;
@@ -75,7 +77,7 @@ pub(crate) async fn run(workers: Arc<Workers>) {
     workers.repeat("waiting for the writers of scheduled runs", TOPIC, step).await;
 }
 
-/// A job that is held during its worker's wait gets the next one.
+/// A later interval that is held during its worker's wait gets the next one.
 async fn begin_waits(workers: &Arc<Workers>, waits: &mut Waits) -> Result<Option<Duration>> {
     let mut outcome = Ok(());
     while let Some(joined) = waits.tasks.try_join_next() {
@@ -84,18 +86,18 @@ async fn begin_waits(workers: &Arc<Workers>, waits: &mut Waits) -> Result<Option
         outcome = outcome.and(result);
     }
     let select = format!(
-        "SELECT deployment, max(id) FROM jobs
+        "SELECT deployment, max(interval_end) FROM jobs
         WHERE state = 'waiting' AND run_at = {HELD} AND deployment <> ALL ($1) GROUP BY deployment"
     );
     let client = workers.database.client().await?;
     let held = client.query(&select, &[&waits.readers]).await?;
     let all = if held.is_empty() { Vec::new() } else { upstream::load(&client).await? };
     for row in held {
-        let (name, last_job): (String, i64) = (row.get(0), row.get(1));
+        let (name, tick): (String, Timestamp) = (row.get(0), row.get(1));
         let (workers, writers) = (Arc::clone(workers), awaited(&name, &all));
         waits.readers.push(name.clone());
         waits.tasks.spawn(async move {
-            let result = wait_and_release(&workers, &name, last_job, &writers).await;
+            let result = wait_and_release(&workers, &name, tick, &writers).await;
             (name, result)
         });
     }
@@ -111,29 +113,37 @@ fn awaited(name: &str, all: &[Record]) -> Vec<Record> {
     upstream::of(name, all).into_iter().filter(|it| !is_in_cycle(it)).cloned().collect()
 }
 
+/// Releases the intervals that have ended by `tick`, oldest first.
 async fn wait_and_release(
     workers: &Workers,
     name: &str,
-    last_job: i64,
+    tick: Timestamp,
     writers: &[Record],
 ) -> Result<()> {
     let deadline = Instant::now() + WAIT_MAX;
     for writer in writers {
-        if !wait_for(workers, writer, deadline).await? {
+        if !wait_for(workers, writer, tick, deadline).await? {
             workers.database.client().await?.execute(GIVE_UP, &[&writer.name]).await?;
         }
     }
     let release = format!(
-        "UPDATE jobs SET run_at = now()
-        WHERE deployment = $1 AND id <= $2 AND state = 'waiting' AND run_at = {HELD}"
+        "UPDATE jobs SET run_at = now() - place * interval '1 microsecond' FROM (
+            SELECT id, row_number() OVER (ORDER BY interval_end DESC) AS place FROM jobs
+            WHERE deployment = $1 AND interval_end <= $2 AND state = 'waiting' AND run_at = {HELD}
+        ) AS sorted WHERE jobs.id = sorted.id"
     );
     let client = workers.database.client().await?;
-    client.execute(&release, &[&name, &last_job]).await?;
+    client.execute(&release, &[&name, &tick]).await?;
     notify(&client, jobs::TOPIC).await
 }
 
-/// Returns whether the writer has handled all events that it had when this began.
-async fn wait_for(workers: &Workers, writer: &Record, deadline: Instant) -> Result<bool> {
+/// Returns whether the writer has handled its intervals up to `tick`, and the other events that it had when this began.
+async fn wait_for(
+    workers: &Workers,
+    writer: &Record,
+    tick: Timestamp,
+    deadline: Instant,
+) -> Result<bool> {
     let client = workers.database.client().await?;
     let began = client.query_one(BEGIN, &[&writer.name, &queues::TRIGGERS_TOPIC]).await?;
     drop(client);
@@ -145,7 +155,7 @@ async fn wait_for(workers: &Workers, writer: &Record, deadline: Instant) -> Resu
         let limit = deadline.max(Instant::now() + POLL_MAX);
         let has_commits = !matches!(timeout_at(limit, reached).await, Ok(Ok(true)));
         let client = workers.database.client().await?;
-        let progress = client.query_one(&progress(), &[&writer.name, &until]).await?;
+        let progress = client.query_one(&progress(), &[&writer.name, &until, &tick]).await?;
         drop(client);
         if !has_commits && !progress.get::<_, bool>("has_events") {
             return Ok(true);
@@ -158,17 +168,20 @@ async fn wait_for(workers: &Workers, writer: &Record, deadline: Instant) -> Resu
     }
 }
 
-/// Selects whether the worker `$1` has events from before `$2`, and whether waiting for them is pointless.
+/// Selects whether the worker `$1` has events from before `$2` or ticks up to `$3`, and whether waiting for them is pointless.
 fn progress() -> String {
     let can_advance = ticker::CAN_ADVANCE;
     format!(
         "WITH open AS NOT MATERIALIZED (
             SELECT * FROM jobs WHERE deployment = $1 AND (state = 'waiting' OR state = 'running')
                 AND trigger <> 'manual' AND NOT is_backfill
-        ) SELECT {HAS_INPUT} OR EXISTS (SELECT FROM open WHERE interval_end <= $2)
-            OR EXISTS (SELECT FROM schedules WHERE deployment = $1 AND due_at <= $2 AND {can_advance}) AS has_events,
+        ) SELECT {HAS_INPUT} OR EXISTS (SELECT FROM open WHERE interval_end <= $3)
+            OR EXISTS (SELECT FROM schedules WHERE deployment = $1 AND due_at <= $3 AND {can_advance}) AS has_events,
             NOT EXISTS (SELECT FROM deployments WHERE name = $1 AND NOT paused)
             OR EXISTS (SELECT FROM stopped_subscriptions WHERE deployment = $1)
-            OR EXISTS (SELECT FROM open WHERE first_started_at < now() - interval '1 minute') AS is_stuck"
+            OR EXISTS (
+                SELECT FROM open WHERE now() - interval '1 minute' >
+                    CASE WHEN failures > 0 THEN first_started_at WHEN lease_until > now() THEN started_at END
+            ) AS is_stuck"
     )
 }
