@@ -65,7 +65,7 @@ def test_a_reader_that_ticks_while_a_subscriber_is_stopped_is_marked(lake):
     lake.until(lambda: f"a late run of {subscriber}; run" in incomplete(lake, reader))
 
 
-@pytest.mark.parametrize("mode", ["", MERGE], ids=["append", "merge"])
+@pytest.mark.parametrize("mode", ["", pytest.param(MERGE, marks=pytest.mark.long)], ids=["append", "merge"])
 def test_a_backfill_that_a_subscriber_holds_back_reaches_the_reader_that_ran_meanwhile(lake, mode):
     source, copy = (f"shop.{it}_{len(mode)}" for it in ("backfilled", "copied"))
     writer = runs.deploy(lake, shell(ONE_ROW), DAILY + output(source) + mode)

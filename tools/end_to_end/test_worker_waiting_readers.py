@@ -61,7 +61,7 @@ def wait_for_runs(lake, name):
     return lake.runs(name)
 
 
-@pytest.mark.parametrize("kind", ["cron", "queue", "webhook", "commit"])
+@pytest.mark.parametrize("kind", ["cron", "queue", "commit", pytest.param("webhook", marks=pytest.mark.long)])
 def test_a_reader_waits_for_an_earlier_event_to_pass_all_stages(lake, tmp_path, kind):
     lake.sql(f"CREATE TABLE shop.{kind}_input (id bigint)")
     triggers = {
@@ -187,7 +187,7 @@ def deploy_linked(lake, link, name, schedule, gate):
     return sender, receiver, reader
 
 
-@pytest.mark.parametrize("link", ["queue", "event"])
+@pytest.mark.parametrize("link", ["queue", pytest.param("event", marks=pytest.mark.long)])
 def test_a_reader_waits_for_a_worker_that_sends_to_its_writer(lake, tmp_path, link):
     sender, _, reader = deploy_linked(lake, link, f"sent_{link}", YEARLY, tmp_path / "gate")
     unrelated = runs.deploy(lake, python("ctx.client.sql('SELECT 1')"), YEARLY)
@@ -197,7 +197,7 @@ def test_a_reader_waits_for_a_worker_that_sends_to_its_writer(lake, tmp_path, li
     assert states(lake, reader, 1) == ["succeeded"] and lake.sql(f"SELECT name FROM shop.sent_{link}") == [["1"]]
 
 
-@pytest.mark.parametrize("link", ["queue", "event"])
+@pytest.mark.parametrize("link", ["queue", pytest.param("event", marks=pytest.mark.long)])
 def test_a_reader_follows_the_backfill_of_such_a_sender(lake, tmp_path, link):
     sender, receiver, reader = deploy_linked(lake, link, f"filled_{link}", DAILY, tmp_path)
     lake.change(receiver, "pause")

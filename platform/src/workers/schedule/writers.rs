@@ -1,8 +1,9 @@
 //! Makes a scheduled run wait until the workers upstream have handled the events that preceded its tick.
 //!
-//! A tick, backfill or retry *holds* the job of a worker that reads tables, by giving it a `run_at` that never comes. This task goes
-//! through the writers in order, and then releases the job. If it gives up on a writer, it makes that writer's unfinished
-//! events late, so that `late_runs` corrects or marks the reader. A wait is only in memory: after a restart it begins again.
+//! A tick, backfill or retry *holds* the job of a worker that reads tables, by giving it a `run_at` that never comes.
+//! This task goes through the writers in order, and then releases the job. If it gives up on a writer, it makes that
+//! writer's unfinished events late, so that `late_runs` corrects or marks the reader. A wait is only in memory: after a
+//! restart it begins again.
 
 use std::sync::Arc;
 use std::time::Duration;
