@@ -2,6 +2,9 @@
 
 CREATE INDEX jobs_held ON jobs (deployment, id) WHERE state = 'waiting' AND run_at = '9999-01-01Z';
 
+-- Whose emitted events have made jobs for whom. A trigger need not name its source.
+CREATE TABLE event_senders (receiver text, sender text, PRIMARY KEY (receiver, sender));
+
 -- A batch with a message from before this time does not wait to fill.
 ALTER TABLE deployments ADD flush_before timestamptz NOT NULL DEFAULT '-infinity';
 -- The runs of earlier events are late: the worker was paused or undeployed until then, or a reader has stopped waiting.

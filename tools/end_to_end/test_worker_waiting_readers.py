@@ -180,7 +180,7 @@ def deploy_linked(lake, link, name, schedule, gate):
     action = f"queue('{name}').send([1])" if link == "queue" else f"emit('{name}', 1)"
     program = python(f"import time\nwhile not os.path.exists('{gate}'): time.sleep(0.05)\nctx.client.{action}")
     sender = runs.deploy(lake, program, schedule + (f'grants.queues = ["{name}"]' if link == "queue" else ""))
-    trigger = f'queue = "{name}"' if link == "queue" else f'event = "{name}", source = "/deployments/{sender}"'
+    trigger = {"queue": f'queue = "{name}"', "event": f'event = "{name}", source = "/deployments/{sender}"', "any": f'event = "{name}"'}[link]
     receiver = runs.deploy(lake, shell(ONE_ROW), f"trigger = [{{{trigger}}}]\n" + output(f"shop.{name}_rows"))
     count = python(f"ctx.outputs['rows'].append(ctx.client.sql('SELECT 1 AS id, count(*)::varchar AS name FROM shop.{name}_rows'))")
     reader = runs.deploy(lake, count, f'{schedule}follow_redo = true\ngrants.read = ["shop.{name}_rows"]\n' + output(f"shop.{name}") + MERGE)
@@ -197,7 +197,7 @@ def test_a_reader_waits_for_a_worker_that_sends_to_its_writer(lake, tmp_path, li
     assert states(lake, reader, 1) == ["succeeded"] and lake.sql(f"SELECT name FROM shop.sent_{link}") == [["1"]]
 
 
-@pytest.mark.parametrize("link", ["queue", pytest.param("event", marks=pytest.mark.long)])
+@pytest.mark.parametrize("link", ["queue", pytest.param("event", marks=pytest.mark.long), "any"])
 def test_a_reader_follows_the_backfill_of_such_a_sender(lake, tmp_path, link):
     sender, receiver, reader = deploy_linked(lake, link, f"filled_{link}", DAILY, tmp_path)
     lake.change(receiver, "pause")

@@ -10,7 +10,7 @@ use crate::shared::id::random_id;
 use crate::shared::record::{Kind, OutputMode, Record};
 use crate::shared::registry::{self, Revision, State};
 use crate::shared::schedule::Interval;
-use crate::workers::schedule::{order, store};
+use crate::workers::schedule::{order, store, upstream};
 
 /// The step absorbs the worker's earlier one in the round, unless that has made its jobs.
 const ADD_STEP: &str = "
@@ -73,7 +73,10 @@ struct Affected {
 impl Pipeline {
     pub(super) async fn load(transaction: &Transaction<'_>, name: &str) -> Result<Pipeline> {
         let (mut reached, mut others, mut away) = (Vec::new(), Vec::new(), Vec::new());
-        for Revision { state, record, .. } in registry::all_latest(transaction).await? {
+        let mut all = registry::all_latest(transaction).await?;
+        upstream::add_senders(transaction, all.iter_mut().map(|it| &mut it.record).collect())
+            .await?;
+        for Revision { state, record, .. } in all {
             if record.name == name {
                 reached.push(record);
             } else if state != State::Undeployed {
