@@ -10,9 +10,12 @@ import re
 import shutil
 
 import pytest
+from pyiceberg.exceptions import BadRequestError
 
+from lakehouse.cli import environment, nilas
 from lakehouse.client import Client, until
 from lakehouse.compatibility import (
+    closed_logs,
     configuration,
     device,
     directory,
@@ -21,6 +24,7 @@ from lakehouse.compatibility import (
     lake,
     named_logs,
     names,
+    pipeline,
     services,
     sources,
     write_back,
@@ -41,8 +45,14 @@ WITH_WRITE_BACK = [folder for folder in RELEASES if (folder / "write_back.json")
 WITH_NAMED_LOGS = [folder for folder in RELEASES if (folder / "named_logs.json").exists()]
 WITH_LAKE = [folder for folder in RELEASES if (folder / "lake.json").exists()]
 WITH_SERVICES = [folder for folder in RELEASES if (folder / "services.json").exists()]
-# The release between these two has the same formats, and is left to the long run.
-oldest_and_newest = pytest.mark.sample("*0.1.0*", "*fbc96630*")
+WITH_POOLED_DEVICE = [folder for folder in RELEASES if (folder / "pooled_device.json").exists()]
+WITH_CLOSED_LOGS = [folder for folder in RELEASES if (folder / "closed_logs.json").exists()]
+WITH_PIPELINE = [folder for folder in RELEASES if (folder / "pipeline.json").exists()]
+NEWEST = "f44778d4"
+# The releases between these two have the same formats, and are left to the long run.
+oldest_and_newest = pytest.mark.sample("*0.1.0*", f"*{NEWEST}*")
+# Saves the start of Postgres.
+NO_POSTGRES = {"NILAS_PLATFORM_POSTGRES": "postgres:///nilas?host=/nonexistent&user=nilas"}
 # A region that is not set may follow from the endpoint's host name, so no default for it is required.
 REGION_DEFAULT = re.compile(r"(default|field) .*\b(origin|catalog|catalog\.0)\.region\b")
 
@@ -61,21 +71,18 @@ def without_additions(current, released):
     return current
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=lambda folder: folder.name)
-def test_the_cache_device_is_inspected_and_verified(release, tmp_path):
-    reports = read_json(release / "device.json")["reports"]
-    device.unpack(release, tmp_path)
-    assert without_additions(device.inspect(CURRENT, tmp_path), reports) == reports
+def check_reports(release, part, folder):
+    reports = read_json(release / f"{part}.json")["reports"]
+    device.unpack(release, folder, part)
+    assert without_additions(device.inspect(CURRENT, folder), reports) == reports
 
 
-@pytest.mark.parametrize(("added_devices", "shards"), [(0, 2), (2, 2), (0, 1), (1, 3)])
-@pytest.mark.parametrize("release", RELEASES, ids=lambda folder: folder.name)
-def test_the_cache_device_serves_all_but_the_purged_objects_without_the_origin(release, added_devices, shards, tmp_path):
+def check_served_objects(release, part, added_devices, shards, folder):
     for number in range(added_devices):
-        (tmp_path / f"added-{number}").mkdir()
-    recorded = read_json(release / "device.json")
-    device.unpack(release, tmp_path)
-    served = device.read(CURRENT, tmp_path, release, shards)
+        (folder / f"added-{number}").mkdir()
+    recorded = read_json(release / f"{part}.json")
+    device.unpack(release, folder, part)
+    served = device.read(CURRENT, folder, release, shards, part)
     assert served["requested"] == recorded["purged"]
     for key in recorded["purged"]:
         purged = recorded["objects"][key]
@@ -83,7 +90,31 @@ def test_the_cache_device_serves_all_but_the_purged_objects_without_the_origin(r
     assert served["objects"] == recorded["objects"]
 
 
+@pytest.mark.parametrize("release", RELEASES, ids=lambda folder: folder.name)
+def test_the_cache_device_is_inspected_and_verified(release, tmp_path):
+    check_reports(release, "device", tmp_path)
+
+
+@pytest.mark.parametrize(("added_devices", "shards"), [(0, 2), (2, 2), (0, 1), (1, 3)])
+@pytest.mark.parametrize("release", RELEASES, ids=lambda folder: folder.name)
+@oldest_and_newest
+def test_the_cache_device_serves_all_but_the_purged_objects_without_the_origin(release, added_devices, shards, tmp_path):
+    check_served_objects(release, "device", added_devices, shards, tmp_path)
+
+
+@pytest.mark.parametrize("release", WITH_POOLED_DEVICE, ids=lambda folder: folder.name)
+def test_a_pooled_device_is_inspected_and_verified(release, tmp_path):
+    check_reports(release, "pooled_device", tmp_path)
+
+
+@pytest.mark.parametrize(("added_devices", "shards"), [(0, device.POOLED_SHARDS), (1, 2)])
+@pytest.mark.parametrize("release", WITH_POOLED_DEVICE, ids=lambda folder: folder.name)
+def test_a_pooled_device_serves_all_but_the_purged_objects_without_the_origin(release, added_devices, shards, tmp_path):
+    check_served_objects(release, "pooled_device", added_devices, shards, tmp_path)
+
+
 @pytest.mark.parametrize("release", WITH_WRITE_BACK, ids=lambda folder: folder.name)
+@pytest.mark.sample("28b3ed13", NEWEST)
 def test_a_write_back_store_serves_and_uploads_its_dirty_data(release, tmp_path):
     recorded = read_json(release / "write_back.json")
     found = write_back.read(CURRENT, tmp_path, release)
@@ -91,7 +122,7 @@ def test_a_write_back_store_serves_and_uploads_its_dirty_data(release, tmp_path)
 
 
 @pytest.mark.parametrize("release", WITH_NAMED_LOGS, ids=lambda folder: folder.name)
-@pytest.mark.sample("fbc96630")
+@pytest.mark.sample(NEWEST)
 def test_a_member_restores_its_wal_archive_serves_its_devices_and_has_its_names(release, tmp_path):
     recorded = read_json(release / "named_logs.json")
     found = named_logs.read(CURRENT, tmp_path, release)
@@ -99,10 +130,19 @@ def test_a_member_restores_its_wal_archive_serves_its_devices_and_has_its_names(
     assert names.missing(set(recorded["names"]), set(found["names"])) == []
 
 
+@pytest.mark.parametrize("release", WITH_CLOSED_LOGS, ids=lambda folder: folder.name)
+def test_an_empty_store_continues_closed_logs_with_their_unresolved_upload(release, tmp_path):
+    recorded = read_json(release / "closed_logs.json")
+    assert closed_logs.read(CURRENT, tmp_path, release, recorded["settings"]) == recorded["data"]
+
+
 @pytest.mark.parametrize("release", WITH_LAKE, ids=lambda folder: folder.name)
 def test_a_moved_lake_has_its_history_indexes_keys_deployments_and_database(release, tmp_path, recorded_postgres):
     recorded = read_json(release / "lake.json")
-    with Up(lake.unpack(release, tmp_path), variables={"NILAS_PLATFORM_MAINTENANCE_INTERVAL": "1s"}, as_configured=True) as up:
+    # Later releases turn maintenance on in a new lake, and it would expire the recorded history.
+    precedes_maintenance = release.name == "fbc96630"
+    variables = {"NILAS_PLATFORM_MAINTENANCE_INTERVAL": "1s"}
+    with Up(lake.unpack(release, tmp_path), variables=variables, as_configured=precedes_maintenance) as up:
         # Maintenance would now expire all but the last snapshot within seconds.
         up.sql("ALTER TABLE shop.orders SET TBLPROPERTIES ('history.expire.max-snapshot-age-ms' = '1')")
         assert without_additions(lake.describe(up), recorded) == recorded
@@ -112,7 +152,8 @@ def test_a_moved_lake_has_its_history_indexes_keys_deployments_and_database(rele
         until("the worker has run", lambda: "new@example.com" in lake.signups(up), lake.SECONDS_MAX)
         # The message that waited in the recording expires after a week.
         assert [it for it in lake.signups(up) if it != "waiting@example.com"] == ["new@example.com", *recorded["signups"]]
-        assert "platform.maintenance = true is recommended" in up.nilas("doctor", "--json", up.directory, status=None).stdout
+        if precedes_maintenance:
+            assert "platform.maintenance = true is recommended" in up.nilas("doctor", "--json", up.directory, status=None).stdout
         assert up.sql('SELECT count(*) FROM shop."orders$snapshots"') == [[len(recorded["orders"])]]
 
 
@@ -124,6 +165,72 @@ def test_a_moved_lake_has_its_records_volume_state_logs_and_tokens(release, with
         assert without_additions(services.describe(up, Scoped(**recorded["token"])), recorded["data"]) == recorded["data"]
         if with_commands:
             assert names.missing(set(recorded["names"]), set(services.observe_names(CURRENT, up))) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", WITH_PIPELINE, ids=lambda folder: folder.name)
+def test_a_directory_refuses_the_data_of_another_lake(release, tmp_path):
+    own = lake.unpack(release, tmp_path, "services")
+    shutil.rmtree(own / "data")
+    (tmp_path / "other").mkdir()
+    (lake.unpack(release, tmp_path / "other") / "data").rename(own / "data")
+    refused = nilas("up", own, "--port=0", env=environment(**NO_POSTGRES), status=2)
+    assert "has another lake than at the last start" in refused.stderr
+
+
+@pytest.mark.parametrize("release", WITH_PIPELINE, ids=lambda folder: folder.name)
+def test_a_new_directory_leaves_the_workers_to_the_owner(release, tmp_path, recorded_postgres):
+    with pipeline.unpack(CURRENT, release, tmp_path) as unpacked, unpacked.start("new", f"--bucket={pipeline.LOCATION}") as up:
+        until("it names the owner", lambda: f"on {pipeline.HOST} runs this lake's workers" in up.child.text(), lake.SECONDS_MAX)
+
+
+@pytest.mark.parametrize("release", WITH_PIPELINE, ids=lambda folder: folder.name)
+def test_an_owner_on_another_machine_continues_its_subscriptions_and_maintenance(release, tmp_path, recorded_postgres):
+    recorded = read_json(release / "pipeline.json")
+    with pipeline.unpack(CURRENT, release, tmp_path) as unpacked, unpacked.start("lake") as up:
+        assert without_additions(pipeline.maintenance(up), recorded["maintenance"]) == recorded["maintenance"]
+        assert without_additions(pipeline.describe(up), recorded["data"]) == recorded["data"]
+        assert pipeline.resume(up) == {"follower": ["got [3]", "got [4]"], "consumer": ["got [3]", "got [4]"]}
+        assert up.sql(pipeline.QUERIES["followed"]) == up.sql(pipeline.QUERIES["consumed"]) == [[1], [3], [4]]
+        check_deletion_list(up, recorded["listed_files"])
+        assert names.missing(set(recorded["names"]), set(pipeline.observe_names(CURRENT, up))) == []
+        up.nilas("sql", input="UNDROP TABLE shop.dropped; ALTER TABLE shop.cities FAST FORWARD TO audit;")
+        assert up.sql("SELECT id FROM shop.dropped") == [[7]]
+        assert up.sql(pipeline.QUERIES["main"]) == recorded["data"]["rows"]["branch"]
+
+
+def check_deletion_list(up, files):
+    assert pipeline.listed_files(up) == files
+    data_file = next(file for file in files if file.endswith(".parquet"))
+    with pytest.raises(BadRequestError, match=data_file.rpartition("/")[2]):
+        up.catalog().load_table("shop.events").add_files([data_file])
+    up.sql("VACUUM shop.events")
+    left = up.nilas("ls", "--recursive", data_file.partition("/data/")[0] + "/").stdout
+    assert [file for file in files if file.rpartition("/")[2] in left] == []
+    assert up.sql(pipeline.QUERIES["events"]) == [[3]]
+
+
+@pytest.mark.parametrize("use", ["restored", "started"])
+@pytest.mark.parametrize("release", WITH_PIPELINE, ids=lambda folder: folder.name)
+@pytest.mark.sample("*-restored")
+def test_a_backup_has_the_whole_lake_and_its_subscriber_catches_up(release, use, tmp_path, recorded_postgres):
+    recorded = read_json(release / "pipeline.json")
+    with pipeline.unpack(CURRENT, release, tmp_path) as unpacked:
+        shutil.rmtree(tmp_path / "origin" / BUCKET / "nilas")
+        if use == "restored":
+            unpacked.lake_command("copy", pipeline.BACKUP, "new")
+        with unpacked.start("new", *([f"--bucket={pipeline.BACKUP}"] if use == "started" else [])) as up:
+            assert without_additions(pipeline.describe(up), recorded["data"]) == recorded["data"]
+            # A copy has no queued messages.
+            assert pipeline.resume(up) == {"follower": ["got [3]", "got [4]"], "consumer": ["got [4]"]}
+            assert [up.sql(pipeline.QUERIES[name]) for name in ("followed", "consumed")] == [[[1], [3], [4]], [[1], [4]]]
+
+
+@pytest.mark.parametrize("release", WITH_PIPELINE, ids=lambda folder: folder.name)
+def test_a_backup_is_updated_without_transferring_its_files_again(release, tmp_path):
+    with pipeline.unpack(CURRENT, release, tmp_path) as unpacked:
+        assert unpacked.lake_command("copy", "lake", pipeline.BACKUP)["files_written"] == 0
+        assert names.missing(set(read_json(release / "pipeline.json")["backup_names"]), set(pipeline.lake_names(unpacked))) == []
 
 
 @oldest_and_newest

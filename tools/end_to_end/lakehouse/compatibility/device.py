@@ -1,4 +1,4 @@
-"""A cache device with objects in both stores, mappings and purges.
+"""A cache device with objects in both stores, mappings and purges, and the same device once it is pooled.
 
 A device is valid only for the origin address that it was written with. So this module runs itself in a private network
 namespace, where that address is always free and nothing else can be reached.
@@ -44,6 +44,10 @@ LENGTHS = {
 }
 PURGES = [{"key": "t/data/purged.bin"}, {"key": "t/data/read-again.bin"}, {"prefix": "dropped/"}]
 PURGED = ["dropped/metadata/snap-1.avro", "t/data/purged.bin"]
+POOLED_SHARDS = 3
+# These are written and purged after the change of the shard count.
+POOLED_LENGTHS = {"t/data/pooled.bin": 3_200_000, "t/metadata/snap-2.avro": 9_000}
+POOLED_PURGE = "t/data/small.bin"
 HEADERS = {
     "last-modified": "Thu, 01 Jan 2026 00:00:00 GMT",
     "content-type": "application/x-test",
@@ -86,8 +90,16 @@ def record(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> N
     write_json(release / "device.json", {"settings": SETTINGS, "objects": objects, "purged": PURGED, "reports": reports})
 
 
-def unpack(release: pathlib.Path, folder: pathlib.Path) -> None:
-    unpack_sparse(release / "device.xz", folder / "nilas.cache")
+def record_pooled(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> None:
+    """Needs the release's `device`."""
+    unpack(release, folder)
+    recorded = in_namespace(__name__, "pool", binaries, folder, release)
+    (release / "pooled_device.xz").write_bytes(lzma.compress((folder / "nilas.cache").read_bytes()))
+    write_json(release / "pooled_device.json", recorded | {"reports": inspect(binaries, folder)})
+
+
+def unpack(release: pathlib.Path, folder: pathlib.Path, part: str = "device") -> None:
+    unpack_sparse(release / f"{part}.xz", folder / "nilas.cache")
 
 
 def unpack_sparse(archive: pathlib.Path, path: pathlib.Path) -> None:
@@ -110,16 +122,20 @@ def inspect(binaries: Binaries, folder: pathlib.Path) -> dict[str, Any]:
     return {**reports, "inspect --block": binaries.json("inspect", "--block", block, "nilas.cache", cwd=folder)}
 
 
-def read(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path, shards: int = 2) -> dict[str, Any]:
+def read(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path, shards: int = 2, part: str = "device") -> dict[str, Any]:
     """Reads every object through a node on the device in `folder`, while the origin holds only zeros. Its
     subdirectories `added-*` are further devices.
 
     Returns the `objects` as they were served, and the keys that were `requested` from the origin.
     """
-    mib_per_shard = {"cache.data_bytes": 12, "cache.metadata_bytes": 12, "disk.metadata_bytes": 16, "disk.mapping_bytes": 8}
-    budgets = {name: f"{mib * shards}MiB" for name, mib in mib_per_shard.items() if shards > 2}
-    write_json(folder / "changes.json", {"server.shards": shards, **budgets})
+    recorded = read_json(release / f"{part}.json")
+    write_json(folder / "recorded.json", recorded | {"settings": recorded["settings"] | _with_shards(shards)})
     return in_namespace(__name__, "read", binaries, folder, release)
+
+
+def _with_shards(shards: int) -> dict[str, object]:
+    mib_per_shard = {"cache.data_bytes": 12, "cache.metadata_bytes": 12, "disk.metadata_bytes": 16, "disk.mapping_bytes": 8}
+    return {"server.shards": shards, **{name: f"{mib * shards}MiB" for name, mib in mib_per_shard.items() if shards > 2}}
 
 
 def in_namespace(module: str, action: str, binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> Any:
@@ -159,22 +175,37 @@ def _write(binaries: Binaries, folder: pathlib.Path) -> dict[str, Any]:
         key = "t/data/read-again.bin"
         bodies[key] = content("after the purge", LENGTHS[key])
         objects[key] = _get(client, key)
-
-        def is_written() -> bool:
-            stored = sum(it["bytes"] for it in binaries.json("inspect", folder, "--segments")["segments"])
-            return stored >= sum(map(len, bodies.values())) + LENGTHS[key]
-
-        until("the objects are on the device", is_written, SECONDS_MAX)
+        _wait_for_bytes(binaries, folder, sum(map(len, bodies.values())) + LENGTHS[key])
     return objects
 
 
-def _read(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> dict[str, Any]:
-    recorded = read_json(release / "device.json")
+def _stored_bytes(binaries: Binaries, folder: pathlib.Path) -> int:
+    return sum(it["bytes"] for it in binaries.json("inspect", folder, "--segments")["segments"])
+
+
+def _wait_for_bytes(binaries: Binaries, folder: pathlib.Path, total: int) -> None:
+    until("the objects are on the device", lambda: _stored_bytes(binaries, folder) >= total, SECONDS_MAX)
+
+
+def _pool(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> dict[str, Any]:
+    """Leaves segments and purges from before and after a change of the shard count."""
+    recorded, earlier_bytes = read_json(release / "device.json"), _stored_bytes(binaries, folder)
+    settings = recorded["settings"] | _with_shards(POOLED_SHARDS)
+    bodies = {key: content(key, length) for key, length in POOLED_LENGTHS.items()}
+    with Origin(bodies), binaries.serve(folder, settings | {"disk.path": folder}) as server:
+        client = Client(server.endpoint)
+        objects = recorded["objects"] | {key: _get(client, key) for key in bodies}
+        server.page("/admin/purge", {"bucket": BUCKET, "key": POOLED_PURGE})
+        _wait_for_bytes(binaries, folder, earlier_bytes + sum(POOLED_LENGTHS.values()))
+    return {"settings": settings, "objects": objects, "purged": sorted([*recorded["purged"], POOLED_PURGE])}
+
+
+def _read(binaries: Binaries, folder: pathlib.Path) -> dict[str, Any]:
+    recorded = read_json(folder / "recorded.json")
     zeros = {key: bytes(it["length"]) for key, it in recorded["objects"].items()}
     added = [str(path) for path in folder.glob("added-*")]
     devices = {"disk.devices": [*added, str(folder)]} if added else {"disk.path": folder}
-    settings = {**recorded["settings"], **devices, **read_json(folder / "changes.json")}
-    with Origin(zeros) as origin, binaries.serve(folder, settings) as server:
+    with Origin(zeros) as origin, binaries.serve(folder, recorded["settings"] | devices) as server:
         client = Client(server.endpoint)
         objects = {key: _get(client, key) for key in zeros}
     return {"objects": objects, "requested": sorted(origin.requested)}
@@ -182,7 +213,10 @@ def _read(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> di
 
 def main(action: str, *paths: str) -> None:
     binaries, folder, release = map(pathlib.Path, paths)
-    result = _write(Binaries(binaries), folder) if action == "write" else _read(Binaries(binaries), folder, release)
+    if action == "pool":
+        result = _pool(Binaries(binaries), folder, release)
+    else:
+        result = (_write if action == "write" else _read)(Binaries(binaries), folder)
     print(json.dumps(result))
 
 

@@ -4,7 +4,7 @@ import hashlib
 import os
 import pathlib
 import tarfile
-from typing import Any
+from typing import Any, Literal
 
 from .binaries import BUCKET, Binaries, content, write_json
 
@@ -75,7 +75,7 @@ def _sidecar_name(file: pathlib.Path) -> str:
     return f"{status.st_ino}-{status.st_mtime_ns}-{status.st_size}"
 
 
-def pack(folder: pathlib.Path, archive: pathlib.Path) -> None:
+def pack(folder: pathlib.Path, archive: pathlib.Path, preset: Literal[6, 9] = 6) -> None:
     bucket = folder / "origin" / BUCKET
 
     def annotate(member: tarfile.TarInfo) -> tarfile.TarInfo:
@@ -84,7 +84,7 @@ def pack(folder: pathlib.Path, archive: pathlib.Path) -> None:
         member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""
         return member
 
-    with tarfile.open(archive, "w:xz") as tar:
+    with tarfile.open(archive, "w:xz", preset=preset) as tar:
         tar.add(bucket, BUCKET, filter=annotate)
 
 

@@ -10,7 +10,7 @@ import argparse
 import pathlib
 import tempfile
 
-from . import configuration, device, directory, heat, lake, named_logs, names, services, write_back
+from . import closed_logs, configuration, device, directory, heat, lake, named_logs, names, pipeline, services, write_back
 from .binaries import Binaries
 
 
@@ -21,12 +21,15 @@ def _record_names(binaries: Binaries, folder: pathlib.Path, release: pathlib.Pat
 PARTS = {
     "configuration": configuration.record,
     "device": device.record,
+    "pooled_device": device.record_pooled,
     "directory": directory.record,
     "heat": heat.record,
     "write_back": write_back.record,
     "named_logs": named_logs.record,
+    "closed_logs": closed_logs.record,
     "lake": lake.record,
     "services": services.record,
+    "pipeline": pipeline.record,
     "names": _record_names,
 }
 

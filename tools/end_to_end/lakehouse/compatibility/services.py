@@ -107,6 +107,8 @@ COMMANDS = [
     *(f"deploy {name}" for name in RECORDS),
     "db create app",
     "db url app",
+    "db alter app --retention=3d",
+    "db extension app pg_trgm",
     "db backup app",
     "db restore app --as copy",
     "db list",
@@ -147,9 +149,9 @@ def _fill(up: Up) -> None:
         up.nilas("deploy", folder / name)
     up.nilas("pause", "triggered")
     up.nilas("put", folder / "rows.csv", f"s3://{BUCKET}/shared/rows.csv")
-    _platform(up, "PUT", STATE, {"page": 7}).raise_for_status()
+    ask_platform(up, "PUT", STATE, {"page": 7}).raise_for_status()
     _note(up, "PUT", "in the volume")
-    _platform(up, "POST", "/v1/logs/flush", {}).raise_for_status()
+    ask_platform(up, "POST", "/v1/logs/flush", {}).raise_for_status()
 
 
 def describe(up: Up, token: Scoped) -> dict[str, Any]:
@@ -160,7 +162,7 @@ def describe(up: Up, token: Scoped) -> dict[str, Any]:
         "ids": up.sql("SELECT id FROM shop.ids ORDER BY id"),
         "records": {name: _revision(up, name)["record"] for name in RECORDS},
         "volume": _note(up, "GET"),
-        "state": _platform(up, "GET", STATE).json(),
+        "state": ask_platform(up, "GET", STATE).json(),
         "log": up.sql("SELECT run, attempt, kind, message FROM nilas_sys.logs WHERE deployment = 'plain' ORDER BY seq"),
         "shared": shared["Body"].read().decode(),
     }
@@ -173,7 +175,7 @@ def observe_names(binaries: Binaries, up: Up) -> Iterator[str]:
     for program in ("nilas-query", "nilas-platform"):
         yield from (f"flag {program} {it}" for it in re.findall(r"(?m)^ +(--[\w.-]+)", binaries.run(program, "--help").stdout))
     yield from names.fields("field nilas up:", up.info)
-    yield from (f"catalog {route}" for route in _platform(up, "GET", "/catalog/v1/config").json()["endpoints"])
+    yield from (f"catalog {route}" for route in ask_platform(up, "GET", "/catalog/v1/config").json()["endpoints"])
     yield from names.route_names("GET /admin/query", requests.get(f"{up.variables['NILAS_ADMIN_ENDPOINT']}/admin/query", timeout=SECONDS_MAX))
     yield from names.command_names(binaries, "sql", "SELECT 1 AS n", **options)
     for line in COMMANDS:
@@ -194,13 +196,13 @@ def _write_with_keys(up: Up) -> None:
         assert response.ok, response.text
 
 
-def _platform(up: Up, method: str, path: str, body: Any = None) -> requests.Response:
+def ask_platform(up: Up, method: str, path: str, body: Any = None) -> requests.Response:
     url = up.variables["NILAS_PLATFORM_ENDPOINT"] + path
     return requests.request(method, url, json=body, auth=_keys(up), timeout=SECONDS_MAX)
 
 
 def _revision(up: Up, name: str) -> Any:
-    return _platform(up, "GET", f"/v1/deployments/{name}").json()
+    return ask_platform(up, "GET", f"/v1/deployments/{name}").json()
 
 
 def _note(up: Up, method: str, text: str | None = None) -> str:

@@ -24,7 +24,7 @@ from ..process import free_ports
 from ..recorder import Recorder
 from ..seaweed import OBJECT_BUCKET, Seaweed
 from ..write_back import WRITE_BACK_KEYS, refused_uploads
-from .binaries import SECONDS_MAX, Binaries, content, read_json, write_json
+from .binaries import SECONDS_MAX, Binaries, Server, content, read_json, write_json
 from .device import ORIGIN_ADDRESS, in_namespace, unpack_sparse
 
 PREFIX = "dirty/"
@@ -65,11 +65,11 @@ def start_origin(folder: pathlib.Path) -> Iterator[tuple[Endpoint, Recorder]]:
 
 
 @contextlib.contextmanager
-def start_node(binaries: Binaries, folder: pathlib.Path, proxy: Recorder, settings: dict) -> Iterator[tuple[Node, int]]:
+def start_node(binaries: Binaries, folder: pathlib.Path, origin: Recorder | Server, settings: dict) -> Iterator[tuple[Node, int]]:
     """A node and its NBD port. It is killed at the end."""
     [nbd_port] = free_ports(1)
     own = {"write_back.path": folder / "store", "block.listen": f"127.0.0.1:{nbd_port}"}
-    node = Node(proxy.endpoint, folder, settings | own, server=binaries.folder / "nilas-server")
+    node = Node(origin.endpoint, folder, settings | own, server=binaries.folder / "nilas-server")
     try:
         yield node, nbd_port
     finally:
