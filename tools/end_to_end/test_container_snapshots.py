@@ -145,9 +145,10 @@ def test_a_restore_that_hangs_gets_no_request_and_leaves_no_mount_or_cgroup(work
 
 
 @pytest.mark.timeout(7200)
-def test_a_snapshot_of_the_last_release_is_restored(image: str, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    if not (released := binaries_of("fbc96630", "nilas-query", "nilas-platform")):
-        pytest.skip("the git history lacks fbc96630; put its binaries into $NILAS_RELEASED_BINARIES/fbc96630")
+@pytest.mark.parametrize("release", ["fbc96630", "f44778d4"])
+def test_a_snapshot_of_a_release_is_restored(release: str, image: str, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    if not (released := binaries_of(release, "nilas-query", "nilas-platform")):
+        pytest.skip(f"the git history lacks {release}; put its binaries into $NILAS_RELEASED_BINARIES/{release}")
     monkeypatch.setenv("PATH", str(criu.install()), prepend=os.pathsep)
     settings = {"platform.sandbox": "required"}
     with Workers(tmp_path, settings, binaries=released.folder) as old:

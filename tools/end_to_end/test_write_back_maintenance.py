@@ -119,7 +119,7 @@ def test_restarts_a_join_and_a_drain_fail_no_retried_request_and_leave_no_unreso
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("release", ["28b3ed13", "fbc96630"])
+@pytest.mark.parametrize("release", ["28b3ed13", "fbc96630", "f44778d4"])
 def test_a_cluster_with_dirty_data_is_upgraded_node_by_node_and_loses_no_write(release, origin, tmp_path):
     if not (released := binaries_of(release)):
         pytest.skip(f"the git history lacks {release}; put its binaries into $NILAS_RELEASED_BINARIES/{release}")
