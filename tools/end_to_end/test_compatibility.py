@@ -97,7 +97,6 @@ def test_the_cache_device_is_inspected_and_verified(release, tmp_path):
 
 @pytest.mark.parametrize(("added_devices", "shards"), [(0, 2), (2, 2), (0, 1), (1, 3)])
 @pytest.mark.parametrize("release", RELEASES, ids=lambda folder: folder.name)
-@oldest_and_newest
 def test_the_cache_device_serves_all_but_the_purged_objects_without_the_origin(release, added_devices, shards, tmp_path):
     check_served_objects(release, "device", added_devices, shards, tmp_path)
 
@@ -114,7 +113,6 @@ def test_a_pooled_device_serves_all_but_the_purged_objects_without_the_origin(re
 
 
 @pytest.mark.parametrize("release", WITH_WRITE_BACK, ids=lambda folder: folder.name)
-@pytest.mark.sample("28b3ed13", NEWEST)
 def test_a_write_back_store_serves_and_uploads_its_dirty_data(release, tmp_path):
     recorded = read_json(release / "write_back.json")
     found = write_back.read(CURRENT, tmp_path, release)
