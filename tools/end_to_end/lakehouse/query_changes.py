@@ -1,6 +1,7 @@
 """Checks that every reader sees the same rows after a write, and that the table's manifests follow the specification."""
 
 import collections
+import io
 import urllib.parse
 from typing import Any
 
@@ -26,8 +27,9 @@ def live_files(table: Any) -> list[dict[str, Any]]:
     """The `data_file` records of the current snapshot, with the fields of version 3 that PyIceberg drops."""
     files = []
     for manifest in table.current_snapshot().manifests(table.io) if table.current_snapshot() else []:
+        # The stream has no buffer, so each of fastavro's small reads would be a request.
         with table.io.new_input(manifest.manifest_path).open() as stream:
-            entries: list[Any] = list(fastavro.reader(stream))
+            entries: list[Any] = list(fastavro.reader(io.BytesIO(stream.read())))
         files += [entry["data_file"] for entry in entries if entry["status"] != DELETED_STATUS]
     return files
 

@@ -1,5 +1,6 @@
 """Tables that `nilas-query` writes, as PyIceberg and the origin see them."""
 
+import functools
 from typing import Any
 
 from .query import QueryProcess
@@ -12,12 +13,15 @@ class WrittenTable:
 
     def __init__(self, query: QueryProcess, definition: str | None) -> None:
         self.query, self.name = query, f"{query.namespace()}.t"
-        self.s3 = query.seaweed.endpoint.boto3()
         if definition:
             query.sql(f"CREATE TABLE {self} {definition}")
 
     def __str__(self) -> str:
         return self.name
+
+    @functools.cached_property
+    def s3(self) -> Any:
+        return self.query.seaweed.endpoint.boto3()
 
     def load(self) -> Any:
         return self.query.catalog.load_table(self.name)
