@@ -77,8 +77,9 @@ def test_the_refusal_names_the_limit_that_was_reached(query):
         return f"SELECT length(replace(repeat('x', {megabytes}), 'x', repeat('y', 1000000)))"
 
     with limited(query) as process:
-        assert "RLIMIT_DATA (2GiB)" in refusal(process, text(1000))
         assert "query.query_memory_bytes (1GiB" in refusal(process, text(1_000_000))
+        # The process reads its limits while a query runs. As the first one, this would build its gigabyte before the refusal.
+        assert "RLIMIT_DATA (2GiB)" in refusal(process, text(1000))
         assert process.sql(text(20)) == [[20_000_000]]
 
 
