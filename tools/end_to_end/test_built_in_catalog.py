@@ -288,11 +288,13 @@ def test_registering_checks_the_file_and_trusts_no_path_in_it(lake, space):
 
 def test_old_metadata_files_are_deleted(lake, space):
     succeeded(space.create("t"))
-    for number in range(300):
-        table = succeeded(space.commit("t", set_properties({"number": str(number)})))
-    kept = [table["metadata-location"], *(entry["metadata-file"] for entry in table["metadata"]["metadata-log"])]
-    assert len(kept) == 101
-    assert files_in(lake, table["metadata"]["location"]) == {on_disk(lake, file) for file in kept}
+    # Together these are more commits than the 256 whose IDs the catalog's state keeps.
+    for commits, limit, files in [(105, {}, 101), (155, {"write.metadata.previous-versions-max": "2"}, 3)]:
+        for number in range(commits):
+            table = succeeded(space.commit("t", set_properties({"number": str(number), **limit})))
+        kept = [table["metadata-location"], *(entry["metadata-file"] for entry in table["metadata"]["metadata-log"])]
+        assert len(kept) == files
+        assert files_in(lake, table["metadata"]["location"]) == {on_disk(lake, file) for file in kept}
 
 
 def test_the_node_hears_of_each_commit(tmp_path):

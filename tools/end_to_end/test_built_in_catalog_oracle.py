@@ -135,13 +135,13 @@ class Side:
         top = self.catalog.list_namespaces()
         return sorted([*top, *(child for parent in top for child in self.catalog.list_namespaces(parent))])
 
-    def names(self):
-        return sorted(name for namespace in self.namespaces() for name in self.catalog.list_tables(namespace))
+    def names(self, namespaces=None):
+        return sorted(name for namespace in namespaces or self.namespaces() for name in self.catalog.list_tables(namespace))
 
     def state(self):
         # The oracle gives a namespace no default location.
         properties = {it: self.catalog.load_namespace_properties(it) | {"location": None} for it in self.namespaces()}
-        return properties, {name: describe(self.catalog.load_table(name).metadata) for name in self.names()}
+        return properties, {name: describe(self.catalog.load_table(name).metadata) for name in self.names(list(properties))}
 
     def contents(self):
         return {name: sorted(self.catalog.load_table(name).scan().to_arrow()["id"].to_pylist()) for name in self.names()}

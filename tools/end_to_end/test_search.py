@@ -45,7 +45,7 @@ def tiny(query):
 
 def check_recall(table, rows, queries, shares=(1000,)):
     """A filter matches the given number of rows in a thousand."""
-    vectors, ids, lots = wordnet.matrix(rows), rows["id"].to_numpy(), rows["lot"].to_numpy()
+    vectors, ids, lots = wordnet.matrix(rows).astype(numpy.float64), rows["id"].to_numpy(), rows["lot"].to_numpy()
     truths = [distances(vectors, vector) for vector in queries]
     for share in shares:
         where, kept = None if share == 1000 else f"lot < {share}", lots < share

@@ -59,12 +59,13 @@ class Oracle:
         self.graph = networkx.Graph() if direction == "both" else networkx.DiGraph()
         self.graph.add_nodes_from(self.nodes)
         # Of parallel edges, the cheapest is added last and stays.
-        for row in sorted(self.rows, key=lambda row: -row.get("weight", 1)):
-            pair = (row["target"], row["source"]) if direction == "in" else (row["source"], row["target"])
-            self.graph.add_edge(*pair, weight=row.get("weight", 1))
+        by_weight = sorted(self.rows, key=lambda row: -row.get("weight", 1))
+        start, end = ("target", "source") if direction == "in" else ("source", "target")
+        self.graph.add_weighted_edges_from((row[start], row[end], row.get("weight", 1)) for row in by_weight)
 
     def check_neighbors(self, found, nodes, columns):
-        edges = [row for row in self.rows if any(row[end] in nodes for end in self.ends)]
+        first, last = self.ends[0], self.ends[-1]
+        edges = [row for row in self.rows if row[first] in nodes or row[last] in nodes]
         assert sorted(found, key=repr) == sorted(([row[name] for name in columns] for row in edges), key=repr)
 
     def hops(self, nodes, hops):

@@ -32,10 +32,10 @@ def rows_of(vectors: Matrix, first_id: int = 0) -> Any:
 
 def distances(vectors: Matrix, vector: Any, metric: str = "cosine") -> Any:
     """The distance of each row, in double precision."""
-    rows, wanted = vectors.astype(numpy.float64), numpy.asarray(vector, numpy.float64)
+    rows, wanted = numpy.asarray(vectors, numpy.float64), numpy.asarray(vector, numpy.float64)
     if metric == "euclidean":
         return numpy.linalg.norm(rows - wanted, axis=1)
-    return 1 - rows @ wanted / (numpy.linalg.norm(rows, axis=1) * numpy.linalg.norm(wanted))
+    return 1 - rows @ wanted / (numpy.sqrt(numpy.vecdot(rows, rows)) * numpy.linalg.norm(wanted))
 
 
 def recall(found: list[list[Any]], ids: Any, true_distances: Any, k: int = 10) -> float:

@@ -61,14 +61,14 @@ RELATIONS = {
 Matrix = numpy.typing.NDArray[numpy.float32]
 
 
-def _lines() -> Iterator[tuple[str, list[str], str]]:
+def _lines() -> Iterator[tuple[str, str, str]]:
     """Each synset's part of speech, fields and gloss. The manual page wndb(5WN) has the format."""
     folder = programs.debian_file(pathlib.Path("/usr/share/wordnet/data.noun"), "wordnet-base").parent
     for pos, name in FILES.items():
         for line in (folder / f"data.{name}").read_text().splitlines():
             if not line.startswith(" "):
                 fields, _, gloss = line.partition("|")
-                yield pos, fields.split(), gloss.strip()
+                yield pos, fields, gloss.strip()
 
 
 def _id(pos: str, offset: str) -> int:
@@ -80,10 +80,11 @@ def _id(pos: str, offset: str) -> int:
 def synsets() -> Any:
     """A table of `id`, `pos` (n, v, a or r), `topic` (the lexicographer file, 0 to 44), the first `word`, and `definition`."""
     rows = []
-    for pos, fields, gloss in _lines():
-        word = re.sub(r"\(\w+\)$", "", fields[4]).replace("_", " ")
+    for pos, text, gloss in _lines():
+        offset, topic, _, _, word, _ = text.split(maxsplit=5)
+        word = (re.sub(r"\(\w+\)$", "", word) if word.endswith(")") else word).replace("_", " ")
         definition = gloss.partition('"')[0].rstrip(" ;:") or gloss
-        rows.append((_id(pos, fields[0]), pos, int(fields[1]), word, definition))
+        rows.append((_id(pos, offset), pos, int(topic), word, definition))
     schema = pyarrow.schema({"id": "int64", "pos": "string", "topic": "int32", "word": "string", "definition": "string"})
     return pyarrow.table(list(zip(*rows, strict=True)), schema=schema)
 
@@ -92,7 +93,8 @@ def synsets() -> Any:
 def relations() -> Any:
     """A table of `source`, `target` and `relation`. Relations between single words of two synsets give parallel edges."""
     rows = []
-    for pos, fields, _ in _lines():
+    for pos, text, _ in _lines():
+        fields = text.split()
         count_at, source = 4 + 2 * int(fields[3], 16), _id(pos, fields[0])
         for at in range(count_at + 1, count_at + 1 + 4 * int(fields[count_at]), 4):
             rows.append((source, _id(fields[at + 2], fields[at + 1]), RELATIONS[fields[at]]))
