@@ -47,3 +47,8 @@ mod release_fbc96630 {
     use super::*;
     include!("../../end_to_end/released/fbc96630/rust_api.txt");
 }
+
+mod release_f44778d4 {
+    use super::*;
+    include!("../../end_to_end/released/f44778d4/rust_api.txt");
+}
