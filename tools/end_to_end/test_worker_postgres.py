@@ -55,7 +55,7 @@ def test_a_managed_server_with_a_slow_checkpoint_ends_before_the_platform(tmp_pa
 def test_a_managed_server_is_restarted_dies_with_the_platform_and_can_be_copied(tmp_path):
     folder = tmp_path / ("a long name, with 'quotes' " * 5).strip()
     folder.mkdir(0o700)
-    with Workers(folder, KEYS) as workers:
+    with Workers(folder, KEYS, runs_initdb=True) as workers:
         workers.deploy_script("empty")
         assert workers.postgres("SHOW listen_addresses") == ""
         pid_file = workers.path / "postgres/data/postmaster.pid"

@@ -3,13 +3,16 @@
 import contextlib
 import pathlib
 import secrets
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from .cluster import wait_until
+from .cluster import POLL_SECONDS
 from .postgres import Site
 from .query import Settings
 from .workers import RUN_SECONDS_MAX, Workers
+
+POLL_SECONDS_MAX = 0.5
 
 
 def on_commit(table: str, more: str = "") -> str:
@@ -32,18 +35,29 @@ class Pipelines(Workers):
         return self.call("GET", "/catalog/v1/namespaces/{}/tables/{}".format(*table.split(".")))["metadata"]
 
     def until(self, holds: Callable[[], object]) -> None:
-        """It allows for a lost lease, the pauses of retries, and several runs in a row."""
+        """It allows for a lost lease, the pauses of retries, and several runs in a row.
+
+        Checks are expensive, so the pauses between them grow. The condition must last once it holds.
+        """
         select = "SELECT id, deployment, state, generation, error FROM jobs ORDER BY id DESC LIMIT 20"
-        wait_until(holds, lambda: f"{self.postgres(select)}\n{self.platform.child.text()[-2000:]}", RUN_SECONDS_MAX)
+        start = time.monotonic()
+        while not holds():
+            waited = time.monotonic() - start
+            assert waited < RUN_SECONDS_MAX, f"{self.postgres(select)}\n{self.platform.child.text()[-2000:]}"
+            time.sleep(min(POLL_SECONDS + waited / 8, POLL_SECONDS_MAX))
 
     def settle(self, name: str, table: str) -> None:
         """Waits until the feed has the table's current snapshot, and the worker has no more to do."""
 
         def is_idle() -> bool:
+            has_no_work = f"""NOT EXISTS (SELECT FROM catch_ups)
+                AND NOT EXISTS (SELECT FROM jobs WHERE deployment = '{name}' AND finished_at IS NULL)"""
+            # Loading the table costs far more than this.
+            if self.postgres(f"SELECT {has_no_work}") != "t":
+                return False
             current = self.metadata(table)["current-snapshot-id"]
             select = f"""SELECT EXISTS (SELECT FROM feed_positions WHERE table_name = 'lake.{table}' AND snapshot_id = {current})
-                AND NOT EXISTS (SELECT FROM catch_ups)
-                AND NOT EXISTS (SELECT FROM jobs WHERE deployment = '{name}' AND finished_at IS NULL)"""
+                AND {has_no_work}"""
             return self.postgres(select) == "t"
 
         self.until(is_idle)

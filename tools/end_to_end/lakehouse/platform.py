@@ -1,13 +1,18 @@
 """A node, `nilas-platform` with its catalog, and `nilas-query` as separate processes that a test can kill and restart."""
 
+import atexit
 import base64
 import contextlib
+import functools
 import http.client
 import json
 import os
 import pathlib
 import secrets
+import shutil
 import signal
+import subprocess
+import tempfile
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
@@ -27,13 +32,24 @@ HAS_BUILT_IN_CATALOG = os.environ.get("TEST_CATALOG") == "built-in"
 SESSION_SECRET = "the session secret of the platform's tests"
 
 
+@functools.cache
+def _folder_with_interpreter(python: str) -> str:
+    """It has only a link `python3` to what `python` starts. A version manager's shim would slow each platform's first run."""
+    folder = tempfile.mkdtemp(prefix="nilas-python-")
+    atexit.register(shutil.rmtree, folder)
+    interpreter = subprocess.check_output([python, "-I", "-c", "import sys; print(sys.executable)"], text=True)
+    pathlib.Path(folder, "python3").symlink_to(interpreter.strip())
+    return folder
+
+
 class Service:
     """`nilas-platform` or `nilas-query` on a port that it keeps across restarts. `keys` override the file's settings."""
 
     def __init__(self, program: pathlib.Path, configuration: pathlib.Path, port: int, keys: Settings) -> None:
         self.port, self.url = port, f"http://127.0.0.1:{port}"
         section = program.name.removeprefix("nilas-")
-        if section == "platform":
+        self._is_platform = section == "platform"
+        if self._is_platform:
             self.gateway_port, self.postgres_port = free_ports(2)
             listeners = {"platform.gateway_listen": self.gateway_port, "platform.postgres_listen": self.postgres_port}
             keys = {**{name: f"127.0.0.1:{number}" for name, number in listeners.items()}, **keys}
@@ -45,7 +61,10 @@ class Service:
     def start(self, *flags: str) -> None:
         """`flags` are added for this start and all later ones."""
         self._command += flags
-        self.child = Child(self._log.stem, self._command, self._log, quiet_environment(), lambda: accepts(self.port))
+        environment = quiet_environment()
+        if self._is_platform and (python := shutil.which("python3")):
+            environment["PATH"] = f"{_folder_with_interpreter(python)}:{environment['PATH']}"
+        self.child = Child(self._log.stem, self._command, self._log, environment, lambda: accepts(self.port))
 
     def kill(self) -> None:
         os.kill(self.child.pid, signal.SIGKILL)

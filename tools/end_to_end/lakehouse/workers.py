@@ -1,15 +1,20 @@
 """A lakehouse that runs workers, and a worker whose attempts a test controls."""
 
+import contextlib
 import io
+import os
 import pathlib
 import socket
 import subprocess
 import tarfile
+import threading
 import time
 from collections.abc import Mapping
 from typing import Any, Self
 
-from . import cli, machine, postgres, programs
+import psycopg
+
+from . import cli, machine, managed_postgres, postgres, programs
 from .cluster import WAIT_SECONDS_MAX, wait_until
 from .platform import Lake, Service
 from .query import Settings
@@ -33,12 +38,23 @@ def wait_for_postgres(platform: Service, state: str = "ready") -> None:
 
 
 class Workers(Lake):
-    """A `Lake` with `nilas-query` and Postgres: the given `server`, or else a managed one."""
+    """A `Lake` with `nilas-query` and Postgres: the given `server`, or else a managed one.
+
+    A new managed server starts from a template, unless the platform `runs_initdb` itself or is from other `binaries`.
+    """
 
     def __init__(
-        self, folder: pathlib.Path, keys: Settings | None = None, *, server: postgres.Postgres | None = None, **options: Any
+        self,
+        folder: pathlib.Path,
+        keys: Settings | None = None,
+        *,
+        server: postgres.Postgres | None = None,
+        runs_initdb: bool = False,
+        **options: Any,
     ) -> None:
-        self._psql = postgres.binaries() / "psql"
+        postgres.binaries()
+        self._session: psycopg.Connection | None = None
+        self._session_lock = threading.Lock()
         programs.debian("runc", "runc")
         if (keys or {}).get("platform.sandbox") != "off":
             machine.require_namespaces()
@@ -50,7 +66,12 @@ class Workers(Lake):
             "platform.secrets_path": str(self.secrets),
             "platform.sandbox": "auto",
         }
-        super().__init__(folder, {**settings, **(keys or {})}, **options)
+        settings |= keys or {}
+        is_first_start = settings["platform.postgres"] == "managed" and not self.path.exists()
+        if is_first_start and not runs_initdb and "binaries" not in options:
+            managed_postgres.prepare(self.path / "postgres")
+        super().__init__(folder, settings, **options)
+        self._stops.callback(self._close_session)
         try:
             self.endpoints = {"NILAS_SQL_ENDPOINT": self.query.url, "NILAS_PLATFORM_ENDPOINT": self.platform.url}
             self.wait_until_ready()
@@ -102,14 +123,39 @@ class Workers(Lake):
 
     def postgres(self, text: str) -> str:
         """Runs statements on the platform's schema, in one transaction. Columns are separated by `|`."""
-        # The path of the managed server's socket may be too long for an address.
-        target = self.server.connection if self.server else "host=/proc/self/cwd user=postgres"
-        command = [str(self._psql), f"{target} options=--search_path=nilas", "-XAtq", "--command", text]
-        folder = None if self.server else self.path / "postgres"
-        done = subprocess.run(command, cwd=folder, env={}, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise postgres.PostgresError(done.stderr)
-        return done.stdout.strip()
+        with self._session_lock:
+            try:
+                cursor = self._clean_session().execute(text.encode())
+            except psycopg.Error as error:
+                raise postgres.PostgresError(str(error)) from error
+            lines = _lines(cursor)
+            while cursor.nextset():
+                lines += _lines(cursor)
+        return b"\n".join(lines).decode().strip()
+
+    def _clean_session(self) -> psycopg.Connection:
+        """Tests poll, and a new backend costs far more than a statement. So the session lasts as long as its server."""
+        if self._session:
+            with contextlib.suppress(psycopg.Error):
+                self._session.execute("DISCARD ALL")
+                return self._session
+        self._close_session()
+        with contextlib.ExitStack() as stack:
+            if self.server:
+                target = self.server.connection
+            else:
+                # The path of the managed server's socket may be too long for an address.
+                folder = os.open(self.path / "postgres", os.O_RDONLY)
+                stack.callback(os.close, folder)
+                target = f"host=/proc/self/fd/{folder} port=5432 user=postgres"
+            options = "--search_path=nilas"
+            self._session = psycopg.connect(target, autocommit=True, prepare_threshold=None, dbname="postgres", options=options)
+        return self._session
+
+    def _close_session(self) -> None:
+        if self._session:
+            self._session.close()
+        self._session = None
 
     def skip_waits(self, *, leases: bool = True) -> None:
         """Ends the pauses before retries, and the leases, as a jump of the database's clock would."""
@@ -121,6 +167,13 @@ class Workers(Lake):
 
     def secret(self, name: str, value: str) -> None:
         (self.secrets / name).write_bytes(value.encode())
+
+
+def _lines(cursor: psycopg.Cursor) -> list[bytes]:
+    """The rows of the current result, in the server's text format."""
+    result = cursor.pgresult
+    assert result is not None
+    return [b"|".join(result.get_value(row, column) or b"" for column in range(result.nfields)) for row in range(result.ntuples)]
 
 
 class Attempt:
