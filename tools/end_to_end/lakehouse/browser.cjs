@@ -17,8 +17,9 @@ const errors = [];
  */
 async function audit(page, name) {
   if (process.env.NILAS_SCREENSHOTS) await page.screenshot({ path: `${process.env.NILAS_SCREENSHOTS}/${name}.png`, fullPage: true });
+  // All rules check all elements. `resultTypes` only saves describing each element that passes.
   /** @type {{violations: {nodes: {target: string, failureSummary: string}[]}[], passes: {id: string}[]}} */
-  const { violations, passes } = await page.evaluate(() => axe.run({ preload: false }));
+  const { violations, passes } = await page.evaluate(() => axe.run({ preload: false, resultTypes: ["violations"] }));
   assert.deepEqual(violations.flatMap((rule) => rule.nodes.map((node) => `${name}: ${node.target}: ${node.failureSummary}`)), []);
   assert(passes.some((rule) => rule.id === "color-contrast"));
   assert(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name} scrolls sideways`);

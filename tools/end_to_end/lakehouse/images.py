@@ -2,6 +2,7 @@
 
 import contextlib
 import dataclasses
+import functools
 import gzip
 import hashlib
 import io
@@ -60,11 +61,11 @@ def build(
     for tool in ("skopeo", "umoci"):
         programs.debian(tool)
     (directory / "blobs/sha256").mkdir(parents=True, exist_ok=True)
-    archives = [_archive({**_busybox(), **(_python() if python else {})}), _archive(files or {})]
-    layers = [_store(directory, "layer.v1.tar+gzip", gzip.compress(it, compresslevel=1, mtime=0)) for it in archives]
+    contents = [_base_layer(python), _layer(files or {})]
+    layers = [_store(directory, "layer.v1.tar+gzip", compressed) for compressed, _ in contents]
     variables = [f"{name}={value}" for name, value in (environment or {}).items()]
     process = {"Entrypoint": entrypoint, "Cmd": command, "Env": variables, "WorkingDir": workdir, "User": user}
-    root = {"type": "layers", "diff_ids": [digest(it) for it in archives]}
+    root = {"type": "layers", "diff_ids": [diff_id for _, diff_id in contents]}
     manifests = []
     for architecture in architectures:
         platform = {"os": "linux", "architecture": architecture}
@@ -86,6 +87,17 @@ def _store(directory: pathlib.Path, kind: str, value: Any) -> dict[str, Any]:
     content = value if isinstance(value, bytes) else json.dumps(value).encode()
     (directory / "blobs" / digest(content).replace(":", "/")).write_bytes(content)
     return {"mediaType": f"{OCI}.{kind}", "digest": digest(content), "size": len(content)}
+
+
+def _layer(files: Files) -> tuple[bytes, str]:
+    """The compressed archive, and the digest of the plain one."""
+    archive = _archive(files)
+    return gzip.compress(archive, compresslevel=1, mtime=0), digest(archive)
+
+
+@functools.cache
+def _base_layer(python: bool) -> tuple[bytes, str]:
+    return _layer({**_busybox(), **(_python() if python else {})})
 
 
 def _busybox() -> Files:
