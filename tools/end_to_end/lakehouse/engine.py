@@ -27,6 +27,8 @@ SHIP_DATE_END = datetime.date(1995, 9, 1)
 QUANTITY_MAX = decimal.Decimal("24.00")
 COLUMNS = ["l_orderkey", "l_extendedprice", "l_shipdate", "l_shipmode"]
 
+_has_verified_extensions = False
+
 
 def run(engine, seaweed, endpoint, output, locations=None):
     """Runs `engine` through `endpoint`. Its results by name, each an Arrow table.
@@ -111,10 +113,13 @@ def connect_duckdb(endpoint):
     import duckdb
     import duckdb_extensions
 
-    connection = duckdb.connect()
+    # Checking the signatures hashes 100 MB, so only the first connection of a process does it.
+    global _has_verified_extensions
+    connection = duckdb.connect(config={"allow_unsigned_extensions": _has_verified_extensions})
     for extension in ("httpfs", "avro", "iceberg", "tpch"):
         duckdb_extensions.import_extension(extension, con=connection)
         connection.load_extension(extension)
+    _has_verified_extensions = True
     connection.execute("SET enable_external_file_cache = false")
     connection.execute("SET enable_http_metadata_cache = false")
     connection.execute("SET parquet_metadata_cache = false")
