@@ -6,7 +6,7 @@ import random
 import pytest
 
 from lakehouse.block import BlockCluster
-from lakehouse.cluster import wait_until
+from lakehouse.cluster import wait_patiently, wait_until
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.version import KIB, MIB
 
@@ -59,7 +59,7 @@ def test_a_clone_copies_nothing_and_outlasts_all_changes_of_its_source(cluster, 
     garbage = set(cluster.objects("base")) - before
     cluster.block("rollback", "base@empty", "--yes")
     cluster.block("delete", "base@later", "--yes")
-    wait_until(lambda: not garbage & set(cluster.objects("base")), cluster.describe)
+    wait_patiently(lambda: not garbage & set(cluster.objects("base")), cluster.describe)
     for source, clone in [("base@golden", "child"), ("base", "child"), ("child", "grandchild")]:
         assert f"{clone} of " in cluster.block("delete", source, "--yes", status=1).stderr
 
@@ -74,7 +74,7 @@ def test_a_clone_copies_nothing_and_outlasts_all_changes_of_its_source(cluster, 
     cluster.block("delete", "child", "--yes")
     assert read(cluster, "base@golden") == golden
     cluster.block("delete", "base@golden", "--yes")
-    wait_until(lambda: len(cluster.objects("base")) == 1, cluster.describe)
+    wait_patiently(lambda: len(cluster.objects("base")) == 1, cluster.describe)
 
 
 def test_a_clone_that_is_written_late_fails_if_its_source_was_deleted_meanwhile(cluster):

@@ -9,7 +9,7 @@ import pytest
 
 from lakehouse import nbd
 from lakehouse.block import BlockCluster
-from lakehouse.cluster import wait_until
+from lakehouse.cluster import wait_patiently, wait_until
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.soak import resident_bytes
 from lakehouse.version import KIB, MIB
@@ -93,11 +93,11 @@ def test_orphans_and_the_packs_of_a_deleted_snapshot_are_collected_and_nothing_e
         s3.put_object(Bucket=OBJECT_BUCKET, Key=key, Body=b"left over")
     # Deleting a snapshot makes the node find the packs of the others anew.
     cluster.block("delete", "swept@new", "--yes")
-    wait_until(lambda: orphan not in packs(cluster, "swept"), cluster.describe)
+    wait_patiently(lambda: orphan not in packs(cluster, "swept"), cluster.describe)
     with cluster.connect("swept@old") as snapshot:
         assert snapshot.read(0, len(old)) == old
     cluster.block("delete", "swept@old", "--yes")
-    wait_until(lambda: packs(cluster, "swept") == {current}, cluster.describe)
+    wait_patiently(lambda: packs(cluster, "swept") == {current}, cluster.describe)
     cluster.block("delete", "swept", "--yes")
     assert set(cluster.objects("swept")) == {f"{cluster.prefix}swept/head", foreign}
     cluster.block("create", "swept", "--size", "1MiB")

@@ -7,7 +7,7 @@ import uuid
 import pytest
 
 from lakehouse import machine, programs
-from lakehouse.cluster import wait_until
+from lakehouse.cluster import wait_patiently, wait_until
 from lakehouse.process import Child
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.write_back import WriteBackCluster, refused_uploads
@@ -45,7 +45,7 @@ def wait_until_replaced(cluster, name):
         replicas = {replica["node"] for log in cluster.logs().values() for replica in log["active"]["replicas"]}
         return name not in replicas and cluster.report()["is_redundancy_complete"]
 
-    wait_until(is_replaced, cluster.describe)
+    wait_patiently(is_replaced, cluster.describe)
 
 
 @contextlib.contextmanager

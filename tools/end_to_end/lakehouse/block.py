@@ -68,6 +68,7 @@ class BlockCluster(WriteBackCluster):
         self.prefix = f"block/{secrets.token_hex(8)}/"
         self.location = f"s3://{OBJECT_BUCKET}/{self.prefix}"
         self.nbd_ports: dict[str, int] = {}
+        self._s3 = origin.boto3()
         super().__init__(origin, folder, {"block.location": self.location} | (keys or {}), **options)
 
     def start(self, name: str, keys: dict | None = None, peer_port: int | None = None, **options: Any) -> Member:
@@ -100,5 +101,5 @@ class BlockCluster(WriteBackCluster):
 
     def objects(self, device: str) -> dict[str, int]:
         """The key and size of each object that the origin holds for a device."""
-        pages = self.direct.boto3().get_paginator("list_objects_v2").paginate(Bucket=OBJECT_BUCKET, Prefix=f"{self.prefix}{device}/")
+        pages = self._s3.get_paginator("list_objects_v2").paginate(Bucket=OBJECT_BUCKET, Prefix=f"{self.prefix}{device}/")
         return {each["Key"]: each["Size"] for page in pages for each in page.get("Contents", [])}

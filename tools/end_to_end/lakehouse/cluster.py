@@ -24,6 +24,7 @@ from .seaweed import OBJECT_BUCKET
 
 WAIT_SECONDS_MAX = 60
 POLL_SECONDS = 0.05
+PATIENT_POLL_SECONDS_MAX = 0.5
 NODE_KEYS = {
     # Pinned nodes would all share the first cores.
     "server.pin": False,
@@ -135,7 +136,7 @@ class Cluster:
     def form(self, *names: str) -> list[Member]:
         """Starts these nodes together, and waits until all `members` agree. Returns the new nodes."""
         started = [self.start(name) for name in names]
-        wait_until(self._has_formed, self.describe)
+        wait_patiently(self._has_formed, self.describe)
         return started
 
     def key_owned_by(self, name: str, prefix: str, kind: str = "mutable") -> str:
@@ -189,6 +190,15 @@ def wait_until(holds: Callable[[], object], describe: Callable[[], object], seco
     while not holds():
         assert time.monotonic() < deadline, describe()
         time.sleep(POLL_SECONDS)
+
+
+def wait_patiently(holds: Callable[[], object], describe: Callable[[], object]) -> None:
+    """For a condition that is expensive to check, and lasts once it holds. The pauses grow with the time waited."""
+    start = time.monotonic()
+    while not holds():
+        waited = time.monotonic() - start
+        assert waited < WAIT_SECONDS_MAX, describe()
+        time.sleep(min(max(POLL_SECONDS, waited / 8), PATIENT_POLL_SECONDS_MAX))
 
 
 def body_of(response: Answer) -> bytes | None:

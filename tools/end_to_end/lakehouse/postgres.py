@@ -3,6 +3,7 @@
 Postgres refuses to run as root, so root starts it as `nobody`, in a directory that this user can reach.
 """
 
+import atexit
 import collections
 import contextlib
 import itertools
@@ -18,7 +19,7 @@ from typing import Self
 
 from . import programs
 from .cli import NILAS, SECONDS_MAX
-from .cluster import wait_until
+from .cluster import wait_patiently, wait_until
 from .process import Child, free_ports
 
 USER = "postgres"
@@ -36,6 +37,9 @@ SETTINGS = {
     "dynamic_shared_memory_type": "mmap",
 }
 COMMITS_TABLE = "CREATE TABLE IF NOT EXISTS commits (client int, filler text)"
+
+# What initdb made for sites that have ended, by its programs and its segment size.
+_spare_templates: dict[tuple[pathlib.Path, int], list[pathlib.Path]] = collections.defaultdict(list)
 
 
 def installations() -> Iterator[pathlib.Path]:
@@ -84,6 +88,7 @@ class Site:
         self.binaries = binaries(version)
         self.folder = self.give(pathlib.Path(tempfile.mkdtemp(prefix="nilas-postgres-")))
         self._servers: list[Postgres] = []
+        self._templates: list[tuple[int, pathlib.Path]] = []
         self._numbers = itertools.count()
         is_hidden = subprocess.run([*unprivileged(), "test", "-x", program], check=False).returncode
         # The `nilas` command, where the servers' user can run it.
@@ -110,12 +115,23 @@ class Site:
         return done.stdout.strip()
 
     def create(self, segment_mib: int = 1) -> "Postgres":
-        """A new database system, not yet started. Small segments make tests cross many of them."""
-        data = self.new_path("data")
+        """A new database system, not yet started. Small segments make tests cross many of them.
+
+        It is a copy of a template that nothing else uses until this site ends, so its system identifier is unique until then.
+        """
+        spare, data = _spare_templates[self.binaries, segment_mib], self.new_path("data")
+        template = spare.pop() if spare else self._new_template(segment_mib)
+        self._templates.append((segment_mib, template))
+        subprocess.run(["cp", "-a", template, data], check=True)
+        return self.open(data)
+
+    def _new_template(self, segment_mib: int) -> pathlib.Path:
+        data = self.give(pathlib.Path(tempfile.mkdtemp(prefix="nilas-postgres-template-")))
+        atexit.register(shutil.rmtree, data)
         self.run("initdb", data, "--no-sync", "--auth=trust", "--locale=C", f"--username={USER}", f"--wal-segsize={segment_mib}")
         with (data / "postgresql.conf").open("a") as configuration:
             configuration.writelines(f"{name} = '{value}'\n" for name, value in SETTINGS.items())
-        return self.open(data)
+        return data
 
     def copy(self, backup: pathlib.Path, signal_file: str = "recovery.signal") -> "Postgres":
         """A server from a base backup, not yet started."""
@@ -136,6 +152,8 @@ class Site:
         for server in self._servers:
             server.kill()
         shutil.rmtree(self.folder)
+        for segment_mib, template in self._templates:
+            _spare_templates[self.binaries, segment_mib].append(template)
 
 
 class PostgresError(RuntimeError):
@@ -171,7 +189,7 @@ class Postgres:
                 return self.sql("SELECT pg_is_in_recovery()") == "f" or is_standby
             return False
 
-        wait_until(is_ready, self.text)
+        wait_patiently(is_ready, self.text)
         return self
 
     def is_running(self) -> bool:
@@ -194,14 +212,14 @@ class Postgres:
         """Makes `name` the only synchronous standby, and waits until commits depend on it."""
         self.configure(synchronous_standby_names=f'"{name}"')
         query = f"SELECT 1 FROM pg_stat_replication WHERE application_name = '{name}' AND sync_state = 'sync'"
-        wait_until(lambda: self.sql(query), self.text)
+        wait_patiently(lambda: self.sql(query), self.text)
         # The checkpointer tells the backends that there is a standby. It has reloaded by the end of the second checkpoint.
         self.sql("CHECKPOINT", "CHECKPOINT")
 
     def wait_for_standby(self, name: str = "walreceiver") -> None:
         """Waits until a standby streams from this server. It accepts reads before it has connected."""
         query = f"SELECT 1 FROM pg_stat_replication WHERE application_name = '{name}' AND state = 'streaming'"
-        wait_until(lambda: self.sql(query), self.text)
+        wait_patiently(lambda: self.sql(query), self.text)
 
     def base_backup(self) -> pathlib.Path:
         """A backup that is consistent by itself. Servers that start from it have no synchronous standby."""

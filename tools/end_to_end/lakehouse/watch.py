@@ -75,10 +75,12 @@ def known(node):
 
 def wait_for(node, what, seconds_max=WARM_SECONDS_MAX):
     """What is known of the tables once `what` holds of it."""
-    deadline = time.monotonic() + seconds_max
+    start = time.monotonic()
     while not what(tables_now := known(node)):
-        assert time.monotonic() < deadline, json.dumps(tables_now, indent=1) + node.text()[-2000:]
-        time.sleep(0.02)
+        waited = time.monotonic() - start
+        assert waited < seconds_max, json.dumps(tables_now, indent=1) + node.text()[-2000:]
+        # The report of many tables is expensive, so the pauses grow.
+        time.sleep(min(max(0.02, waited / 8), 0.25))
     return tables_now
 
 

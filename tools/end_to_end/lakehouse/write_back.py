@@ -15,7 +15,7 @@ from xxhash import xxh3_64_intdigest
 
 from .cli import admin, nilas
 from .client import Client, target
-from .cluster import Cluster, Member, body_of, concurrently, wait_until
+from .cluster import Cluster, Member, body_of, concurrently, wait_patiently, wait_until
 from .endpoint import Endpoint
 from .load_balancer import BalancedCluster
 from .recorder import Recorder
@@ -98,7 +98,7 @@ class WriteBackCluster(Cluster):
         return json.loads((node or self.running()[0]).admin("/admin/write-back"))
 
     def wait_for(self, holds: Callable[[dict], object]) -> None:
-        """Waits until `holds` is true of the report of every running node."""
+        """Waits until `holds` is true of the report of every running node. It may miss a state that passes by itself."""
 
         def holds_everywhere() -> bool:
             try:
@@ -108,7 +108,7 @@ class WriteBackCluster(Cluster):
                     raise
                 return False
 
-        wait_until(holds_everywhere, self.describe)
+        wait_patiently(holds_everywhere, self.describe)
 
     def wait_until_healthy(self) -> None:
         """Waits until all members are up and the cluster tolerates the next loss.
