@@ -13,8 +13,19 @@ from lakehouse.seaweed import TABLE_BUCKET
 from lakehouse.watch import catalog_settings, hint
 
 SEEN_SECONDS_MAX = 30
+NAMES = [f"seen_{number}" for number in range(8)]
 
 pytestmark = pytest.mark.usefixtures("needs_node")
+
+
+@pytest.fixture(scope="module")
+def catalog(seaweed):
+    """The catalog with small tables of one commit each."""
+    catalog, rows = tables.open_catalog(seaweed, seaweed.endpoint), pyarrow.table({"n": [1]})
+    catalog.create_namespace_if_not_exists(tables.NAMESPACE)
+    for name in NAMES:
+        catalog.create_table(f"{tables.NAMESPACE}.{name}", schema=rows.schema).append(rows)
+    return catalog
 
 
 @pytest.fixture(scope="module", params=["oauth2", "sigv4"])
@@ -42,10 +53,10 @@ def locations(page):
 
 def test_every_table_is_seen_where_the_catalog_says_it_is(watching, catalog):
     def are_seen(page):
-        return set(tables.TABLES) <= {each["name"] for each in page["tables"] if each["seen"]}
+        return set(NAMES) <= {each["name"] for each in page["tables"] if each["seen"]}
 
     page = wait_for(are_seen, watching)
-    true = {name: catalog.load_table(f"{tables.NAMESPACE}.{name}").metadata_location for name in tables.TABLES}
+    true = {name: catalog.load_table(f"{tables.NAMESPACE}.{name}").metadata_location for name in NAMES}
     assert {name: where for name, where in locations(page).items() if name in true} == true
     assert page["last_error"] is None and page["counts"]["failures"] == 0, page
     assert f'nilas_catalog_tables{{catalog="lake"}} {page["tables_watched"]}' in watching.admin("/metrics")
@@ -74,7 +85,7 @@ def test_a_commit_is_seen_at_once_when_somebody_hints_at_it(watching, catalog):
 
 
 def test_a_hint_that_is_not_signed_right_is_refused(watching):
-    body = {"catalog": "lake", "namespace": [tables.NAMESPACE], "table": "orders"}
+    body = {"catalog": "lake", "namespace": [tables.NAMESPACE], "table": NAMES[0]}
     before = shown(watching)["counts"]["hints_taken"]
     status, answer = hint(watching, body, secret="another")
     assert status == 401 and "hint_secret" in answer["error"]

@@ -1,9 +1,9 @@
 """Clients of all nodes that read one cold object share one origin fill, and survive the loss of its owner."""
 
 import threading
-import zlib
 
 import pytest
+from xxhash import xxh3_64_intdigest
 
 from conftest import RINGS
 from lakehouse.client import put
@@ -21,7 +21,7 @@ KEY = "cluster-fill/object"
 def checksum(origin):
     body = (POOL * (LENGTH // len(POOL) + 1))[:LENGTH]
     put(origin, KEY, body)
-    return zlib.crc32(body)
+    return xxh3_64_intdigest(body)
 
 
 @pytest.fixture(params=RINGS)

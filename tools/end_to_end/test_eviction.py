@@ -6,10 +6,13 @@ import re
 import pytest
 
 from conftest import HAS_NODE, RINGS
-from lakehouse.client import Client, put, target, until
+from lakehouse.client import Client, target, until
 from lakehouse.device import LEAST, Device, bodies, until_nothing_is_written
+from lakehouse.endpoint import Endpoint
+from lakehouse.http_service import HttpService
 from lakehouse.node import Node
 from lakehouse.version import MIB, content
+from lakehouse.watch import range_of
 
 pytestmark = pytest.mark.skipif(not HAS_NODE, reason="claims about the node")
 
@@ -28,15 +31,26 @@ MEMORY = {
 READS = {"fifo": 3, "lru": 3, "sieve": 2, "s3-fifo": 3, "w-tinylfu": 2}
 DEFAULT = "w-tinylfu"
 WAIT_SECONDS_MAX = 30
+LAST_MODIFIED = "Sat, 30 Nov 2024 00:00:00 GMT"
 
 
 @pytest.fixture(scope="module")
-def objects(origin):
-    """A hot set of half the memory, and ten times the memory that is scanned."""
-    names = {"hot": HOT, "scanned": SCANNED}
-    for number, key in enumerate(keys(names)):
-        put(origin, key, content(number, OBJECT_BYTES))
-    return names
+def origin():
+    """It has a hot set of half the memory, and ten times the memory to scan. Storing them would cost more than the tests."""
+    numbers = {target(key): number for number, key in enumerate(keys({"hot": HOT, "scanned": SCANNED}))}
+
+    def respond(request):
+        if (number := numbers.get(request.path)) is None:
+            return 404, {}, b"<Error><Code>NoSuchKey</Code></Error>"
+        body, headers = content(number, OBJECT_BYTES), {"etag": f'"{number}"', "last-modified": LAST_MODIFIED}
+        if "range" not in request.headers:
+            return 200, headers, body
+        first, last = range_of(request.headers["range"], OBJECT_BYTES)
+        last = min(last, OBJECT_BYTES - 1)
+        return 206, headers | {"content-range": f"bytes {first}-{last}/{OBJECT_BYTES}"}, body[first : last + 1]
+
+    with HttpService(respond) as service:
+        yield Endpoint(service.server_port, "origin", "secret")
 
 
 def keys(names):
@@ -67,7 +81,7 @@ def kept_after_a_scan(node, proxy, reads):
 @pytest.mark.sample("None")
 @pytest.mark.parametrize("policy", [None, *READS])
 def test_a_scan_of_ten_times_memory_leaves_what_is_read_again_but_under_the_two_that_it_flushes(
-    policy, objects, proxy, tmp_path
+    policy, proxy, tmp_path
 ):
     chosen = {"cache.eviction": policy} if policy else {}
     node = Node(proxy.endpoint, tmp_path, keys={**MEMORY, **chosen}, ring=RINGS[0], shards=1)
@@ -89,7 +103,7 @@ def counted(node, name):
 @pytest.mark.parametrize("carry_over", ["never", "touched", "frequent"])
 @pytest.mark.parametrize("ring", RINGS)
 def test_what_a_scan_brings_once_is_not_written_when_a_second_touch_is_asked_for(
-    carry_over, ring, objects, proxy, tmp_path
+    carry_over, ring, proxy, tmp_path
 ):
     policies = {"disk.admission": "second-touch", "disk.carry_over": carry_over}
     device = Device(proxy, tmp_path, ring, {**LEAST, **policies})

@@ -19,13 +19,15 @@ SCALE = "0.01"
 @pytest.fixture(scope="module")
 def lake(tmp_path_factory):
     lake = Seaweed(tmp_path_factory.mktemp("lake"))
-    tables.load(tables.open_catalog(lake, lake.endpoint), tables.generate(SCALE, tmp_path_factory.mktemp("tpch")))
+    tables.open_catalog(lake, lake.endpoint).create_namespace(tables.NAMESPACE)
     yield lake
     lake.stop()
 
 
 @pytest.fixture(scope="module")
 def direct(lake, tmp_path_factory):
+    """Loads the tables, and gives each engine's results without a node."""
+    tables.load(tables.open_catalog(lake, lake.endpoint), tables.generate(SCALE, tmp_path_factory.mktemp("tpch")))
     return functools.cache(lambda name: engine.run(name, lake, lake.endpoint, tmp_path_factory.mktemp("direct")))
 
 
@@ -34,14 +36,20 @@ def store(request, lake, tmp_path_factory):
     with origins.running(request.param, tmp_path_factory.mktemp("store"), lake.endpoint) as store:
         if request.param != "s3":
             store.create_bucket(TABLE_BUCKET)
-            source = lake.endpoint.boto3()
-            for each in source.list_objects_v2(Bucket=TABLE_BUCKET)["Contents"]:
-                if each["Size"]:
-                    store.put(TABLE_BUCKET, each["Key"], origins.read(source, TABLE_BUCKET, each["Key"]))
         yield store
 
 
+@pytest.fixture(scope="module")
+def copied_tables(store, lake, direct):
+    if store.keys["kind"] != "s3":
+        source = lake.endpoint.boto3()
+        for each in source.list_objects_v2(Bucket=TABLE_BUCKET)["Contents"]:
+            if each["Size"]:
+                store.put(TABLE_BUCKET, each["Key"], origins.read(source, TABLE_BUCKET, each["Key"]))
+
+
 @pytest.mark.long
+@pytest.mark.usefixtures("copied_tables")
 @pytest.mark.parametrize("name", ENGINES)
 def test_rows_are_equal_direct_cold_and_warm_and_warm_fetches_nothing(name, store, lake, direct, tmp_path):
     assert len(direct(name)) == RESULTS[name]

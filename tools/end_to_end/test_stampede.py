@@ -5,9 +5,9 @@ import socket
 import statistics
 import threading
 import time
-import zlib
 
 import pytest
+from xxhash import xxh3_64, xxh3_64_intdigest
 
 from conftest import HAS_NODE, RINGS
 from lakehouse.client import presigned
@@ -34,7 +34,7 @@ def checksum(origin):
     body = (POOL * (LENGTH // len(POOL) + 1))[:LENGTH]
     for key in KEYS:
         origin.boto3().put_object(Bucket=OBJECT_BUCKET, Key=key, Body=body)
-    return zlib.crc32(body)
+    return xxh3_64_intdigest(body)
 
 
 class Asker:
@@ -47,8 +47,12 @@ class Asker:
         self._stalls = stalls
         self.may_go_on = threading.Event()
         self.received = 0
-        self.checksum = 0
+        self._hash = xxh3_64()
         self.seconds = None
+
+    @property
+    def checksum(self):
+        return self._hash.intdigest()
 
     def _head(self, key):
         target = presigned(self._endpoint, "GET", f"/{OBJECT_BUCKET}/{key}")
@@ -86,7 +90,7 @@ class Asker:
 
     def _count(self, piece):
         self.received += len(piece)
-        self.checksum = zlib.crc32(piece, self.checksum)
+        self._hash.update(piece)
 
 
 def start(asker):

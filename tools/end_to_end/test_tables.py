@@ -49,6 +49,14 @@ def full_name(name):
 
 
 @pytest.fixture(scope="module")
+def catalog(seaweed):
+    """These tests make their own tables, and need none of TPC-H."""
+    catalog = tables.open_catalog(seaweed, seaweed.endpoint)
+    catalog.create_namespace_if_not_exists(tables.NAMESPACE)
+    return catalog
+
+
+@pytest.fixture(scope="module")
 def many(catalog):
     """Tables of two commits each, by name."""
     made = {}
