@@ -8,7 +8,7 @@ import pytest
 
 from lakehouse.recorder import BINARIES
 
-Q6_ROWS = 11_618
+MATCHING_ROWS = 194
 
 
 def demo(folder, *flags):
@@ -33,7 +33,7 @@ def test_three_nodes_fetch_each_byte_once_and_return_the_same_rows_after_a_kill(
     report = json.loads(done.stdout)
     cold, warm, cluster = report["cold"], report["warm"], report["cluster"]
     assert cluster["nodes"] == 3
-    assert cold["rows"] == warm["rows"] == cluster["after_kill"]["rows"] == Q6_ROWS
+    assert cold["rows"] == warm["rows"] == cluster["after_kill"]["rows"] == MATCHING_ROWS
     assert cluster["distinct_origin_bytes"] >= cold["origin_bytes"] + warm["origin_bytes"] > 1_000_000
     assert warm["origin_bytes"] < cold["origin_bytes"] / 10
     assert cluster["peer_bytes"] > 0

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from test_demo_cluster import Q6_ROWS, commands_that_mention, demo
+from test_demo_cluster import MATCHING_ROWS, commands_that_mention, demo
 
-DATA_FILES = 8
+DATA_FILES = 4
 
 
 @pytest.mark.long
@@ -19,9 +19,9 @@ def test_a_dirty_table_survives_a_kill_and_is_read_from_the_bucket(tmp_path):
     assert (relayed["files_written_back"], write_back["files_written_back"]) == (0, DATA_FILES)
     assert relayed["seconds"] > relayed["put_seconds"] >= DATA_FILES * 0.030, "the origin's latency is included"
     assert write_back["seconds"] > write_back["put_seconds"] > 0
-    assert recovery["dirty_keys"] == DATA_FILES and recovery["dirty_bytes"] > 10_000_000
+    assert recovery["dirty_keys"] == DATA_FILES and recovery["dirty_bytes"] > 3_000_000
     assert recovery["killed_node_dirty_keys"] >= DATA_FILES / 4
-    assert recovery["rows_in_bucket"] == Q6_ROWS
+    assert recovery["rows_in_bucket"] == MATCHING_ROWS
     assert "30 ms of latency and uploads at 90 MB/s" in done.stderr
     assert not commands_that_mention(tmp_path)
     assert not list(tmp_path.iterdir())

@@ -18,7 +18,7 @@ from lakehouse.process import Child, free_ports
 from lakehouse.recorder import BINARIES
 
 LANGUAGES = {"DuckDB": "sql", "Polars": "python", "PyIceberg": "python", "AWS CLI": "sh"}
-# The demo first generates its table, which takes half a minute of CPU time on a slow machine.
+# The demo first generates its table.
 OUTPUT_SECONDS_MAX = 270
 
 
@@ -77,6 +77,6 @@ def test_the_servers_instructions_work_as_pasted(terminal, tmp_path):
 def test_the_demos_instructions_work_as_pasted(terminal, tmp_path):
     with printed_by("nilas-demo", "Ctrl-C", tmp_path) as output:
         printed = sections(output)
-        assert terminal.paste("sql", printed["To query the sample table, paste this into DuckDB"]).startswith("600572 ")
+        assert terminal.paste("sql", printed["To query the sample table, paste this into DuckDB"]).startswith("120515 ")
         [bucket] = tmp_path.glob("nilas-demo-*/lake")
         paste_client_settings(terminal, printed, add_parquet_file(bucket))

@@ -148,7 +148,10 @@ fn finish(
             "\nThe {running} is still running. Table metadata: {metadata_location}\n"
         ));
         arguments.say(format_args!("{}", access.connect_text(metadata_location)));
-        arguments.say(format_args!("Dashboard: {dashboard_url}\nPress Ctrl-C to stop."));
+        arguments.say(format_args!(
+            "Run that query twice, and watch its misses become hits on the dashboard: {dashboard_url}\n\
+             The demo runs until you press Ctrl-C, and then deletes its table. With --once, it ends after its own queries."
+        ));
     }
     if arguments.json {
         let _ = writeln!(io::stdout(), "{json}");
@@ -169,14 +172,16 @@ async fn show(
     let expected = sample::write(catalog, &progress).await?;
     progress.finish();
     arguments.say(format_args!(
-        "Wrote TPC-H's lineitem as an Iceberg table of {} data files. Running TPC-H query 6:",
-        sample::FILES
+        "Wrote TPC-H's lineitem as an Iceberg table of {} data files.\n\
+         Querying it twice for the discounts on the orders from {} to {}.",
+        sample::FILES,
+        reading::ORDERS.start,
+        reading::ORDERS.end - 1
     ));
-    arguments.say(format_args!("the revenue from discounts on small orders in 1994."));
     let cold = measure(origin_counts, catalog, "cold", expected).await?;
     let warm = measure(origin_counts, catalog, "warm", expected).await?;
     arguments.say(format_args!(
-        "Both queries matched {} rows, with a revenue of {}.",
+        "Both queries matched {} rows, with discounts of {} in all.",
         grouped(expected.rows),
         expected.revenue / 10_000
     ));

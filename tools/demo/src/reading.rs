@@ -1,5 +1,10 @@
-//! One reading of the table: TPC-H's sixth question, asked of the `iceberg` crate's scan. The table
-//! is loaded anew each time, so that nothing is remembered but by the node.
+//! One query of the table, with the `iceberg` crate's scan. The table is loaded each time, so that only the node
+//! remembers anything.
+//!
+//! The query looks up a few orders, as a dashboard would. The table's statistics lead it to two row groups, through a chain
+//! of requests that each wait for the one before. A scan of all rows would mostly time this unoptimised reader.
+
+use std::ops::Range;
 
 use arrow_array::RecordBatch;
 use arrow_array::cast::AsArray;
@@ -12,6 +17,8 @@ use indicatif::ProgressBar;
 
 use crate::sample;
 
+/// The keys that the query asks for. They lie on both sides of a border between two data files.
+pub(crate) const ORDERS: Range<i64> = 59_900..60_100;
 /// Data files read at a time, as a small query engine would.
 const FILES_IN_FLIGHT_MAX: usize = 4;
 
@@ -30,7 +37,7 @@ pub(crate) async fn read(catalog: &dyn Catalog, progress: &ProgressBar) -> Resul
     let scan = table
         .scan()
         .select(["l_extendedprice", "l_discount"])
-        .with_filter(question()?)
+        .with_filter(filter())
         .with_data_file_concurrency_limit(FILES_IN_FLIGHT_MAX)
         .build()?;
     let mut batches = scan.to_arrow().await?;
@@ -42,16 +49,10 @@ pub(crate) async fn read(catalog: &dyn Catalog, progress: &ProgressBar) -> Resul
     Ok(answer)
 }
 
-/// What was shipped in 1994 at a discount of 5 to 7 hundredths, fewer than 24 at a time.
-fn question() -> Result<Predicate> {
-    let shipped = Reference::new("l_shipdate")
-        .greater_than_or_equal_to(Datum::date_from_str("1994-01-01")?)
-        .and(Reference::new("l_shipdate").less_than(Datum::date_from_str("1995-01-01")?));
-    let discounted = Reference::new("l_discount")
-        .greater_than_or_equal_to(Datum::decimal_from_str("0.05")?)
-        .and(Reference::new("l_discount").less_than_or_equal_to(Datum::decimal_from_str("0.07")?));
-    let few = Reference::new("l_quantity").less_than(Datum::decimal_from_str("24.00")?);
-    Ok(shipped.and(discounted).and(few))
+fn filter() -> Predicate {
+    let key = || Reference::new("l_orderkey");
+    let from_start = key().greater_than_or_equal_to(Datum::long(ORDERS.start));
+    from_start.and(key().less_than(Datum::long(ORDERS.end)))
 }
 
 fn add(answer: &mut Answer, batch: &RecordBatch) {

@@ -25,16 +25,16 @@ use tpchgen::dates::TPCHDate;
 use tpchgen::decimal::TPCHDecimal;
 use tpchgen::generators::{LineItem, LineItemGenerator};
 
-use crate::reading::Answer;
+use crate::reading::{Answer, ORDERS};
 
-/// TPC-H's scale: 0.1 makes 600 thousand rows in about 20 MB.
-const SCALE: f64 = 0.1;
+/// TPC-H's scale: 0.02 makes 120 thousand rows in about 4 MB.
+const SCALE: f64 = 0.02;
 /// Data files of the table.
-pub(crate) const FILES: i32 = 8;
+pub(crate) const FILES: i32 = 4;
 /// Rows built at a time.
 const BATCH_ROWS_MAX: usize = 8192;
 /// Rows of a row group: several in each file, so that a scan has something to skip.
-const ROW_GROUP_ROWS_MAX: usize = 20_000;
+const ROW_GROUP_ROWS_MAX: usize = 5_000;
 
 /// Where the table is.
 pub(crate) fn table_name() -> TableIdent {
@@ -106,14 +106,10 @@ async fn write_file(table: &Table, part: i32, expected: &mut Answer) -> Result<V
     }
 }
 
-/// 1994, in days since 1970.
-const DAYS_OF_1994: std::ops::Range<i32> = 8766..9131;
-
-/// Adds a row that the question asks for: see `reading`.
+/// Adds a row that the query asks for: see `reading`.
 fn expect(expected: &mut Answer, row: &LineItem<'_>) {
-    let discount = row.l_discount.into_inner();
-    let shipped = DAYS_OF_1994.contains(&row.l_shipdate.to_unix_epoch());
-    if shipped && (5..=7).contains(&discount) && row.l_quantity < 24 {
+    if ORDERS.contains(&row.l_orderkey) {
+        let discount = row.l_discount.into_inner();
         expected.rows += 1;
         expected.revenue += i128::from(row.l_extendedprice.into_inner() * discount);
     }

@@ -208,7 +208,7 @@ impl Demo<'_> {
             return Err("the bucket's data files differ from those of the relayed table".into());
         }
         self.say(format_args!(
-            "Read the table directly from the bucket. TPC-H query 6 matched the {} rows that were written,\n\
+            "Read the table directly from the bucket. The query matched the {} rows that were written,\n\
              and the data files equal those of the relayed table byte for byte.",
             grouped(direct.rows)
         ));
