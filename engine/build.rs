@@ -43,6 +43,11 @@ fn main() {
     let profile = variable("PROFILE").expect("cargo sets it");
     let commit = variable("BUILD_COMMIT").or_else(|| (profile == "release").then(head)?);
     let commit = commit.as_deref().unwrap_or("unknown");
+    // Cargo calls every profile that inherits from `release` by that name. OUT_DIR is PROFILE/build/PACKAGE/out.
+    let output = variable("OUT_DIR").unwrap_or_default();
+    let folder = Path::new(&output).ancestors().nth(3);
+    let is_profiling = folder.is_some_and(|it| it.ends_with("profiling"));
+    let profile = if is_profiling { "profiling" } else { &profile };
     let optional = variable("CARGO_CFG_FEATURE").map(|it| format!(",{it}")).unwrap_or_default();
     let features = format!("io_uring,epoll,tls,s3,azure,gcs{optional}");
     println!("cargo::rustc-env=BUILD_DETAILS=commit {commit}; {profile}; features {features}");

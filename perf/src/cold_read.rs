@@ -55,7 +55,7 @@ pub struct ColdReadOptions {
     /// nilas-server's memory for data.
     #[arg(long, default_value = "2GiB")]
     pub data_bytes: String,
-    /// The nilas-server to measure; built for release by default.
+    /// The nilas-server to measure; built from this checkout by default.
     #[arg(long)]
     pub server_binary: Option<PathBuf>,
     /// A folder in memory for the origin's files and the slice cache's.

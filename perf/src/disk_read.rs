@@ -56,7 +56,7 @@ pub struct DiskReadOptions {
     /// nilas-server's ring: auto, io_uring or epoll.
     #[arg(long, default_value = "io_uring")]
     pub ring: String,
-    /// The nilas-server to measure; built for release by default.
+    /// The nilas-server to measure; built from this checkout by default.
     #[arg(long)]
     pub server_binary: Option<PathBuf>,
     /// Where the device lies: a folder on the disk to measure.

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cleanup;
 use crate::error::{Doing, Error, Result};
+use crate::server::{PROFILING, is_profiling_build};
 use callgrind::Profile;
 use case::PATH_CASES;
 use subject::{COLLECTED_FUNCTION, COUNTED_FUNCTION, REPETITIONS, Slowdown};
@@ -190,7 +191,8 @@ fn build() -> Result<String> {
     let compiler = Command::new("rustc").arg("--version").output().doing("starting rustc")?.stdout;
     let compiler = String::from_utf8_lossy(&compiler);
     let version = compiler.split(' ').nth(1).unwrap_or_default();
-    let profile = if cfg!(debug_assertions) { "dev" } else { "release" };
+    let optimised = if is_profiling_build() { PROFILING } else { "release" };
+    let profile = if cfg!(debug_assertions) { "dev" } else { optimised };
     let libc = Command::new("getconf").arg("GNU_LIBC_VERSION").output().map(|it| it.stdout);
     let libc = String::from_utf8_lossy(libc.as_deref().unwrap_or_default());
     Ok(format!("rustc {version}, {}, {}, {profile}", libc.trim(), std::env::consts::ARCH))

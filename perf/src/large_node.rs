@@ -5,7 +5,7 @@ use crate::error::Result;
 use crate::search::PERF;
 use crate::wave::{NODE, run_module};
 
-/// Runs the measurements with `arguments`, on a release build unless they name a binary.
+/// Runs the measurements with `arguments`, on a build of this checkout unless they name a binary.
 pub fn run(arguments: &[String]) -> Result<()> {
     run_module("lakehouse.large_node", arguments, &[NODE, PERF])
 }

@@ -45,7 +45,7 @@ pub struct RecoveryOptions {
     /// Starts of a real node on each device; none to leave it out.
     #[arg(long, default_value_t = 3)]
     pub node_rounds: usize,
-    /// The nilas-server to start; built for release by default.
+    /// The nilas-server to start; built from this checkout by default.
     #[arg(long)]
     pub server_binary: Option<PathBuf>,
     /// A folder on the disk to measure; the one for temporary files by default.

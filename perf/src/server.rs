@@ -31,7 +31,9 @@ pub(crate) use metric::{MetricsPage, ORIGIN_REQUESTS, admin_page, admin_post};
 pub use nginx::{start_nginx, start_slice_cache, start_warm_slice_cache};
 pub(crate) use nginx::{start_relay, start_tls_nginx, start_tls_relay};
 pub use node::{NodeOrigin, NodePlan, start_node, start_tls_node};
-pub(crate) use node::{build, build_node, launch_node};
+pub(crate) use node::{
+    PROFILING, build, build_node, build_with_cache, is_profiling_build, launch_node,
+};
 pub use origin::{start_origin, start_upload_origin};
 pub use runtime::{Runtime, start_runtime};
 pub use varnish::start_varnish;

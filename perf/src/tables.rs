@@ -76,7 +76,7 @@ pub struct TablesOptions {
     /// nilas-server's ring: auto, io_uring or epoll.
     #[arg(long, default_value = "io_uring")]
     pub ring: String,
-    /// The nilas-server to measure; built for release by default.
+    /// The nilas-server to measure; built from this checkout by default.
     #[arg(long)]
     pub server_binary: Option<PathBuf>,
 }

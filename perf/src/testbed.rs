@@ -97,7 +97,7 @@ impl Rounds {
 #[derive(Clone, Debug, clap::Args, serde::Serialize)]
 #[command(next_help_heading = "Node")]
 pub struct NodeOptions {
-    /// The nilas-server to measure; built for release by default.
+    /// The nilas-server to measure; built from this checkout by default.
     #[arg(long)]
     #[serde(skip)]
     pub server_binary: Option<PathBuf>,

@@ -50,7 +50,7 @@ pub struct UploadOptions {
     /// nilas-server's ring: auto, io_uring or epoll.
     #[arg(long, default_value = "io_uring")]
     pub ring: String,
-    /// The nilas-server to measure; built for release by default.
+    /// The nilas-server to measure; built from this checkout by default.
     #[arg(long)]
     pub server_binary: Option<PathBuf>,
     /// Links to measure, by their place: 0 is no latency, 1 is latency, 2 is latency and a rate.

@@ -2,11 +2,10 @@
 //! binaries and starts the measurements, which are Python: `lakehouse.wal_speed` in tools/end_to_end.
 
 use crate::error::Result;
-use crate::server::build;
+use crate::server::build_with_cache;
 use crate::wave::{Binary, NODE, run_module};
 
-pub(crate) const CLI: Binary =
-    Binary { flag: "--cli-binary", build: || build("release", "nilas-tools", "nilas") };
+pub(crate) const CLI: Binary = Binary { flag: "--cli-binary", build: || build_with_cache("nilas") };
 
 /// Runs the measurements with `arguments`, on optimised builds unless they name the binaries.
 pub(crate) fn run(arguments: &[String]) -> Result<()> {

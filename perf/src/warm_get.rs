@@ -31,7 +31,7 @@ pub struct WarmGetOptions {
     /// nilas-server's ring: auto, io_uring or epoll.
     #[arg(long, default_value = "io_uring")]
     pub ring: String,
-    /// The nilas-server to measure; built for release by default.
+    /// The nilas-server to measure; built from this checkout by default.
     #[arg(long)]
     pub server_binary: Option<PathBuf>,
     /// Measure nginx alone, to see how quiet the machine is.

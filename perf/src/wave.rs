@@ -45,7 +45,7 @@ fn finish(command: &mut Command) -> Result<Vec<u8>> {
     if output.status.success() { Ok(output.stdout) } else { Err(failed()) }
 }
 
-/// Runs it with `arguments`, on a release build unless they name a binary.
+/// Runs it with `arguments`, on a build of this checkout unless they name a binary.
 pub fn run(arguments: &[String]) -> Result<()> {
     run_module(WAVE, arguments, &[NODE])
 }

@@ -67,8 +67,8 @@ def test_only_release_builds_depend_on_git(tmp_path):
     output("rustc", "--edition=2024", REPOSITORY / "engine" / "build.rs", "-o", script)
     crate.mkdir()
 
-    def build(profile, commit=""):
-        return output(script, cwd=crate, env={**os.environ, "PROFILE": profile, "BUILD_COMMIT": commit})
+    def build(profile, commit="", **variables):
+        return output(script, cwd=crate, env={**os.environ, "PROFILE": profile, "BUILD_COMMIT": commit, **variables})
 
     assert "commit unknown;" in build("release") and "commit abc;" in build("release", "abc")
     git = ["git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@example.com"]
@@ -78,7 +78,8 @@ def test_only_release_builds_depend_on_git(tmp_path):
     assert f"commit {head};" in build("release") and "logs/HEAD" in build("release")
     assert head not in build("debug") and "rerun-if-changed" not in build("debug")
     (crate / "Cargo.toml").touch()
-    assert f"commit {head}-dirty;" in build("release")
+    assert f"commit {head}-dirty; release;" in build("release")
+    assert f"commit {head}-dirty; profiling;" in build("release", OUT_DIR="target/profiling/build/nilas-engine-0/out")
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0:0", "[::]:0"])

@@ -9,10 +9,13 @@ use super::{Launch, ORIGIN_REQUESTS, Server, free_address, server_folder};
 use crate::error::{Doing, Error, Result};
 use crate::request::{Access, Credential};
 
+/// The profile of `cargo perf`, and its folder in `target/`.
+pub(crate) const PROFILING: &str = "profiling";
+
 /// What the node is to be.
 #[derive(Clone, Debug)]
 pub struct NodePlan {
-    /// The program; built for release when there is none.
+    /// The program; built from this checkout when there is none.
     pub binary: Option<PathBuf>,
     /// What it stands before.
     pub origin: NodeOrigin,
@@ -125,15 +128,32 @@ secret_key = \"{secret_key}\"
     }
 }
 
-/// Builds the node for release beside this program and says where it is.
+/// Builds the node, and returns its path.
 pub(crate) fn build_node() -> Result<PathBuf> {
-    build("release", "nilas-engine", "nilas-server")
+    build_with_cache("nilas-server")
+}
+
+/// Builds a program that contains the cache. The harness contains it too, so under `cargo perf` the program gets the
+/// harness's profile and features, and the cache is compiled once. Any other build of the harness measures a release build.
+pub(crate) fn build_with_cache(binary: &str) -> Result<PathBuf> {
+    let profile = if is_profiling_build() { PROFILING } else { "release" };
+    run_cargo(profile, "--workspace", binary)
 }
 
 /// Builds a package's binary with `profile`, and returns its path.
 pub(crate) fn build(profile: &str, package: &str, binary: &str) -> Result<PathBuf> {
+    run_cargo(profile, &format!("--package={package}"), binary)
+}
+
+/// Whether this program was built by `cargo perf`.
+pub(crate) fn is_profiling_build() -> bool {
+    let program = std::env::current_exe().unwrap_or_default();
+    program.parent().is_some_and(|folder| folder.ends_with(PROFILING))
+}
+
+fn run_cargo(profile: &str, packages: &str, binary: &str) -> Result<PathBuf> {
     let status = nilas_checks::cargo()
-        .args(["build", "--profile", profile, "--quiet", "-p", package, "--bin", binary])
+        .args(["build", "--profile", profile, packages, "--bin", binary])
         .status()
         .doing(format!("building {binary}"))?;
     if !status.success() {
