@@ -20,7 +20,7 @@ from lakehouse.query import QueryProcess, optimized_program
 from lakehouse.recorder import REPOSITORY, Recorder
 from lakehouse.seaweed import Seaweed
 
-pytest_plugins = ["lakehouse.disk_space", "lakehouse.skips"]
+pytest_plugins = ["lakehouse.disk_space", "lakehouse.file_times", "lakehouse.skips"]
 
 SCALE = os.environ.get("NILAS_SCALE", "0.1")
 HAS_NODE = os.environ.get("NILAS_THROUGH", "node") == "node"
@@ -56,12 +56,6 @@ def pytest_pycollect_makeitem():
         if HAS_NODE and (unused := selection.unused_patterns(made)):
             raise pytest.Collector.CollectError(f"the sample of {made[0].originalname} has no case like {unused}")
     return made
-
-
-@pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(config, items):
-    if hasattr(config, "workerinput"):
-        items.sort(key=selection.start_order)
 
 
 def pytest_collection_finish():

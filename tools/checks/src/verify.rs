@@ -2,12 +2,15 @@
 //! other steps, except for a failed build. The end lists what was skipped, and counts the tests.
 
 mod background;
+mod build;
 mod clippy;
 mod count;
 mod demo;
 mod end_to_end;
 mod machine;
+mod node;
 mod plan;
+mod process;
 mod python_lint;
 mod rust_tests;
 mod simulations;
@@ -21,9 +24,10 @@ use std::thread;
 
 use nilas_base::Clock;
 
+#[doc(hidden)]
+pub use node::run as run_node;
 pub use plan::{Plan, STEPS};
 
-use crate::tidy::{self, Weight};
 use background::{Background, Job};
 use count::Count;
 use rust_tests::RustTests;
@@ -49,7 +53,7 @@ pub fn run_plan(root: &Path, plan: &Plan) -> bool {
             verifier.step("format", || step::cargo(root, &["fmt", "--all", "--check"]));
         }
         if plan.includes("tidy") {
-            verifier.step("tidy", || check_tree(root));
+            verifier.step("tidy", || step::cargo(root, &["--quiet", "tidy"]));
         }
         build_and_test(&mut verifier, root, plan, python);
     });
@@ -62,28 +66,18 @@ fn build_and_test(
     plan: &Plan,
     python: impl FnOnce() -> Option<io::Result<PathBuf>>,
 ) {
+    let cargo = || workspace_build(root, plan);
+    let tests = RustTests::new(root, &cargo);
     let needs_build = plan.includes("rust") || plan.includes("end-to-end");
-    if needs_build && !verifier.step("build", || rust_tests::build_programs(root)) {
+    if needs_build && !verifier.step("build", || tests.build_programs()) {
         return;
     }
-    // The demo goes through cargo, so it would wait for a build in the background.
-    if plan.includes("demo") {
-        verifier.step("demo", || demo::check(root));
-    }
-    let tests = RustTests::new(root);
-    let mut steps: Vec<(_, Job<'_>)> = Vec::new();
-    if plan.includes("rust") {
-        let job = |text: &mut String| tests.run_untimed(plan, |it| text.extend([it, "\n"]));
-        steps.push(("rust-untimed", Box::new(job)));
-    }
-    if plan.includes("simulation") {
-        steps.extend(simulations::steps(root, plan.long));
-    }
-    if plan.includes("clippy") {
-        steps.push(("clippy", background::command(clippy::command(root, needs_build))));
-    }
+    let steps = background_steps(root, plan, &tests);
     let python = thread::scope(|scope| {
         let background = Background::start(scope, steps);
+        if plan.includes("demo") {
+            verifier.step("demo", || demo::check(root, needs_build));
+        }
         // The end-to-end tests come first, so that the unit tests are compiled while those wait.
         let python = python().and_then(|python| python_steps(verifier, root, plan, python));
         if plan.includes("rust") {
@@ -95,6 +89,37 @@ fn build_and_test(
     if let Some(python) = python.filter(|_| plan.includes("end-to-end")) {
         verifier.step("alone", || end_to_end::run_alone(root, &python, plan));
     }
+}
+
+/// A whole run uses CI's wrapper of the compiler. It gives up incremental builds, which a part needs after an edit.
+fn workspace_build(root: &Path, plan: &Plan) -> Command {
+    let mut cargo = step::cargo_command(root);
+    cargo.args(["build", "--workspace"]);
+    if plan.only.is_none() && std::env::var_os("RUSTC_WRAPPER").is_none() {
+        cargo.env("RUSTC_WRAPPER", step::compiler_wrapper());
+    }
+    cargo
+}
+
+fn background_steps<'a>(
+    root: &'a Path,
+    plan: &'a Plan,
+    tests: &'a RustTests<'a>,
+) -> Vec<(&'static str, Job<'a>)> {
+    let mut steps: Vec<(_, Job<'_>)> = Vec::new();
+    if plan.includes("rust") {
+        steps.push(("build-tests", Box::new(|_| tests.build_step())));
+        let job = |text: &mut String| tests.run_untimed(plan, |it| text.extend([it, "\n"]));
+        steps.push(("rust-untimed", Box::new(job)));
+    }
+    if plan.includes("simulation") {
+        steps.extend(simulations::steps(root, plan.long));
+    }
+    if plan.includes("clippy") {
+        let build = || plan.includes("rust").then(|| tests.build()).transpose();
+        steps.push(("clippy", Box::new(move |text| clippy::check(root, build()?, text))));
+    }
+    steps
 }
 
 /// Returns the interpreter, unless it could not be prepared.
@@ -140,17 +165,4 @@ fn toolchain(root: &Path) -> io::Result<Count> {
     step::say("installing with rustup: rustfmt clippy");
     let mut install = Command::new("rustup");
     step::run(install.args(["component", "add", "rustfmt", "clippy"]).current_dir(root))
-}
-
-fn check_tree(root: &Path) -> io::Result<Count> {
-    let findings = tidy::check(root)?;
-    for finding in &findings {
-        step::say(&finding.to_string());
-    }
-    let failed = findings.iter().filter(|finding| finding.weight == Weight::Failure).count();
-    Ok(if failed == 0 {
-        Count::PASSED
-    } else {
-        Count { failed: failed as u64, ..Count::default() }
-    })
 }

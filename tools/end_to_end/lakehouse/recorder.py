@@ -1,6 +1,7 @@
 """The recorder before an origin: what reached it, whatever the node says, and faults on order."""
 
 import json
+import os
 import pathlib
 import urllib.error
 import urllib.request
@@ -9,7 +10,8 @@ from .endpoint import Endpoint
 from .process import Child, free_ports, accepts
 
 REPOSITORY = pathlib.Path(__file__).resolve().parents[3]
-BINARIES = REPOSITORY / "target" / "debug"
+# `cargo node` names the folder of its own profile.
+BINARIES = REPOSITORY / "target" / os.environ.get("TEST_PROFILE", "debug")
 ANSWER_SECONDS_MAX = 30
 
 

@@ -17,6 +17,11 @@ struct Arguments {
     long: bool,
     #[arg(long, value_name = "PART", help = only_help())]
     only: Option<String>,
+    /// Test only the node, in the `quick` profile (`cargo node`): its crates, the crate in one folder such as engine/cache,
+    /// the tests whose name contains a word, or an end-to-end file such as test_tls.py. Further words go to pytest, or
+    /// select among the crate's tests.
+    #[arg(long, value_name = "PART", num_args = 0.., allow_hyphen_values = true, exclusive = true)]
+    node: Option<Vec<String>>,
 }
 
 fn only_help() -> String {
@@ -26,8 +31,11 @@ fn only_help() -> String {
 
 fn main() -> ExitCode {
     // The alias takes arguments with and without a leading `--`.
-    let Arguments { quick, long, only } =
+    let Arguments { quick, long, only, node } =
         Arguments::parse_from(std::env::args().filter(|argument| argument != "--"));
-    let passed = verify::run_plan(nilas_checks::root(), &Plan { long, quick, only });
+    let passed = match node {
+        Some(words) => verify::run_node(nilas_checks::root(), &words),
+        None => verify::run_plan(nilas_checks::root(), &Plan { long, quick, only }),
+    };
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

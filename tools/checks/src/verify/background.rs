@@ -1,11 +1,15 @@
 //! Steps that only compute. They run one after another at the lowest priority, in the time that the tests spend waiting.
 
 use std::io;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::mpsc::{self, Receiver};
 use std::thread::Scope;
+use std::time::Duration;
+
+use nilas_base::Clock;
 
 use super::count::Count;
+use super::process;
 use super::step::{self, Verifier};
 
 /// The work of a step. It appends its output to the text.
@@ -14,7 +18,7 @@ pub(super) type Job<'a> = Box<dyn FnOnce(&mut String) -> io::Result<Count> + Sen
 /// Steps that have been started.
 pub(super) struct Background {
     names: Vec<&'static str>,
-    results: Receiver<(io::Result<Count>, String)>,
+    results: Receiver<(io::Result<Count>, Duration, String)>,
 }
 
 impl Background {
@@ -27,30 +31,33 @@ impl Background {
         scope.spawn(move || {
             jobs.into_iter().try_for_each(|job| {
                 let mut output = String::new();
-                sender.send((run(job, &mut output), output))
+                let (count, time) = step::timed(&Clock::system(), || run(job, &mut output));
+                sender.send((count, time, output))
             })
         });
         Background { names, results }
     }
 
-    /// Waits for each step and shows its output. The time shown is that of the wait.
+    /// Waits for each step and shows its output. Its wall time includes the time that other steps had the cores.
     pub(super) fn finish(self, verifier: &mut Verifier) {
         for name in self.names {
-            verifier.step(name, || {
-                let (count, output) = self.results.recv().map_err(io::Error::other)?;
-                output.lines().for_each(step::say);
-                count
+            verifier.report(name, || match self.results.recv() {
+                Ok((count, time, output)) => {
+                    output.lines().for_each(step::say);
+                    (count, time)
+                }
+                Err(error) => (Err(io::Error::other(error)), Duration::ZERO),
             });
         }
     }
 }
 
 /// A command that counts as one test.
-pub(super) fn command<'a>(mut command: Command) -> Job<'a> {
+pub(super) fn command<'a>(command: Command) -> Job<'a> {
     Box::new(move |text| {
-        let output = command.stdin(Stdio::null()).output()?;
-        text.extend([&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it)));
-        Ok(Count::default().with_outcome(output.status.success()))
+        let (output, ended) = process::capture(command)?;
+        text.push_str(&output);
+        Ok(Count::default().ended(&ended))
     })
 }
 
@@ -62,8 +69,6 @@ fn run(job: Job<'_>, output: &mut String) -> io::Result<Count> {
 
 #[cfg(test)]
 mod tests {
-    use nilas_base::Clock;
-
     use super::*;
 
     fn passes(programs: &[&'static str]) -> bool {

@@ -1,7 +1,9 @@
 //! Counting: what passed and what failed, as the test runners say it themselves.
 
 use std::iter::Sum;
+use std::time::Duration;
 
+use super::process::Ended;
 use super::skips;
 
 /// Tests, or steps that are not made of tests.
@@ -11,13 +13,17 @@ pub(super) struct Count {
     pub(super) failed: u64,
     /// What did not run, each as `WHAT: REASON`.
     pub(super) skips: Vec<String>,
+    /// The CPU time of the commands that ran them.
+    pub(super) cpu: Duration,
 }
 
 impl Count {
     /// A step without tests that went well.
-    pub(super) const PASSED: Count = Count { passed: 1, failed: 0, skips: Vec::new() };
+    pub(super) const PASSED: Count =
+        Count { passed: 1, failed: 0, skips: Vec::new(), cpu: Duration::ZERO };
     /// A step without tests that did not.
-    pub(super) const FAILED: Count = Count { passed: 0, failed: 1, skips: Vec::new() };
+    pub(super) const FAILED: Count =
+        Count { passed: 0, failed: 1, skips: Vec::new(), cpu: Duration::ZERO };
 
     pub(super) fn skipped(what_and_reason: &str) -> Count {
         Count { skips: vec![what_and_reason.to_owned()], ..Count::default() }
@@ -28,7 +34,16 @@ impl Count {
         if !succeeded {
             return Count { failed: self.failed.max(1), ..self };
         }
-        if self == Count::default() { Count::PASSED } else { self }
+        if self.is_empty() { Count { passed: 1, ..self } } else { self }
+    }
+
+    /// The same for a command that has run, with its CPU time.
+    pub(super) fn ended(self, ended: &Ended) -> Count {
+        Count { cpu: ended.cpu, ..self }.with_outcome(ended.status.success())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.passed + self.failed == 0 && self.skips.is_empty()
     }
 
     /// What a line of a runner's output counts: cargo's `test result: ok. 3 passed; 0 failed; …`,
@@ -64,6 +79,7 @@ impl Sum for Count {
             passed: sum.passed + count.passed,
             failed: sum.failed + count.failed,
             skips: [sum.skips, count.skips].concat(),
+            cpu: sum.cpu + count.cpu,
         })
     }
 }

@@ -3,22 +3,30 @@
 
 use std::io;
 use std::path::Path;
+use std::process::Command;
 
 use serde_json::Value;
 
 use super::count::Count;
-use super::step;
+use super::{process, step};
 
-pub(super) fn check(root: &Path) -> io::Result<Count> {
-    let output = step::cargo_command(root).args(["demo", "--once", "--json"]).output()?;
-    let said = String::from_utf8_lossy(&output.stdout);
-    step::say(said.trim_end());
-    if !output.status.success() {
-        step::say(&String::from_utf8_lossy(&output.stderr));
-        return Err(io::Error::other("it did not end well"));
+/// If the workspace `is_built`, it runs that build's program, since `cargo demo` would compile the cache again.
+pub(super) fn check(root: &Path, is_built: bool) -> io::Result<Count> {
+    let mut command = if is_built {
+        Command::new(root.join("target/debug/nilas-demo"))
+    } else {
+        step::cargo_command(root)
+    };
+    command.args((!is_built).then_some("demo")).args(["--once", "--json"]);
+    let mut last_line = String::new();
+    let ended = process::for_each_line(&mut command, |line| {
+        step::say(line);
+        line.clone_into(&mut last_line);
+    })?;
+    if ended.status.success() {
+        check_line(&last_line).map_err(io::Error::other)?;
     }
-    let line = said.lines().last().unwrap_or("");
-    check_line(line).map(|()| Count::PASSED).map_err(io::Error::other)
+    Ok(Count::default().ended(&ended))
 }
 
 /// What is wrong with the demo's last line.

@@ -40,21 +40,28 @@ pub(super) fn module(root: &Path, interpreter: &Path, name: &str) -> Command {
 pub(super) fn run_in_parallel(root: &Path, interpreter: &Path, plan: &Plan) -> io::Result<Count> {
     let workers =
         if plan.long || machine::has_few_rings() { FEWER_IN_PARALLEL } else { IN_PARALLEL };
-    pytest(module(root, interpreter, "pytest").args(workers), plan, "not alone")
+    let mut command = module(root, interpreter, "pytest");
+    command.args(workers).arg(file_times(root, "file_times.csv"));
+    pytest(&mut command, plan, "not alone")
 }
 
 /// Runs the tests with a time limit that other work could break.
 pub(super) fn run_alone(root: &Path, interpreter: &Path, plan: &Plan) -> io::Result<Count> {
-    pytest(&mut module(root, interpreter, "pytest"), plan, "alone")
+    let mut command = module(root, interpreter, "pytest");
+    pytest(command.arg(file_times(root, "file_times_alone.csv")), plan, "alone")
+}
+
+fn file_times(root: &Path, name: &str) -> String {
+    format!("--file-times={}", root.join("target").join(name).display())
 }
 
 fn pytest(command: &mut Command, plan: &Plan, marker: &str) -> io::Result<Count> {
     let length = if plan.long { "long" } else { "not long" };
     command.args(["--color=no", "--durations=5", "-m"]).arg(format!("{length} and {marker}"));
     command.args(plan.filter().map(|word| format!("-k={word}")));
-    let (count, status) = step::run_counting(command)?;
-    let is_empty = plan.filter().is_some() && status.code() == Some(NO_TESTS);
-    Ok(if is_empty { count } else { count.with_outcome(status.success()) })
+    let (count, ended) = step::run_counting(command)?;
+    let is_empty = plan.filter().is_some() && ended.status.code() == Some(NO_TESTS);
+    Ok(if is_empty { count } else { count.ended(&ended) })
 }
 
 #[cfg(test)]

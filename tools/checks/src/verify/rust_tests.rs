@@ -2,17 +2,17 @@
 //! A failure in one executable does not keep the others from running.
 
 use std::io;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::Path;
+use std::process::Command;
 use std::sync::OnceLock;
 use std::thread;
 
 use nilas_base::Clock;
-use serde_json::Value;
 
+use super::build::{Build, TestTarget};
 use super::count::Count;
 use super::plan::Plan;
-use super::{machine, step};
+use super::{machine, process, step};
 
 /// Ignored because other tests run it as a child process. Every other ignored test is a long one.
 const CHILD_PROCESS_TEST: &str = "a_confined_child";
@@ -53,26 +53,45 @@ const UNTIMED: [&str; 8] = [
 const PROPERTY_SEED: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
 
 /// One test executable.
-struct Executable {
+struct Executable<'a> {
     /// The package's folder and the target, such as `engine/serving`.
     name: String,
-    path: PathBuf,
-    package: PathBuf,
+    target: &'a TestTarget,
 }
 
-/// The test executables of the workspace. The first caller builds them, and any other waits for that.
+/// The test executables of some packages. The first caller builds them, and any other waits for that.
 pub(super) struct RustTests<'a> {
     root: &'a Path,
-    built: OnceLock<io::Result<Vec<Executable>>>,
+    /// Makes `cargo build` with the packages and the profile.
+    cargo: &'a (dyn Fn() -> Command + Sync),
+    built: OnceLock<io::Result<Build>>,
 }
 
 impl<'a> RustTests<'a> {
-    pub(super) fn new(root: &'a Path) -> RustTests<'a> {
-        RustTests { root, built: OnceLock::new() }
+    pub(super) fn new(root: &'a Path, cargo: &'a (dyn Fn() -> Command + Sync)) -> RustTests<'a> {
+        RustTests { root, cargo, built: OnceLock::new() }
+    }
+
+    /// Builds the programs, and the integration tests, which occupy the other core while `nilas-query` is compiled last.
+    pub(super) fn build_programs(&self) -> io::Result<Count> {
+        let build = self.build_targets(&["--bins", "--test=*"])?;
+        sync_build(self.root)?;
+        Ok(Count { cpu: build.cpu, ..Count::default() })
+    }
+
+    /// The build of all tests.
+    pub(super) fn build(&self) -> io::Result<&Build> {
+        let built = self.built.get_or_init(|| self.build_targets(&["--all-targets"]));
+        built.as_ref().map_err(|error| io::Error::other(error.to_string()))
+    }
+
+    /// The same as a step.
+    pub(super) fn build_step(&self) -> io::Result<Count> {
+        Ok(Count { cpu: self.build()?.cpu, ..Count::default() })
     }
 
     pub(super) fn run_timed(&self, plan: &Plan) -> io::Result<Count> {
-        self.executables()?;
+        self.build()?;
         sync_build(self.root)?;
         let run_list = |list: Option<usize>| {
             self.run(plan, step::say, |it| !it.is_untimed() && it.waiting_list() == list)
@@ -85,42 +104,24 @@ impl<'a> RustTests<'a> {
     }
 
     pub(super) fn run_untimed(&self, plan: &Plan, say: impl FnMut(&str)) -> io::Result<Count> {
-        self.run(plan, say, Executable::is_untimed)
+        self.run(plan, say, |it| it.is_untimed())
     }
 
     fn run(
         &self,
         plan: &Plan,
         mut say: impl FnMut(&str),
-        is_chosen: impl Fn(&Executable) -> bool,
+        is_chosen: impl Fn(&Executable<'_>) -> bool,
     ) -> io::Result<Count> {
-        let chosen = self.executables()?.iter().filter(|it| is_chosen(it));
-        chosen.map(|it| it.run(plan, &mut say)).sum()
+        let all = self.build()?.tests.iter().map(|target| Executable::new(self.root, target));
+        all.filter(|it| is_chosen(it)).map(|it| it.run(plan, &mut say)).sum()
     }
 
-    fn executables(&self) -> io::Result<&[Executable]> {
-        let built = self.built.get_or_init(|| build_tests(self.root));
-        built.as_deref().map_err(|error| io::Error::other(error.to_string()))
+    fn build_targets(&self, targets: &[&str]) -> io::Result<Build> {
+        let mut cargo = (self.cargo)();
+        cargo.args(targets);
+        Build::run(cargo, step::say)
     }
-}
-
-/// Builds the programs, and the integration tests, which occupy the other core while `nilas-query` is compiled last.
-pub(super) fn build_programs(root: &Path) -> io::Result<Count> {
-    build(root, &["--bins", "--test=*"])?;
-    sync_build(root)?;
-    Ok(Count::default())
-}
-
-/// Builds `targets` in the whole workspace, and returns cargo's messages.
-fn build(root: &Path, targets: &[&str]) -> io::Result<Vec<u8>> {
-    let mut cargo = step::cargo_command(root);
-    cargo.args(["build", "--quiet", "--workspace"]).args(targets);
-    let output =
-        cargo.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit()).output()?;
-    if !output.status.success() {
-        return Err(io::Error::other("the workspace does not compile"));
-    }
-    Ok(output.stdout)
 }
 
 /// A clean build leaves gigabytes to write back, which would slow the tests that sync files.
@@ -128,27 +129,12 @@ fn sync_build(root: &Path) -> io::Result<()> {
     Ok(rustix::fs::syncfs(std::fs::File::open(root)?)?)
 }
 
-fn build_tests(root: &Path) -> io::Result<Vec<Executable>> {
-    let messages = build(root, &["--all-targets"])?;
-    let messages = String::from_utf8_lossy(&messages);
-    let messages = messages.lines().filter_map(|line| serde_json::from_str(line).ok());
-    let mut found: Vec<_> = messages.filter_map(|message| executable(root, &message)).collect();
-    found.sort_by(|one, other| one.name.cmp(&other.name));
-    Ok(found)
-}
+impl<'a> Executable<'a> {
+    fn new(root: &Path, target: &'a TestTarget) -> Executable<'a> {
+        let folder = target.package.strip_prefix(root).unwrap_or(&target.package);
+        Executable { name: format!("{}/{}", folder.display(), target.name), target }
+    }
 
-fn executable(root: &Path, message: &Value) -> Option<Executable> {
-    message["profile"]["test"].as_bool()?.then_some(())?;
-    let package = Path::new(message["manifest_path"].as_str()?).parent()?;
-    let folder = package.strip_prefix(root).unwrap_or(package).display();
-    Some(Executable {
-        name: format!("{folder}/{}", message["target"]["name"].as_str()?),
-        path: message["executable"].as_str()?.into(),
-        package: package.into(),
-    })
-}
-
-impl Executable {
     fn is_untimed(&self) -> bool {
         UNTIMED.iter().any(|start| self.name.starts_with(start))
     }
@@ -159,8 +145,8 @@ impl Executable {
 
     /// Reports one line, or all of the output if a test fails.
     fn run(&self, plan: &Plan, mut say: impl FnMut(&str)) -> io::Result<Count> {
-        let mut command = Command::new(&self.path);
-        command.current_dir(&self.package).stdin(Stdio::null()).arg("--quiet");
+        let mut command = Command::new(&self.target.path);
+        command.current_dir(&self.target.package).arg("--quiet");
         command.args(plan.filter().filter(|word| !self.name.contains(word)));
         command.args([ORIGIN, TABLES].contains(&&*self.name).then_some(WAITING_THREADS));
         command.envs(machine::temporary_directory());
@@ -172,20 +158,18 @@ impl Executable {
         } else if std::env::var_os(PROPERTY_SEED.0).is_none() {
             command.env(PROPERTY_SEED.0, PROPERTY_SEED.1);
         }
-        let clock = Clock::system();
-        let start = clock.now();
-        let output = command.output()?;
-        let seconds = clock.now().since(start).as_secs_f64();
-        let text = String::from_utf8_lossy(&output.stdout);
-        let mut count = Count::of_line(text.trim_end().lines().last().unwrap_or_default());
-        if !output.status.success() {
-            say(&format!("{text}{}{}", String::from_utf8_lossy(&output.stderr), output.status));
+        let (ran, wall) = step::timed(&Clock::system(), || process::capture(command));
+        let (output, ended) = ran?;
+        let result = output.lines().rfind(|line| line.starts_with("test result: "));
+        let mut count = Count { cpu: ended.cpu, ..Count::of_line(result.unwrap_or_default()) };
+        if !ended.status.success() {
+            say(&format!("{output}{}", ended.status));
             count.failed = count.failed.max(1);
         }
-        if count != Count::default() {
+        if !count.is_empty() {
             let verdict = if count.failed == 0 { "ok" } else { "FAILED" };
-            let tests = count.passed + count.failed;
-            say(&format!("{:<32} {tests:>4} tests {seconds:>6.1} s  {verdict}", self.name));
+            let (tests, times) = (count.passed + count.failed, step::times(wall, ended.cpu));
+            say(&format!("{:<42} {tests:>4} tests {times}  {verdict}", self.name));
         }
         let is_whole = !plan.long && plan.filter().is_none_or(|word| self.name.contains(word));
         if is_whole && !rustix::process::geteuid().is_root() {

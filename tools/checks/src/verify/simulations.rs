@@ -17,7 +17,7 @@ const RUNS: [(&str, &str, &str); 5] = [
 pub(super) fn steps<'a>(root: &Path, is_long: bool) -> [(&'static str, Job<'a>); 5] {
     RUNS.map(|(name, default, long)| {
         let mut cargo = step::cargo_command(root);
-        cargo.arg("sim").args(if is_long { long } else { default }.split(' '));
+        cargo.args(["--quiet", "sim"]).args(if is_long { long } else { default }.split(' '));
         (name, background::command(cargo))
     })
 }

@@ -9,7 +9,7 @@ use super::step;
 pub(super) const PREFIX: &str = "skipped: ";
 
 /// The beginnings of the reasons that CI allows.
-const EXPECTED: [&str; 8] = [
+const EXPECTED: [&str; 9] = [
     // Tests that run only on request.
     "Spark is slow: set NILAS_SPARK=1",
     "set NILAS_PACKAGING=1",
@@ -20,6 +20,7 @@ const EXPECTED: [&str; 8] = [
     "this kernel has no NUMA support",
     "this kernel has no transparent huge pages",
     "this kernel cannot count system calls",
+    "the kubelet can be confined only by root, with cgroup v1",
 ];
 
 /// Whether the value of the variable `CI` is one that CI services set.

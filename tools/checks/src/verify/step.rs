@@ -1,19 +1,21 @@
 //! One step: its heading, its command with every line shown as it comes, its time, its count.
 #![allow(clippy::print_stdout, reason = "a tool that speaks to a terminal")]
 
-use std::io::{self, BufRead, BufReader};
-use std::path::Path;
-use std::process::{Command, ExitStatus, Stdio};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
-use nilas_base::Clock;
+use nilas_base::{Clock, Monotonic};
 
 use super::count::Count;
+use super::process::{self, Ended};
 use super::skips;
 
 /// What has been checked so far.
 pub(super) struct Verifier {
     clock: Clock,
+    start: Monotonic,
     done: Vec<Done>,
 }
 
@@ -25,7 +27,7 @@ struct Done {
 
 impl Verifier {
     pub(super) fn new(clock: Clock) -> Verifier {
-        Verifier { clock, done: Vec::new() }
+        Verifier { start: clock.now(), clock, done: Vec::new() }
     }
 
     /// Does one step; a step that could not be done at all has failed. Returns whether it passed.
@@ -34,13 +36,22 @@ impl Verifier {
         name: &'static str,
         act: impl FnOnce() -> io::Result<Count>,
     ) -> bool {
+        let clock = self.clock.clone();
+        self.report(name, || timed(&clock, act))
+    }
+
+    /// The same for a step that is done elsewhere, and brings its own time.
+    pub(super) fn report(
+        &mut self,
+        name: &'static str,
+        outcome: impl FnOnce() -> (io::Result<Count>, Duration),
+    ) -> bool {
         println!("\n── {name} ──");
-        let start = self.clock.now();
-        let count = act().unwrap_or_else(|error| {
+        let (count, time) = outcome();
+        let count = count.unwrap_or_else(|error| {
             println!("{name}: {error}");
             Count::FAILED
         });
-        let time = self.clock.now().since(start);
         println!("── {name}: {:.1} s", time.as_secs_f64());
         let has_passed = count.failed == 0;
         self.done.push(Done { name, count, time });
@@ -56,8 +67,12 @@ impl Verifier {
                 (_, 0) => "ok",
                 _ => "FAILED",
             };
-            println!("{name:<14} {verdict:<8} {:>7.1} s", time.as_secs_f64());
+            println!("{name:<14} {verdict:<8} {}", times(*time, count.cpu));
         }
+        // Steps overlap, and the installation of tools belongs to none.
+        let whole =
+            times(self.clock.now().since(self.start), process::cpu_time(std::process::id()));
+        println!("{:<23} {whole}", "whole run");
         let mut total: Count = self.done.into_iter().map(|done| done.count).sum();
         if !total.skips.is_empty() {
             println!("\n── skipped ──");
@@ -66,11 +81,22 @@ impl Verifier {
             println!();
         }
         println!("{} passed, {} failed", total.passed, total.failed);
-        if total == Count::default() {
+        if total.is_empty() {
             println!("nothing was selected: pass --only a step or a word from a test's name");
         }
-        total.failed == 0 && total != Count::default()
+        total.failed == 0 && !total.is_empty()
     }
+}
+
+/// The result of `act`, and its wall time.
+pub(super) fn timed<T>(clock: &Clock, act: impl FnOnce() -> T) -> (T, Duration) {
+    let start = clock.now();
+    (act(), clock.now().since(start))
+}
+
+/// Two columns of a table.
+pub(super) fn times(wall: Duration, cpu: Duration) -> String {
+    format!("{:>7.1} s {:>7.1} s CPU", wall.as_secs_f64(), cpu.as_secs_f64())
 }
 
 /// Shows a line.
@@ -90,22 +116,24 @@ pub(super) fn cargo_command(root: &Path) -> Command {
     command
 }
 
+/// The value of `RUSTC_WRAPPER` for a whole run.
+pub(super) fn compiler_wrapper() -> PathBuf {
+    crate::root().join(".ci/rustc")
+}
+
 /// Runs a command, shows what it says, and counts the tests in it. A command without tests counts
 /// as one; one that failed without saying how many has one failure.
 pub(super) fn run(command: &mut Command) -> io::Result<Count> {
-    let (count, status) = run_counting(command)?;
-    Ok(count.with_outcome(status.success()))
+    let (count, ended) = run_counting(command)?;
+    Ok(count.ended(&ended))
 }
 
-/// Runs a command and shows its output. Returns the tests that the output reports, and the exit status.
-pub(super) fn run_counting(command: &mut Command) -> io::Result<(Count, ExitStatus)> {
-    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
-    let output = child.stdout.take().expect("it is piped");
+/// Runs a command and shows its output. Returns the tests that the output reports, and how it has ended.
+pub(super) fn run_counting(command: &mut Command) -> io::Result<(Count, Ended)> {
     let mut counts = Vec::new();
-    for line in BufReader::new(output).lines() {
-        let line = line?;
+    let ended = process::for_each_line(command, |line| {
         println!("{line}");
-        counts.push(Count::of_line(&line));
-    }
-    Ok((counts.into_iter().sum(), child.wait()?))
+        counts.push(Count::of_line(line));
+    })?;
+    Ok((counts.into_iter().sum(), ended))
 }
