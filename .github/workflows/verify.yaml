@@ -4,18 +4,23 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
+    inputs:
+      arguments:
+        description: Arguments of cargo verify
+        type: string
 
 permissions:
   contents: read
 
 concurrency:
-  group: verify-${{ github.ref }}
+  group: verify-${{ github.ref }}-${{ inputs.arguments }}
   cancel-in-progress: true
 
 jobs:
   verify:
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 360
     container:
       # perf/budgets.json has instruction counts for this compiler and glibc.
       image: rust:1.95.0-bookworm
@@ -36,4 +41,8 @@ jobs:
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # It installs everything else. GitHub sets CI=true, so an unexpected skip fails.
       - name: Run cargo verify
-        run: .ci/run
+        env:
+          ARGUMENTS: ${{ inputs.arguments }}
+        run: |
+          # shellcheck disable=SC2086
+          .ci/run $ARGUMENTS
