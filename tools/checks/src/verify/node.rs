@@ -1,4 +1,5 @@
 //! `cargo node`: tests the node without building SQL or the platform, in the `quick` profile.
+//! Naming one crate builds only that crate, so an edit does not wait for the crates above it.
 
 use std::io;
 use std::path::Path;
