@@ -16,6 +16,8 @@ use super::skips;
 pub(super) struct Verifier {
     clock: Clock,
     start: Monotonic,
+    /// Cargo has become this process, after it built it.
+    cpu_at_start: Duration,
     done: Vec<Done>,
 }
 
@@ -27,7 +29,8 @@ struct Done {
 
 impl Verifier {
     pub(super) fn new(clock: Clock) -> Verifier {
-        Verifier { start: clock.now(), clock, done: Vec::new() }
+        let cpu_at_start = process::cpu_time(std::process::id());
+        Verifier { start: clock.now(), cpu_at_start, clock, done: Vec::new() }
     }
 
     /// Does one step; a step that could not be done at all has failed. Returns whether it passed.
@@ -70,8 +73,8 @@ impl Verifier {
             println!("{name:<14} {verdict:<8} {}", times(*time, count.cpu));
         }
         // Steps overlap, and the installation of tools belongs to none.
-        let whole =
-            times(self.clock.now().since(self.start), process::cpu_time(std::process::id()));
+        let cpu = process::cpu_time(std::process::id()).saturating_sub(self.cpu_at_start);
+        let whole = times(self.clock.now().since(self.start), cpu);
         println!("{:<23} {whole}", "whole run");
         let mut total: Count = self.done.into_iter().map(|done| done.count).sum();
         if !total.skips.is_empty() {
