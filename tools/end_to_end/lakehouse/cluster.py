@@ -192,12 +192,12 @@ def wait_until(holds: Callable[[], object], describe: Callable[[], object], seco
         time.sleep(POLL_SECONDS)
 
 
-def wait_patiently(holds: Callable[[], object], describe: Callable[[], object]) -> None:
+def wait_patiently(holds: Callable[[], object], describe: Callable[[], object], seconds_max: float = WAIT_SECONDS_MAX) -> None:
     """For a condition that is expensive to check, and lasts once it holds. The pauses grow with the time waited."""
     start = time.monotonic()
     while not holds():
         waited = time.monotonic() - start
-        assert waited < WAIT_SECONDS_MAX, describe()
+        assert waited < seconds_max, describe()
         time.sleep(min(max(POLL_SECONDS, waited / 8), PATIENT_POLL_SECONDS_MAX))
 
 

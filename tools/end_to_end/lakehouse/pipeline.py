@@ -3,16 +3,13 @@
 import contextlib
 import pathlib
 import secrets
-import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from .cluster import POLL_SECONDS
+from .cluster import wait_patiently
 from .postgres import Site
 from .query import Settings
 from .workers import RUN_SECONDS_MAX, Workers
-
-POLL_SECONDS_MAX = 0.5
 
 
 def on_commit(table: str, more: str = "") -> str:
@@ -40,11 +37,7 @@ class Pipelines(Workers):
         Checks are expensive, so the pauses between them grow. The condition must last once it holds.
         """
         select = "SELECT id, deployment, state, generation, error FROM jobs ORDER BY id DESC LIMIT 20"
-        start = time.monotonic()
-        while not holds():
-            waited = time.monotonic() - start
-            assert waited < RUN_SECONDS_MAX, f"{self.postgres(select)}\n{self.platform.child.text()[-2000:]}"
-            time.sleep(min(POLL_SECONDS + waited / 8, POLL_SECONDS_MAX))
+        wait_patiently(holds, lambda: f"{self.postgres(select)}\n{self.platform.child.text()[-2000:]}", RUN_SECONDS_MAX)
 
     def settle(self, name: str, table: str) -> None:
         """Waits until the feed has the table's current snapshot, and the worker has no more to do."""
