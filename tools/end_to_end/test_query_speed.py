@@ -3,6 +3,8 @@
 import csv
 import datetime
 import json
+import shutil
+import subprocess
 import sys
 from decimal import Decimal
 
@@ -69,9 +71,19 @@ def test_trinos_text_equals_a_value_only_to_its_last_digit():
 def test_the_launcher_builds_only_the_binaries_that_are_not_named(tmp_path):
     echo = str(save(tmp_path / "echo", '#!/bin/sh\necho "$@"\n'))
     built, started = perf("query", "--server-binary", "/node", "--gate", CARGO=echo, NILAS_PYTHON=echo).stdout.splitlines()
-    assert built.startswith("build --profile release-query --quiet -p nilas-query ")
+    assert built == "build --profile release-query --package=nilas-query --bin nilas-query"
     query = BINARIES.parent / "release-query" / "nilas-query"
     assert started == f"-m lakehouse.query_speed --server-binary /node --gate --query-binary {query}"
+
+
+@pytest.mark.parametrize(("own", "built"), [("profiling", "profiling"), ("release", "release"), ("debug", "release")])
+def test_the_launcher_builds_the_node_with_its_own_profile_if_that_is_optimised(tmp_path, own, built):
+    echo = str(save(tmp_path / "echo", '#!/bin/sh\necho "$@"\n'))
+    (tmp_path / own).mkdir()
+    command = [shutil.copy(BINARIES / "nilas-perf", tmp_path / own), "wave"]
+    lines = subprocess.check_output(command, env={"CARGO": echo, "NILAS_PYTHON": echo}, text=True).splitlines()
+    node = tmp_path / built / "nilas-server"
+    assert lines == [f"build --profile {built} --workspace --bin nilas-server", f"-m lakehouse.wave --server-binary {node}"]
 
 
 @pytest.mark.long
