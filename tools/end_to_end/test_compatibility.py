@@ -55,6 +55,8 @@ oldest_and_newest = pytest.mark.sample("*0.1.0*", f"*{NEWEST}*")
 NO_POSTGRES = {"NILAS_PLATFORM_POSTGRES": "postgres:///nilas?host=/nonexistent&user=nilas"}
 # A region that is not set may follow from the endpoint's host name, so no default for it is required.
 REGION_DEFAULT = re.compile(r"(default|field) .*\b(origin|catalog|catalog\.0)\.region\b")
+# The policy changes only what is cached, never a response. Each released value must still be a choice.
+EVICTION_DEFAULT = 'default cache.eviction "w-tinylfu"'
 
 
 @pytest.fixture(params=RELEASES, ids=lambda folder: folder.name)
@@ -303,7 +305,7 @@ def test_every_setting_is_read_as_before(release, source, tmp_path):
 
 def test_every_released_name_still_exists(tmp_path):
     released = {name for release in RELEASES for name in (release / "names.txt").read_text().splitlines()}
-    released = {name for name in released if not REGION_DEFAULT.match(name)}
+    released = {name for name in released if not REGION_DEFAULT.match(name)} - {EVICTION_DEFAULT}
     missing = names.missing(released, names.collect(CURRENT, tmp_path))
     assert not missing, "released names are missing or have changed:\n" + "\n".join(missing)
 

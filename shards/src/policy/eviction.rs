@@ -67,8 +67,8 @@ named_kinds! {
 }
 
 impl EvictionKind {
-    /// The one that misses least in replays, and keeps what was read twice through a scan.
-    pub const DEFAULT: EvictionKind = EvictionKind::WTinyLfu;
+    /// It lets new data into a full cache, and keeps what was read twice through a scan.
+    pub const DEFAULT: EvictionKind = EvictionKind::Sieve;
 
     /// One that holds nothing.
     pub fn build(self) -> Box<dyn Eviction> {
