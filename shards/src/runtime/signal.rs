@@ -49,13 +49,22 @@ mod tests {
     use super::*;
     use std::cell::Cell;
     use std::pin::pin;
-    use std::task::Context;
+    use std::sync::Arc;
+    use std::task::{Context, Wake};
+
+    struct Ignored;
+
+    impl Wake for Ignored {
+        fn wake(self: Arc<Self>) {}
+    }
 
     #[test]
     fn a_waiter_ends_when_it_finds_what_it_waits_for() {
         let (signal, found) = (Signal::default(), Cell::new(None));
         let mut waits = pin!(signal.until(|| found.get()));
-        let mut context = Context::from_waker(Waker::noop());
+        // In an unoptimised build, a clone of `Waker::noop` may not compare equal to it.
+        let waker = Waker::from(Arc::new(Ignored));
+        let mut context = Context::from_waker(&waker);
         assert_eq!(waits.as_mut().poll(&mut context), Poll::Pending);
         assert_eq!(waits.as_mut().poll(&mut context), Poll::Pending);
         assert_eq!(signal.waiting.borrow().len(), 1, "who looks twice waits once");
