@@ -36,7 +36,14 @@ const CRATES: [&str; 17] = [
     "shards",
 ];
 /// `nilas-server`, and `nilas` and `nilas-recorder`, which the end-to-end tests of a node use too.
-const PROGRAMS: [&str; 3] = ["--package=nilas-engine", "--package=nilas-tools", "--bins"];
+const PROGRAMS: [&str; 6] = [
+    "--package=nilas-engine",
+    "--bin=nilas-server",
+    "--package=nilas-tools",
+    "--bin=nilas",
+    "--package=nilas-lab",
+    "--bin=nilas-recorder",
+];
 const USAGE: &str = "usage: cargo node [FOLDER] [WORD]
        cargo node FILE.py [OPTIONS OF PYTEST]
 FOLDER is that of one crate, WORD a part of the names of tests, and FILE.py a file in tools/end_to_end.";
