@@ -6,6 +6,7 @@
 mod aws_host;
 mod client;
 mod connector;
+mod dialer;
 mod download;
 mod endpoint;
 mod environment;
@@ -19,6 +20,7 @@ mod proxy;
 mod redirect;
 mod region;
 mod replay;
+mod resolver;
 mod sender;
 mod shard;
 #[cfg(test)]
@@ -46,7 +48,6 @@ pub(super) use shard::ShardPool;
 use self::exchange::{ControlTransport, Transport};
 use self::pool::Pool;
 use self::region::Regions;
-use self::shard::Resolver;
 use super::credentials::Credentials;
 use super::rules::Encryption;
 use super::{
@@ -68,8 +69,6 @@ pub struct S3Relay {
     lent: VendedKeys,
     /// The control runtime's connections.
     pool: Arc<Pool>,
-    /// For the shards' connections.
-    resolver: Resolver,
     patience: Patience,
     clock: Clock,
 }
@@ -99,7 +98,6 @@ impl S3Relay {
             next_token_warning: AtomicU64::new(0),
             lent: VendedKeys::default(),
             pool: Arc::new(Pool::new(connector, clock.clone())),
-            resolver: Resolver::new(clock.clone()),
             patience: Patience { write_first_byte: settings.write_timeout, ..Patience::default() },
             clock,
         })

@@ -1,7 +1,6 @@
 //! Outbound connections of the control runtime: TCP, a proxy where the environment names one, TLS by rustls, and
 //! HTTP/1.1 by hyper. Nothing here retries or follows a redirect.
 
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,15 +12,18 @@ use http_body::Body;
 use http_body_util::Empty;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
+use nilas_base::Clock;
 use nilas_net::tls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
+use super::dialer::connect_any;
 use super::endpoint::Endpoint;
 use super::environment;
 use super::proxy::{Proxies, Proxy};
+use super::resolver::Resolver;
 use super::sender::Sender;
 use super::trust::{ClientTrust, DEFAULT_TRUST, read_bundle};
 use crate::OriginError;
@@ -39,6 +41,7 @@ pub struct Connector {
     /// Replaces the default trust.
     bundle: Option<Arc<ClientConfig>>,
     connect_time_max: Duration,
+    pub(super) resolver: Arc<Resolver>,
 }
 
 impl std::fmt::Debug for Connector {
@@ -52,7 +55,8 @@ impl Connector {
     /// system's store and `AWS_CA_BUNDLE`.
     pub fn new(ca_bundle: Option<&Path>) -> Result<Connector, String> {
         let bundle = ca_bundle.map(read_bundle).transpose()?;
-        Ok(Connector { bundle, connect_time_max: CONNECT_TIME_MAX })
+        let resolver = Arc::new(Resolver::new(Clock::system()));
+        Ok(Connector { bundle, connect_time_max: CONNECT_TIME_MAX, resolver })
     }
 
     /// Each proxy that the environment names, and each of its proxy and CA variables that is unusable.
@@ -107,8 +111,8 @@ impl Connector {
     {
         let connecting = async {
             let stream = match proxy {
-                Some(proxy) => through_proxy(proxy, endpoint).await?,
-                None => dial(endpoint).await.map_err(|error| error.to_string())?,
+                Some(proxy) => through_proxy(&self.resolver, proxy, endpoint).await?,
+                None => dial(&self.resolver, endpoint).await?,
             };
             let stream = secure(stream, endpoint, || self.trust()).await?;
             handshake(stream).await.map_err(|error| error.to_string())
@@ -120,16 +124,22 @@ impl Connector {
     }
 }
 
-async fn dial(endpoint: &Endpoint) -> io::Result<Box<dyn Stream>> {
-    let tcp = TcpStream::connect((endpoint.host.as_str(), endpoint.port)).await?;
-    tcp.set_nodelay(true)?;
+async fn dial(resolver: &Resolver, endpoint: &Endpoint) -> Result<Box<dyn Stream>, String> {
+    let addresses = resolver.addresses(endpoint).await?;
+    let tcp = connect_any(&addresses, TcpStream::connect, tokio::time::sleep).await;
+    let tcp = tcp.map_err(|error| error.to_string())?;
+    tcp.set_nodelay(true).map_err(|error| error.to_string())?;
     Ok(Box::new(tcp))
 }
 
 /// A tunnel to a TLS endpoint; for a plain one, the connection to the proxy itself.
-async fn through_proxy(proxy: &Proxy, endpoint: &Endpoint) -> Result<Box<dyn Stream>, String> {
+async fn through_proxy(
+    resolver: &Resolver,
+    proxy: &Proxy,
+    endpoint: &Endpoint,
+) -> Result<Box<dyn Stream>, String> {
     let failed = |cause: &dyn std::fmt::Display| proxy.failure(cause);
-    let stream = dial(&proxy.endpoint).await.map_err(|error| failed(&error))?;
+    let stream = dial(resolver, &proxy.endpoint).await.map_err(|error| failed(&error))?;
     let stream = secure(stream, &proxy.endpoint, ClientTrust::of_proxies).await;
     let stream = stream.map_err(|cause| failed(&cause))?;
     if !endpoint.is_tls {

@@ -1,11 +1,10 @@
 //! The transport of reads on a shard: HTTP/1.1 over the shard's own sockets, without hyper or tokio's reactor.
 //! `dial` opens a connection, `stream` moves its bytes, `body` reads a response on demand, and `pool` keeps the
-//! connection for the next request. Only name lookups (`resolver`) run on the control runtime.
+//! connection for the next request. Only name lookups run on the control runtime.
 
 mod body;
 mod dial;
 mod pool;
-mod resolver;
 mod stream;
 
 use std::io;
@@ -16,7 +15,6 @@ use nilas_net::head::Method as WireMethod;
 use nilas_net::incoming::{BodyReader, ResponseError, parse_response, repair_head};
 
 pub(crate) use self::pool::ShardPool;
-pub(super) use self::resolver::Resolver;
 use self::stream::Stream;
 use super::S3Relay;
 use super::download::answer_of;

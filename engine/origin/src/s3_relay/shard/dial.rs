@@ -1,29 +1,21 @@
 //! Opens a shard's connection: TCP to one of the host's addresses, the proxy's tunnel where the environment names
 //! a proxy, and TLS.
 
-use std::future::poll_fn;
-use std::io;
-use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
-use std::time::Duration;
 
 use http::header::HOST;
 use http::{HeaderMap, HeaderValue, Method};
 use nilas_net::tls::Session;
-use nilas_shards::{Reactor, Socket};
+use nilas_shards::Reactor;
 
 use super::stream::Stream;
 use super::{Connection, encode, round_trip};
 use crate::s3_relay::connector::CONNECT_TIME_MAX;
+use crate::s3_relay::dialer::connect_any;
 use crate::s3_relay::environment;
 use crate::s3_relay::proxy::Proxy;
 use crate::s3_relay::trust::ClientTrust;
 use crate::{Endpoint, OriginError, S3Relay};
-
-/// How long an address may be silent before the next one is tried beside it (RFC 8305, section 5).
-const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 pub(super) async fn open(
     reactor: &Reactor,
@@ -52,35 +44,9 @@ pub(super) async fn open(
 }
 
 async fn dial(reactor: &Reactor, relay: &S3Relay, endpoint: &Endpoint) -> Result<Stream, String> {
-    let addresses = relay.resolver.addresses(endpoint).await?;
-    connect_any(reactor, &addresses).await.map(Stream::new).map_err(|error| error.to_string())
-}
-
-/// The first connection that succeeds. The next address is tried when an attempt fails or takes too long.
-async fn connect_any(reactor: &Reactor, addresses: &[SocketAddr]) -> io::Result<Socket> {
-    let mut attempts: Vec<Pin<Box<_>>> = Vec::new();
-    let mut untried = addresses.iter();
-    let mut failure = io::Error::other("the host has no address");
-    loop {
-        attempts.extend(untried.next().map(|address| Box::pin(reactor.connect(*address))));
-        if attempts.is_empty() {
-            return Err(failure);
-        }
-        let first_to_end = poll_fn(|context| {
-            for at in 0..attempts.len() {
-                if let Poll::Ready(outcome) = attempts[at].as_mut().poll(context) {
-                    drop(attempts.remove(at));
-                    return Poll::Ready(outcome);
-                }
-            }
-            Poll::Pending
-        });
-        match reactor.timeout(ATTEMPT_DELAY, first_to_end).await {
-            Ok(Ok(socket)) => return Ok(socket),
-            Ok(Err(error)) => failure = error,
-            Err(_) => {}
-        }
-    }
+    let addresses = relay.pool.connector.resolver.addresses(endpoint).await?;
+    let socket = connect_any(&addresses, |it| reactor.connect(it), |it| reactor.sleep(it)).await;
+    socket.map(Stream::new).map_err(|error| error.to_string())
 }
 
 /// A tunnel to a TLS endpoint; for a plain one, the connection to the proxy itself.

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::net::{TcpSocket, TcpStream};
+
 use super::stand_in::Fault;
 use super::transport::{Via, on_every_transport};
 use super::{IMPATIENCE, connected, keys, settings};
 use crate::question::{ask, get, put};
-use crate::{BodyFraming, BodyPart, BodyStream, OriginError, PayloadHash};
+use crate::{BodyFraming, BodyPart, BodyStream, Endpoint, OriginError, PayloadHash, S3Settings};
 
 on_every_transport! {
     a_read_on_a_dead_idle_connection_is_asked_again_once
@@ -15,6 +17,7 @@ on_every_transport! {
     a_cut_body_is_an_error_and_not_an_end
     silence_ends_in_a_time_out
     an_origin_that_is_not_there_is_unreachable
+    a_silent_address_stops_neither_writes_nor_reads
     a_dropped_body_closes_its_connection
     unread_bodies_hold_back_the_origin
 }
@@ -35,6 +38,25 @@ async fn a_read_on_a_dead_idle_connection_is_asked_again_once(via: Via) {
     stand_in.fail(&[Fault::Close, Fault::Close]);
     let error = get("/lake/k").tell(&relay).await.expect_err("twice in a row is no accident");
     assert!(matches!(error, OriginError::Broken { .. }), "{error}");
+}
+
+async fn a_silent_address_stops_neither_writes_nor_reads(via: Via) {
+    let stand_in = super::StandIn::start().await;
+    // A listener whose queue is full drops further attempts, as a machine does that is switched off.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let listener = socket.listen(0).unwrap();
+    let silent = listener.local_addr().unwrap();
+    let _queued = TcpStream::connect(silent).await.unwrap();
+    let endpoint = "http://localhost".to_owned();
+    let parsed = Endpoint::parse(&endpoint).unwrap();
+    let settings = S3Settings { endpoint, ..settings(&stand_in, keys("origin-secret")) };
+    // Each relay is new, so its first connection starts with the silent address.
+    for request in [put("/lake/k", "x"), get("/lake/k")] {
+        let relay = super::patient(&settings);
+        relay.pool.connector.resolver.insert(&parsed, vec![silent, stand_in.address]);
+        request.expect(&via.of(relay), 200).await;
+    }
 }
 
 /// The reader is on another thread than the connection.

@@ -170,7 +170,7 @@ async fn connections_are_spread_over_the_addresses_that_accept_them(via: Via) {
     let addresses = vec![servers[0].address, refusing.local_addr().unwrap(), servers[1].address];
     let parsed = Endpoint::parse(&endpoint).unwrap();
     let relay = patient(&S3Settings { endpoint, ..settings(&servers[0], keys("origin-secret")) });
-    relay.resolver.insert(&parsed, addresses);
+    relay.pool.connector.resolver.insert(&parsed, addresses);
     let relay = via.of(relay);
     // An unread body keeps its connection, so each request opens another.
     let mut answers = Vec::new();

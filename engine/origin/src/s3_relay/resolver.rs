@@ -1,5 +1,5 @@
-//! The addresses of hosts, shared by all shards. A lookup runs on the control runtime, once however many connections
-//! wait for it. Each connection starts at another address, which spreads them over the origin's servers.
+//! The addresses of hosts, shared by the shards and the control runtime. A lookup runs on the latter, once however
+//! many connections wait for it. Each connection starts at another address, which spreads them over the servers.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,8 +21,8 @@ const FAMILY_ADDRESSES_MAX: usize = 8;
 type Lookup = OnceCell<Result<Vec<SocketAddr>, String>>;
 
 #[derive(Debug)]
-pub(in crate::s3_relay) struct Resolver {
-    /// `None` in a simulation, where hosts are IP addresses.
+pub(super) struct Resolver {
+    /// For callers outside a runtime: the shards. `None` in a simulation, where hosts are IP addresses.
     runtime: Option<Handle>,
     clock: Clock,
     hosts: Mutex<HashMap<String, Host>>,
@@ -37,8 +37,8 @@ struct Host {
 }
 
 impl Resolver {
-    /// Lookups run on the current runtime.
-    pub(in crate::s3_relay) fn new(clock: Clock) -> Resolver {
+    /// The shards' lookups run on the current runtime.
+    pub(super) fn new(clock: Clock) -> Resolver {
         Resolver { runtime: Handle::try_current().ok(), clock, hosts: Mutex::default() }
     }
 
@@ -62,13 +62,14 @@ impl Resolver {
         if host.expires_at.is_none_or(|at| at <= now) || matches!(host.lookup.get(), Some(Err(_))) {
             (host.lookup, host.expires_at) = (Arc::default(), Some(now.after(ADDRESSES_TIME_MAX)));
         }
-        host.turn = host.turn.wrapping_add(1);
-        (Arc::clone(&host.lookup), host.turn)
+        let turn = host.turn;
+        host.turn = turn.wrapping_add(1);
+        (Arc::clone(&host.lookup), turn)
     }
 
     async fn look_up(&self, endpoint: &Endpoint) -> Result<Vec<SocketAddr>, String> {
-        let runtime =
-            self.runtime.as_ref().ok_or("host names cannot be looked up; give an IP address")?;
+        let runtime = Handle::try_current().ok().or_else(|| self.runtime.clone());
+        let runtime = runtime.ok_or("host names cannot be looked up; give an IP address")?;
         let name = (endpoint.host.clone(), endpoint.port);
         let found =
             runtime.spawn(async { tokio::net::lookup_host(name).await.map(Vec::from_iter) });
@@ -77,7 +78,7 @@ impl Resolver {
 
     /// Makes these the addresses of an endpoint, for good.
     #[cfg(test)]
-    pub(in crate::s3_relay) fn insert(&self, endpoint: &Endpoint, addresses: Vec<SocketAddr>) {
+    pub(super) fn insert(&self, endpoint: &Endpoint, addresses: Vec<SocketAddr>) {
         let lookup = Arc::new(OnceCell::new_with(Some(Ok(addresses))));
         let host = Host { lookup, expires_at: Some(Monotonic(u64::MAX)), turn: 0 };
         self.hosts.lock().expect("no test panics with it").insert(endpoint.host_and_port(), host);
