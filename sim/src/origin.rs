@@ -29,6 +29,8 @@ const SLOW_MS_MAX: u64 = 1000;
 /// How long after its lost answer a write may still take effect.
 const LATE_MS_MAX: u64 = 1500;
 
+type RefusalTime = dyn FnMut(&OriginRequest) -> Option<Duration>;
+
 /// The origin.
 pub struct SimulatedOrigin {
     reactor: Reactor,
@@ -41,6 +43,8 @@ pub struct SimulatedOrigin {
     /// Requests that it serves at once from now on; further ones get SlowDown.
     pub capacity: Cell<usize>,
     serving: Cell<usize>,
+    /// After how long a request gets SlowDown from now on; `None` if it is served.
+    pub refusal_time: RefCell<Box<RefusalTime>>,
     overlap: RefCell<Overlap>,
     /// Whether questions may fail, by a fault or by a leap of the clock, and be repeated.
     questions_fail: bool,
@@ -92,6 +96,7 @@ impl SimulatedOrigin {
             listing_delay: Cell::default(),
             capacity: Cell::new(usize::MAX),
             serving: Cell::new(0),
+            refusal_time: RefCell::new(Box::new(|_| None)),
             overlap: RefCell::default(),
             questions_fail,
             has_front: Cell::new(false),
@@ -136,6 +141,11 @@ impl SimulatedOrigin {
     }
 
     async fn answer(self: Rc<Self>, request: OriginRequest, replier: Replier) {
+        let refusal_time = self.refusal_time.borrow_mut()(&request);
+        if let Some(time) = refusal_time {
+            self.reactor.sleep(time).await;
+            return replier.reply(Ok(slow_down()));
+        }
         let key = request.key.as_deref().map(|name| self.history.borrow().key_named(name));
         match (key, &request.method) {
             (None, &Method::GET) => self.list(&request, replier).await,

@@ -1,5 +1,8 @@
-//! The origin's scheduler in a whole node, in simulated time: priority, promotion, withdrawal and the window.
+//! The origin's scheduler in a whole node, in simulated time: priority, promotion, withdrawal and throttling.
 //! The checks of the first three must also find a planted bug.
+
+#[path = "scheduler/throttling.rs"]
+mod throttling;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -114,29 +117,25 @@ fn a_reader_keeps_its_read_ahead_when_another_hangs_up() {
 }
 
 #[test]
-fn the_window_follows_a_throttling_origin_and_opens_again() {
+fn an_origin_that_has_stopped_throttling_gets_all_reads_at_once() {
     const CLIENTS: usize = 80;
-    const ROUNDS: usize = 6;
-    let stage = stage(1, 512, CLIENTS * (ROUNDS + 1), 100);
+    let stage = stage(1, 512, 2 * CLIENTS, 100);
     let served = Rc::new(Cell::new(0));
     let start_clients = |keys: std::ops::Range<usize>| {
-        for client in 0..CLIENTS {
-            let (reading, served, keys) = (Rc::clone(&stage), Rc::clone(&served), keys.clone());
+        for key in keys {
+            let (reading, served) = (Rc::clone(&stage), Rc::clone(&served));
             stage.reactor.spawn(async move {
-                for key in keys.skip(client).step_by(CLIENTS) {
-                    let leniency = Leniency { errors: true, cuts: false };
-                    let response = reading.read(key, reading.ask("GET", key), Pace::FAST, leniency);
-                    let is_served = response.await.is_some_and(|it| it.head.status == 200);
-                    served.update(|count| count + usize::from(is_served));
-                }
+                let leniency = Leniency { errors: true, cuts: false };
+                let response = reading.read(key, reading.ask("GET", key), Pace::FAST, leniency);
+                let is_served = response.await.is_some_and(|it| it.head.status == 200);
+                served.update(|count| count + usize::from(is_served));
             });
         }
     };
     stage.origin.capacity.set(24);
-    start_clients(CLIENTS..CLIENTS * (ROUNDS + 1));
+    start_clients(CLIENTS..2 * CLIENTS);
     settle(&stage);
-    // The first burst meets an open window.
-    assert!(served.get() >= CLIENTS * (ROUNDS - 1), "{} were served", served.get());
+    assert!(served.get() >= 2 * 24, "retries have served only {}", served.get());
 
     // Each of these asks for 8 MiB, so they fit the port's 64 MiB only if they are charged for their real buffers.
     stage.origin.capacity.set(usize::MAX);

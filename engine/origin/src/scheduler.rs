@@ -1,11 +1,14 @@
 //! Decides which request goes to an origin next. All shards share one scheduler for each origin.
 //! A request holds a [`Place`] from before it is sent until its response body has ended.
+//!
+//! Writes, and reads of heavily throttled folders, can hold a place for long and so have only a share of the places.
+//! Each share is a queue of its own, which a request passes first. A request that waits there delays no other kind.
 
 mod cost;
 mod mutation;
 mod queue;
+mod throttling;
 mod ticket;
-mod window;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,17 +20,21 @@ use tokio::sync::oneshot;
 pub(crate) use self::cost::{Cost, Transport, buffer_bytes_max};
 pub use self::mutation::SchedulerMutation;
 use self::queue::{Amount, Entry, Queue};
+use self::throttling::ThrottledFolders;
+pub use self::throttling::{Feedback, Throttling};
 pub use self::ticket::{Class, Ticket};
-pub use self::window::Feedback;
-use self::window::{COOL_DOWN_TIME, Window};
-use crate::{OriginError, OriginRequest, PortLimits};
+use crate::{OriginError, PortLimits};
 
-/// How often a waiting request checks its time limit, and lets the window recover.
+/// How often a waiting request checks its time limit.
 const TICK: Duration = Duration::from_secs(1);
 /// How long a client's request may be the next in its lane, and how long a speculative one may wait at all.
 pub(crate) const QUEUE_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long a background request may be the next in its lane. Long uploads may hold the whole share.
 const BACKGROUND_QUEUE_TIME_MAX: Duration = Duration::from_secs(60);
+/// The sixteenths of both limits that writes may hold. The copy of a large object takes minutes.
+const WRITE_SIXTEENTHS: usize = 12;
+/// The same for reads of heavily throttled folders. With the writes, that leaves an eighth for other reads.
+const THROTTLED_SIXTEENTHS: usize = 2;
 
 /// Clones are the same scheduler.
 #[derive(Clone, Debug)]
@@ -36,14 +43,16 @@ pub(crate) struct Scheduler(Arc<Mutex<State>>);
 #[derive(Debug)]
 struct State {
     /// Indexed by [`Stage`].
-    queues: [Queue<oneshot::Sender<()>>; 2],
-    window: Window,
+    queues: [Queue<oneshot::Sender<()>>; 3],
+    throttled: ThrottledFolders,
 }
 
-/// The queues that a request passes, in order. With two, a throttled prefix delays no other requests.
+/// The queues. A request passes at most one of the shares, and then [`Stage::All`].
 #[derive(Clone, Copy, Debug)]
 enum Stage {
-    /// Only for reads that the reduced window covers.
+    /// The share of writes.
+    Writes,
+    /// The share of heavily throttled reads. Nothing waits for it.
     Throttled,
     /// The configured limits.
     All,
@@ -53,21 +62,14 @@ enum Stage {
 #[derive(Debug)]
 pub struct Place {
     _slot: Slot,
-    throttled: Option<Box<Slot>>,
+    /// Boxed, because every response's body contains a place.
+    _write_share: Option<Box<Slot>>,
 }
 
-impl Place {
-    /// Keeps a refused request's part of a reduced window unused for a while. Refusals are quick, so one place too many
-    /// would otherwise fail the whole queue.
-    pub(crate) fn cool_down(&mut self, reactor: &Reactor) {
-        if let Some(slot) = self.throttled.take() {
-            let pause = reactor.sleep(COOL_DOWN_TIME);
-            reactor.spawn(async move {
-                pause.await;
-                drop(slot);
-            });
-        }
-    }
+/// One read's part of the share of heavily throttled folders, until it is dropped.
+#[derive(Debug)]
+pub struct ThrottledShare {
+    _slot: Box<Slot>,
 }
 
 /// A request in one queue, waiting or admitted.
@@ -87,8 +89,9 @@ impl Drop for Slot {
 impl Scheduler {
     pub(crate) fn new(limits: PortLimits) -> Scheduler {
         let limit = Amount { requests: limits.in_flight_max, bytes: limits.bytes_max };
-        let queues = std::array::from_fn(|_| Queue::new(limit, limits.queue_max));
-        Scheduler(Arc::new(Mutex::new(State { queues, window: Window::new(limit.requests) })))
+        let all = Queue::new(limit, limits.queue_max);
+        let queues = [all.share(WRITE_SIXTEENTHS), all.share(THROTTLED_SIXTEENTHS), all];
+        Scheduler(Arc::new(Mutex::new(State { queues, throttled: ThrottledFolders::default() })))
     }
 
     /// Sizes speculation for so many shards.
@@ -104,8 +107,6 @@ impl Scheduler {
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state();
         let result = change(&mut state);
-        let requests_max = state.window.requests_max();
-        state.queues[Stage::Throttled as usize].set_requests_max(requests_max);
         let mut admitted = Vec::new();
         for queue in &mut state.queues {
             while let Some(waiter) = queue.admit_next() {
@@ -121,53 +122,53 @@ impl Scheduler {
         result
     }
 
-    /// A place, if nothing waits, nothing is throttled and the request fits.
+    /// A place, if nothing waits and the request fits.
     pub(crate) fn try_admit(&self, class: Class, cost: Cost) -> Option<Place> {
-        let mut state = self.state();
-        if state.window.is_reduced() {
-            return None;
-        }
-        let entry = state.queues[Stage::All as usize].try_admit(class, cost)?;
-        let slot = Slot { scheduler: self.clone(), stage: Stage::All, entry };
-        Some(Place { _slot: slot, throttled: None })
+        let share = match cost.is_write {
+            true => Some(Box::new(self.try_pass(Stage::Writes, class, cost)?)),
+            false => None,
+        };
+        Some(Place { _slot: self.try_pass(Stage::All, class, cost)?, _write_share: share })
+    }
+
+    /// A part of the share of heavily throttled folders, if the read fits. The read still needs a place.
+    pub(crate) fn try_share_throttled(&self, cost: Cost) -> Option<ThrottledShare> {
+        let slot = self.try_pass(Stage::Throttled, Class::Demand, cost)?;
+        Some(ThrottledShare { _slot: Box::new(slot) })
     }
 
     /// Waits for a place. It is `Busy` if the lane is full, or after the class's time limit.
     pub(crate) async fn admit(
         &self,
         reactor: &Reactor,
-        request: &OriginRequest,
         class: Class,
         cost: Cost,
     ) -> Result<Place, OriginError> {
-        let is_throttled = || {
-            request.is_read()
-                && self.change(|state| {
-                    state.window.recover(reactor.clock().now());
-                    state.window.covers(&request.bucket, request.key.as_deref().unwrap_or_default())
-                })
+        let share = match cost.is_write {
+            true => Some(Box::new(self.pass(reactor, Stage::Writes, class, cost).await?)),
+            false => None,
         };
-        if !is_throttled() {
-            let slot = self.pass(reactor, Stage::All, class, cost).await?;
-            // The origin may have pushed back during the wait.
-            if !is_throttled() {
-                return Ok(Place { _slot: slot, throttled: None });
-            }
-        }
-        let opens_at = self.state().window.opens_at();
-        if reactor.clock().now() < opens_at {
-            reactor.sleep_until(opens_at).await;
-        }
-        let throttled = self.pass(reactor, Stage::Throttled, class, cost).await?;
-        let slot = self.pass(reactor, Stage::All, class, cost).await?;
-        Ok(Place { _slot: slot, throttled: Some(Box::new(throttled)) })
+        Ok(Place { _slot: self.pass(reactor, Stage::All, class, cost).await?, _write_share: share })
     }
 
     /// Waits for a place outside the shards, without a time limit.
     pub(crate) async fn admit_unsharded(&self, cost: Cost) -> Result<Place, OriginError> {
-        let (slot, admitted) = self.join(Stage::All, Class::Demand, cost)?;
+        let share = match cost.is_write {
+            true => Some(Box::new(self.pass_unsharded(Stage::Writes, cost).await?)),
+            false => None,
+        };
+        Ok(Place { _slot: self.pass_unsharded(Stage::All, cost).await?, _write_share: share })
+    }
+
+    fn try_pass(&self, stage: Stage, class: Class, cost: Cost) -> Option<Slot> {
+        let entry = self.state().queues[stage as usize].try_admit(class, cost)?;
+        Some(Slot { scheduler: self.clone(), stage, entry })
+    }
+
+    async fn pass_unsharded(&self, stage: Stage, cost: Cost) -> Result<Slot, OriginError> {
+        let (slot, admitted) = self.join(stage, Class::Demand, cost)?;
         admitted.await.map_err(|_| OriginError::Closed)?;
-        Ok(Place { _slot: slot, throttled: None })
+        Ok(slot)
     }
 
     fn join(
@@ -195,10 +196,7 @@ impl Scheduler {
             Class::Background => BACKGROUND_QUEUE_TIME_MAX,
         };
         while reactor.timeout(TICK, &mut admitted).await.is_err() {
-            let is_next = self.change(|state| {
-                state.window.recover(reactor.clock().now());
-                state.queues[stage as usize].is_next(slot.entry)
-            });
+            let is_next = self.state().queues[stage as usize].is_next(slot.entry);
             if is_next || class == Class::Speculative {
                 time_left = time_left.saturating_sub(TICK);
             }
@@ -209,12 +207,13 @@ impl Scheduler {
         Ok(slot)
     }
 
-    /// Adapts the window to the outcome of a read.
+    /// Records the outcome of a read.
     pub(crate) fn report(&self, feedback: &Feedback<'_>, now: Monotonic) {
-        self.change(|state| {
-            let in_flight = state.queues[Stage::All as usize].in_flight().requests;
-            state.window.report(feedback, in_flight, now);
-        });
+        self.state().throttled.report(feedback, now);
+    }
+
+    pub(crate) fn throttling(&self, bucket: &str, folder: &str, now: Monotonic) -> Throttling {
+        self.state().throttled.level(bucket, folder, now)
     }
 
     pub(crate) fn is_mostly_free(&self) -> bool {

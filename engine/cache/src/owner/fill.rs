@@ -185,6 +185,9 @@ fn attempt(
     if is_short {
         shard.sources.fills.withdraw_all(call.want.class);
         return match call.want.requester {
+            Requester::Local if is_in_vain(shard, &call.want) => {
+                refuse(delivered, ReadAnswer::Refused(503))
+            }
             Requester::Local => Some((delivered, Lack::Fill)),
             _ => refuse(delivered, ReadAnswer::Busy),
         };
@@ -192,6 +195,12 @@ fn attempt(
     let id = call.want.id();
     shard.waiting.borrow_mut().entry(id).or_default().push(delivered);
     None
+}
+
+/// Whether the origin would probably throttle the fill for which a read lacks memory.
+fn is_in_vain(shard: &Shard, want: &BlockWant) -> bool {
+    let name = want.mapping.name.as_ref().as_ref();
+    shard.origin.of(name.bucket).is_heavily_throttled(name) && disk::held_bytes(shard, want) == 0
 }
 
 fn refuse<T>(mut delivered: Delivered<Call>, answer: ReadAnswer) -> Option<T> {

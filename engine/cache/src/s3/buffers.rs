@@ -133,7 +133,7 @@ impl Buffers {
     }
 
     /// The same for a request, which may use all of the floor if it is small.
-    fn try_admit(&self, bytes: u64) -> Option<Reserved> {
+    pub(super) fn try_admit(&self, bytes: u64) -> Option<Reserved> {
         if bytes <= SMALL_BYTES_MAX
             && let Some(reserved) = try_take(&self.floor, bytes)
         {

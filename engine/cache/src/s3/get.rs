@@ -42,6 +42,8 @@ enum Served {
     VersionGone,
     /// The origin must answer; nothing was sent.
     Relay,
+    /// The origin has responded to a fill with 429 or 503; nothing was sent.
+    Throttled,
     /// The origin gave no answer; nothing was sent.
     Unavailable(OriginError),
     /// There is too much to do; nothing was sent.
@@ -95,7 +97,12 @@ pub async fn serve(
         match served {
             Served::Done(next) => return next,
             Served::VersionGone => {}
-            Served::Relay => break,
+            // A relay would double the load on the origin.
+            Served::Throttled if shard.origin.of(name.bucket).is_heavily_throttled(name) => {
+                let error = S3Error::new(Code::SlowDown);
+                return answer::fail(shard, client, request, &error, request.next(shard)).await;
+            }
+            Served::Relay | Served::Throttled => break,
             Served::Unavailable(error) => {
                 let (error, failure) = answer::origin_failure(&error);
                 shard.counters.failure(failure);

@@ -125,9 +125,20 @@ async fn admit<'a>(
         return Ok(Admitted { touched, rewrite, memory });
     }
     let bytes = body_bytes(request) + touched::memory_bytes(request, upload.as_ref());
-    let memory = buffers::reserve(shard, bytes).await?;
+    let memory = match is_heavily_throttled_read(shard, request) {
+        true => shard.buffers.try_admit(bytes).ok_or(buffers::NoBuffers)?,
+        false => buffers::reserve(shard, bytes).await?,
+    };
     let touched = touched::touched(shard, client, request, upload).await?;
     Ok(Admitted { touched, rewrite: None, memory })
+}
+
+/// Whether the origin would probably throttle the request, which therefore must not queue for buffers.
+fn is_heavily_throttled_read(shard: &Shard, request: &Request<'_>) -> bool {
+    matches!(request.head.method(), Method::Get | Method::Head)
+        && request
+            .name()
+            .is_some_and(|name| shard.origin.of(name.bucket).is_heavily_throttled(name))
 }
 
 /// What the request's and its answer's bodies may hold on their way, one after the other.

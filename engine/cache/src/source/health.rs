@@ -38,7 +38,7 @@ struct State {
 
 #[derive(Debug)]
 struct Throttled {
-    /// No hedged requests and no read-ahead until then.
+    /// No optional requests until then.
     until: Monotonic,
     retries: RepetitionBudget,
 }
@@ -204,7 +204,18 @@ impl OriginHealth {
         folder.until = folder.until.max(until);
     }
 
-    /// Whether optional requests, such as read-ahead and hedges, may be sent for this folder.
+    /// How much longer the origin wants fewer requests for this folder.
+    pub(super) fn slow_down_time_left(&self, prefix: &Prefix, now: Monotonic) -> Duration {
+        let state = self.state();
+        state.throttled.get(&prefix.folder_hash()).map_or(Duration::ZERO, |it| it.until.since(now))
+    }
+
+    /// Whether no open breaker covers this folder or object.
+    pub(super) fn is_closed(&self, prefix: &Prefix) -> bool {
+        self.state().is_closed(prefix)
+    }
+
+    /// Whether optional requests, such as hedges, may be sent for this folder.
     pub(super) fn is_at_ease(&self, prefix: &Prefix, now: Monotonic) -> bool {
         self.state().is_at_ease(prefix, now)
     }

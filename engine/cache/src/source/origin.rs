@@ -3,6 +3,7 @@
 //! byte is among the slowest. What is not a read is asked once.
 
 mod question;
+mod throttled;
 mod under_way;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -15,7 +16,7 @@ use http::Method;
 use nilas_base::Rng;
 use nilas_origin::{
     AnswerBody, Class, OriginAnswer, OriginError, OriginPort, OriginRequest, OriginResult, Place,
-    RequestBody, ShardPort, Ticket,
+    RequestBody, ShardPort, Throttling, Ticket,
 };
 use nilas_shards::{Buffer, Reactor};
 
@@ -35,7 +36,7 @@ const PORT_FIRST_BYTE_TIME_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60)
 /// A second question beside the first waits at least for this: below it, an origin is near, and its
 /// slowest answers are slow because it has much to do.
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(25);
-/// How long a throttled folder gets no hedged requests and no read-ahead, unless `Retry-After` says otherwise.
+/// How long a throttled folder gets no hedged requests and no scan prefetch, unless `Retry-After` says otherwise.
 const SLOW_DOWN_TIME: Duration = Duration::from_secs(1);
 /// How long the code of an error response may follow its headers. Without it, the status alone counts.
 const ERROR_CODE_TIME_MAX: Duration = Duration::from_secs(2);
@@ -118,8 +119,15 @@ impl OriginSource {
             return self.once(request, place, prefix, is_own).await;
         }
         self.health.deposit(prefix);
-        let mut tries = 0;
+        let (mut tries, mut share) = (0, None);
         loop {
+            // The share is held through the pauses too, because the read's memory is.
+            if share.is_none() && self.throttling(prefix) == Throttling::Heavy {
+                share = self.port.try_share_throttled(&request);
+                if share.is_none() {
+                    return Ok(throttled::slow_down(&request.method).await);
+                }
+            }
             let outcome = self.hedged(&request, prefix, is_own).await;
             tries += 1;
             let pause = self.pause_before_repeating(&request.method, prefix, &outcome, tries);
@@ -164,14 +172,19 @@ impl OriginSource {
         true
     }
 
-    /// Whether it takes requests for this object that nobody waits for yet.
+    /// Whether it takes requests for this object that nobody waits for yet. Light throttling does not stop them:
+    /// without read-ahead, a large read would take a round trip for each block.
     pub fn is_at_ease(&self, name: NameRef<'_>) -> bool {
-        self.health.is_at_ease(&Prefix::of_object(name), self.reactor.clock().now())
+        let prefix = &Prefix::of_object(name);
+        self.health.is_at_ease(prefix, self.reactor.clock().now())
+            || (self.throttling(prefix) == Throttling::Light && self.health.is_closed(prefix))
     }
 
-    /// Whether a request that no client waits for may be sent: the origin is well, and clients keep enough slots.
+    /// Whether a request that no client may ever need can be sent: the origin neither fails nor throttles there, and
+    /// clients keep enough slots.
     pub(crate) fn has_spare_capacity(&self, name: NameRef<'_>) -> bool {
-        self.port.is_mostly_free() && self.is_at_ease(name)
+        self.port.is_mostly_free()
+            && self.health.is_at_ease(&Prefix::of_object(name), self.reactor.clock().now())
     }
 
     /// Whether read-ahead or scan prefetch waits for the scheduler.
@@ -295,9 +308,7 @@ impl OriginSource {
             return None;
         }
         let may_repeat = match outcome {
-            Ok(answer) if may_be_throttled(method, answer) => {
-                self.health.may_repeat_throttled(prefix)
-            }
+            Ok(answer) if may_be_throttled(method, answer) => self.may_repeat_throttled(prefix),
             _ => self.health.may_repeat(prefix),
         };
         if !may_repeat {

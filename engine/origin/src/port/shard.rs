@@ -8,7 +8,9 @@ use nilas_shards::Reactor;
 use super::{Dequeued, OriginPort, refuse_unchecked_key};
 use crate::observed::observe;
 use crate::s3_relay::ShardPool;
-use crate::scheduler::{Class, Cost, Feedback, Place, Ticket, Transport};
+use crate::scheduler::{
+    Class, Cost, Feedback, Place, ThrottledShare, Throttling, Ticket, Transport,
+};
 use crate::{Origin, OriginError, OriginRequest, OriginResult, S3Relay};
 
 /// Sends one shard's requests to one origin.
@@ -46,9 +48,19 @@ impl ShardPort {
         self.port.scheduler.has_queued_speculation()
     }
 
-    /// Adapts the window of reads in flight to the outcome of one.
+    /// Records the outcome of a read for [`ShardPort::throttling`].
     pub fn report(&self, feedback: &Feedback<'_>) {
         self.port.scheduler.report(feedback, self.reactor.clock().now());
+    }
+
+    /// How much the origin throttles the reads of a folder, by the reports of all shards.
+    pub fn throttling(&self, bucket: &str, folder: &str) -> Throttling {
+        self.port.scheduler.throttling(bucket, folder, self.reactor.clock().now())
+    }
+
+    /// Counts a read against the share of heavily throttled folders, unless that share is full.
+    pub fn try_share_throttled(&self, request: &OriginRequest) -> Option<ThrottledShare> {
+        self.port.scheduler.try_share_throttled(self.cost(request))
     }
 
     /// Waits for a place in the class of the current [`Ticket`]. Returns `None` as soon as that is [`Class::Demand`]:
@@ -75,12 +87,15 @@ impl ShardPort {
     }
 
     async fn admit(&self, request: &OriginRequest, class: Class) -> Result<Place, OriginError> {
-        let transport = self.relay_for(request).map_or(Transport::Control, |_| Transport::Shard);
-        let (scheduler, cost) = (&self.port.scheduler, Cost::of(request, transport));
+        let (scheduler, cost) = (&self.port.scheduler, self.cost(request));
         match scheduler.try_admit(class, cost) {
             Some(place) => Ok(place),
-            None => Box::pin(scheduler.admit(&self.reactor, request, class, cost)).await,
+            None => Box::pin(scheduler.admit(&self.reactor, class, cost)).await,
         }
+    }
+
+    fn cost(&self, request: &OriginRequest) -> Cost {
+        Cost::of(request, self.relay_for(request).map_or(Transport::Control, |_| Transport::Shard))
     }
 
     /// The S3 client with which the shard itself sends a request, if it does.
@@ -107,7 +122,7 @@ impl ShardPort {
         place: Option<Place>,
         on_dequeue: impl FnOnce(),
     ) -> OriginResult {
-        let mut place = match place {
+        let place = match place {
             Some(place) => place,
             None => self.admit(&request, Class::Demand).await?,
         };
@@ -117,9 +132,6 @@ impl ShardPort {
             Some((origin, relay)) => Box::pin(self.read(origin, relay, request)).await?,
             None => self.port.send(request, None).await?,
         };
-        if matches!(answer.status, 429 | 503) {
-            place.cool_down(&self.reactor);
-        }
         answer.body.hold(place);
         Ok(answer)
     }

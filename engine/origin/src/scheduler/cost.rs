@@ -31,6 +31,8 @@ pub(crate) enum Transport {
 pub(crate) struct Cost {
     pub(super) memory_bytes: u64,
     pub(super) transfer_bytes: u64,
+    /// Whether it counts against the share of writes.
+    pub(super) is_write: bool,
 }
 
 impl Cost {
@@ -48,6 +50,7 @@ impl Cost {
         Cost {
             memory_bytes: received_bytes.clamp(MEMORY_BYTES_MIN, buffered_bytes_max),
             transfer_bytes: received_bytes.saturating_add(sent_bytes),
+            is_write: !request.is_read(),
         }
     }
 }

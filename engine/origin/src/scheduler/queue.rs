@@ -50,16 +50,11 @@ impl Lane {
     }
 
     fn cap(self, limit: Amount) -> Amount {
-        let sixteenths = match self {
-            Lane::Small => return limit,
-            Lane::Large => 15,
-            Lane::Speculative => 12,
-            Lane::Background => 8,
-        };
-        // Rounded to the nearest, so that a limit of a few requests is not halved by the reserve.
-        Amount {
-            requests: limit.requests.saturating_mul(sixteenths).saturating_add(7) / 16,
-            bytes: limit.bytes / 16 * sixteenths as u64,
+        match self {
+            Lane::Small => limit,
+            Lane::Large => limit.part(15),
+            Lane::Speculative => limit.part(12),
+            Lane::Background => limit.part(8),
         }
     }
 }
@@ -72,6 +67,18 @@ pub(super) struct Amount {
 }
 
 impl Amount {
+    /// Rounded to the nearest, so that a limit of a few requests is not halved by a reserve.
+    fn part(self, sixteenths: usize) -> Amount {
+        Amount {
+            requests: self.requests.saturating_mul(sixteenths).saturating_add(7) / 16,
+            bytes: self.bytes / 16 * sixteenths as u64,
+        }
+    }
+
+    fn min(self, other: Amount) -> Amount {
+        Amount { requests: self.requests.min(other.requests), bytes: self.bytes.min(other.bytes) }
+    }
+
     fn has_room(self, cost: Cost, cap: Amount) -> bool {
         self.requests < cap.requests && self.bytes + cost.memory_bytes <= cap.bytes
     }
@@ -106,13 +113,20 @@ struct LaneState<W> {
     waiting: BTreeMap<u64, (Cost, W)>,
     /// In flight in this lane and all later ones.
     used: Amount,
+    /// The most that `used` may be.
+    cap: Amount,
     /// The virtual time at which its last request is paid for.
     paid_at: u128,
 }
 
 impl<W> Queue<W> {
     pub(super) fn new(limit: Amount, waiting_max: usize) -> Queue<W> {
-        let lane = |_| LaneState { waiting: BTreeMap::new(), used: Amount::default(), paid_at: 0 };
+        let lane = |lane: Lane| LaneState {
+            waiting: BTreeMap::new(),
+            used: Amount::default(),
+            cap: lane.cap(limit),
+            paid_at: 0,
+        };
         Queue {
             limit,
             waiting_max,
@@ -129,9 +143,14 @@ impl<W> Queue<W> {
         self.limit
     }
 
-    /// Requests in flight beyond a lower limit go on.
-    pub(super) fn set_requests_max(&mut self, requests_max: usize) {
-        self.limit.requests = requests_max;
+    /// An empty queue for a part of this one's limit, but at least one request. Background work keeps its cap, as far
+    /// as that fits into the part.
+    pub(super) fn share(&self, sixteenths: usize) -> Queue<W> {
+        let part = self.limit.part(sixteenths);
+        let limit = Amount { requests: part.requests.max(1), ..part };
+        let mut share = Queue::new(limit, self.waiting_max);
+        share.lanes[Lane::Background as usize].cap = self.lane(Lane::Background).cap.min(limit);
+        share
     }
 
     pub(super) fn set_shards(&mut self, shards: u16) {
@@ -235,14 +254,14 @@ impl<W> Queue<W> {
         if lane == Lane::Speculative
             && (self.limit.requests == 1
                 || self.speculative_bytes >= self.speculative_bytes_max
-                || !self.in_flight().has_room(cost, lane.cap(self.limit)))
+                || !self.in_flight().has_room(cost, self.lane(lane).cap))
         {
             return Some(lane);
         }
         Lane::ALL[..=lane as usize].iter().copied().rfind(|&outer| {
             // Every cap admits one request, so all work advances under any limit.
-            let used = self.lane(outer).used;
-            used.requests > 0 && !used.has_room(cost, outer.cap(self.limit))
+            let LaneState { used, cap, .. } = self.lane(outer);
+            used.requests > 0 && !used.has_room(cost, *cap)
         })
     }
 

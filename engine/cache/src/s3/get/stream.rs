@@ -54,6 +54,8 @@ enum Piece {
     Bytes(Leases),
     VersionGone,
     Failed,
+    /// The origin has responded with 429 or 503.
+    Throttled,
     Unavailable(OriginError),
     Busy,
 }
@@ -117,7 +119,7 @@ impl<'a> Stream<'a> {
                 let sent = client.send(parts).await;
                 return self.end(request, shape, sent.map_err(|error| error.failure()));
             }
-            let sent = both_unless_failed(client.send(parts), self.next_piece(client)).await;
+            let sent = both_unless_failed(client.send(parts), self.later_piece(client)).await;
             let cut_by = match sent {
                 Ok(((), Piece::Bytes(leases))) => {
                     piece = leases;
@@ -126,6 +128,7 @@ impl<'a> Stream<'a> {
                 Ok(((), Piece::VersionGone | Piece::Failed | Piece::Unavailable(_))) => {
                     Some(Failure::OriginBroken)
                 }
+                Ok(((), Piece::Throttled)) => Some(Failure::OriginBroken),
                 Ok(((), Piece::Busy)) => Some(Failure::Overloaded),
                 Err(error) => error.failure(),
             };
@@ -154,9 +157,27 @@ impl<'a> Stream<'a> {
         match self.next_piece(client).await {
             Piece::Bytes(leases) => Ok(leases),
             Piece::VersionGone => Err(Served::VersionGone),
+            Piece::Throttled => Err(Served::Throttled),
             Piece::Failed => Err(Served::Relay),
             Piece::Unavailable(error) => Err(Served::Unavailable(error)),
             Piece::Busy => Err(Served::Busy),
+        }
+    }
+
+    /// The next bytes of a response that has begun. Its client can no longer be told to slow down and retry.
+    async fn later_piece(&mut self, client: &Client) -> Piece {
+        let mut rereads = 0;
+        loop {
+            match self.next_piece(client).await {
+                Piece::Throttled => {}
+                piece => return piece,
+            }
+            let name = self.mapping.name.as_ref().as_ref();
+            let origin = self.shard.origin.of(name.bucket);
+            if !Box::pin(origin.pause_before_rereading(name, rereads)).await {
+                return Piece::Throttled;
+            }
+            rereads += 1;
         }
     }
 
@@ -201,6 +222,7 @@ impl<'a> Stream<'a> {
             }
             ReadAnswer::Unavailable(error) => Piece::Unavailable(error),
             ReadAnswer::Busy => Piece::Busy,
+            ReadAnswer::Refused(429 | 503) => Piece::Throttled,
             ReadAnswer::Refused(_) | ReadAnswer::Failed | ReadAnswer::Pending => Piece::Failed,
         }
     }

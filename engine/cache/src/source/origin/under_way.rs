@@ -106,9 +106,9 @@ impl OriginSource {
 impl UnderWay<'_> {
     pub(super) fn end(mut self, answer: &OriginResult, method: &Method, is_read: bool) {
         let source = self.source;
-        // Origins limit writes separately. Their senders back off, and an upload's signature could expire in a queue.
+        // Origins limit writes separately, so a write says nothing about the reads of its folder.
         if is_read {
-            self.adapt_window(answer, method);
+            self.report_throttling(answer, method);
         }
         let verdict = match answer {
             // An origin that throttles is working.
@@ -140,15 +140,12 @@ impl UnderWay<'_> {
         }
     }
 
-    /// Tells the scheduler whether the origin has coped with the request. Other failures are for the circuit breakers.
-    fn adapt_window(&self, answer: &OriginResult, method: &Method) {
+    /// Tells the scheduler whether the origin has throttled or served the read. Other failures are for the circuit breakers.
+    fn report_throttling(&self, answer: &OriginResult, method: &Method) {
         let Prefix { bucket, folder, .. } = self.prefix;
         let feedback = match answer {
             Ok(answer) if may_be_throttled(method, answer) => Feedback::pushback(bucket, folder),
             Ok(answer) if !is_failure(answer.status) => Feedback::served(bucket, folder),
-            Err(OriginError::TimedOut { .. }) if self.is_timed && !self.was_queued => {
-                Feedback::pushback(bucket, folder)
-            }
             _ => return,
         };
         self.source.port.report(&feedback);

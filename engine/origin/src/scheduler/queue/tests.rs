@@ -6,9 +6,9 @@ use proptest::prelude::*;
 
 use super::*;
 
-const FOOTER: Cost = Cost { memory_bytes: 64 * KIB, transfer_bytes: 64 * KIB };
-const BLOCK: Cost = Cost { memory_bytes: 128 * KIB, transfer_bytes: 2 * MIB };
-const RELAYED: Cost = Cost { memory_bytes: MIB, transfer_bytes: 8 * MIB };
+const FOOTER: Cost = Cost { memory_bytes: 64 * KIB, transfer_bytes: 64 * KIB, is_write: false };
+const BLOCK: Cost = Cost { memory_bytes: 128 * KIB, transfer_bytes: 2 * MIB, ..FOOTER };
+const RELAYED: Cost = Cost { memory_bytes: MIB, transfer_bytes: 8 * MIB, ..FOOTER };
 
 /// A queue whose waiters are indexes into `entries`.
 struct Model {
@@ -53,6 +53,15 @@ fn each_class_leaves_room_for_the_more_urgent_ones() {
         assert_eq!(model.add(100, Class::Demand, BLOCK), 12);
         assert_eq!(model.add(4, Class::Demand, FOOTER), 4);
     }
+}
+
+#[test]
+fn a_share_has_its_own_reserves_but_does_not_reduce_background_work() {
+    let mut model = Model::new(64, u64::MAX);
+    model.queue = model.queue.share(12);
+    assert_eq!(model.add(100, Class::Background, BLOCK), 32);
+    assert_eq!(model.add(100, Class::Demand, BLOCK), 13);
+    assert_eq!(model.add(100, Class::Demand, FOOTER), 3);
 }
 
 #[test]
