@@ -45,6 +45,7 @@ pub mod suite;
 pub mod table;
 pub mod tables;
 mod testbed;
+pub mod throttling;
 pub mod time_row;
 pub mod tls;
 pub mod upload;

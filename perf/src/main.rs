@@ -52,6 +52,13 @@ enum Action {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
+    /// Cold reads from an origin that throttles, beside a direct client and beside throttled tables.
+    #[command(disable_help_flag = true)]
+    Throttling {
+        /// Passed on to `python -m lakehouse.throttling_speed`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Signed warm GETs through nilas-server beside nginx serving the same files unsigned.
     ServeMatrix {
         #[command(flatten)]
@@ -198,6 +205,7 @@ fn run(action: Action) -> Result<()> {
         Action::Harness(harness) => harness.run(),
         Action::Platform(command) => command.run(),
         Action::LargeNode { arguments } => large_node::run(&arguments),
+        Action::Throttling { arguments } => nilas_perf::throttling::run(&arguments),
         Action::ServeMatrix { options, run, keep, gate } => {
             let facts = machine_facts(&Clock::system());
             let outcome = warm_get::measure(&options, &run, &mut stderr())?;

@@ -361,6 +361,15 @@ def test_a_large_node_is_measured_against_every_target(tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.timeout(300)
+def test_throttling_is_measured_against_every_target():
+    done = perf("throttling", NODE, "--json", "--rounds=1", "--seconds=1", "--no-record", NILAS_PYTHON=sys.executable)
+    ratios = json.loads(done.stdout)["ratios"]
+    assert [ratio["aim"] for ratio in ratios] == [0.9, 0, 0.9, 0, 0.9, 0]
+    assert all(ratio["value"] > 0 for ratio in ratios if ratio["aim"])
+
+
+@pytest.mark.long
 @pytest.mark.timeout(600)
 def test_write_back_is_measured_against_every_target(tmp_path):
     programs.iceberg_compaction()
