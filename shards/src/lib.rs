@@ -14,7 +14,7 @@ mod sys;
 pub use disk::{area, device, journal};
 pub use io::buffer::Buffer;
 pub use io::doorbell::Doorbell;
-pub use io::endpoint::{DetachedSocket, Peer, Transport};
+pub use io::endpoint::{Delivery, DetachedSocket, Peer, Transport};
 pub use io::file::File;
 pub use io::gather::GatherList;
 pub use io::parts::{

@@ -24,6 +24,7 @@ from lakehouse.node import NO_PREFETCH, Node
 from lakehouse.recorder import BINARIES
 from lakehouse.scripted_catalog import ScriptedCatalog
 from lakehouse.seaweed import OBJECT_BUCKET
+from lakehouse.stream_reader import ColumnarFile, open_stream
 from lakehouse.watch import (
     HINT_SECRET,
     catalog_settings,
@@ -157,6 +158,22 @@ def test_a_read_from_a_column_to_the_end_of_the_file_is_no_look_for_its_footer(i
     until("its footer is in the index", lambda: lake.heat()["size_bytes"] < len(body), SECONDS_MAX)
     lake.read(file, first, "")
     assert {each["name"] for each in lake.heat()["columns"]} == ({"n"} if is_last else {"n", "kind"})
+
+
+@pytest.mark.parametrize("is_cached", [False, True])
+def test_a_reader_that_hangs_up_heats_only_its_columns(is_cached, lake):
+    columnar = ColumnarFile(columns=8, row_groups=1, chunk_bytes=2 * MIB)
+    body, (start, end) = columnar.body, columnar.span(0, 1, 2)
+    file = lake.commit(lake.file(form="PARQUET", body=body, partition="hot"))
+    node, path = lake.start(cache__prefetch=True), target(place(file.path)[1])
+    until("its footer is in the index", lambda: lake.heat()["size_bytes"] < len(body), SECONDS_MAX)
+    if is_cached:
+        order(node, "/admin/tables/warm", {"table": "n.t"})
+        wait_for_jobs(node)
+    with open_stream(node, path, f"bytes={start}-") as response:
+        assert response.read(end - start) == body[start:end]
+    until("it is counted", lambda: lake.heat()["requests"] > 0, SECONDS_MAX)
+    assert {each["field_id"] for each in lake.heat()["columns"]} == {2, 3}
 
 
 def test_a_prefetch_outlasts_an_outage_and_brings_what_it_has_room_for(lake, proxy):

@@ -1,5 +1,7 @@
 //! A shard's state for origin requests that no client has asked for yet. It has none if `cache.prefetch` is off.
 
+pub(crate) mod history;
+
 use std::sync::Arc;
 
 use nilas_base::ByteRange;
@@ -12,6 +14,7 @@ use crate::object::mapping::Mapping;
 use crate::shard::Shard;
 use crate::source::Sources;
 use crate::telemetry::scan_feed::{ScanEvent, ScanFeed, is_parquet};
+use history::ReaderHistory;
 
 pub(crate) struct Prefetch {
     pub(crate) refreshes: Refreshes,
@@ -30,6 +33,11 @@ impl Sources {
 /// The shard's state, unless prefetch is off or a paying requester would be charged for it.
 pub(crate) fn of<'a>(shard: &'a Shard, signer: &Signer) -> Option<&'a Prefetch> {
     shard.sources.prefetch.as_ref().filter(|_| !signer.pays())
+}
+
+/// What is known of earlier open-ended responses, under the same conditions.
+pub(crate) fn history<'a>(shard: &'a Shard, signer: &Signer) -> Option<&'a ReaderHistory> {
+    of(shard, signer).map(|prefetch| &prefetch.scans.history)
 }
 
 /// Whether the node may read an object or folder as `signer` without a client's request. A client's origin key is used

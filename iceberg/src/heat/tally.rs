@@ -37,10 +37,26 @@ impl<'a> Tally<'a> {
     pub fn count(&mut self, bucket: &str, key: &str, range: ByteRange) -> Counted {
         match self.index.file(bucket.as_bytes(), key.as_bytes()) {
             Some(fact) if !self.seeks_footer((bucket, key), fact, range) => {
-                self.count_bytes((bucket, key), fact, range)
+                self.count_bytes((bucket, key), fact, self.without_overshoot((bucket, key), range))
             }
             _ => Counted::NoData,
         }
+    }
+
+    /// Drops the last chunk of a read that covers several, if it ends in that chunk's first half. Where a reader has hung
+    /// up is known only roughly, and a reader that does want the chunk reads its rest next.
+    fn without_overshoot(&self, (bucket, key): (&str, &str), range: ByteRange) -> ByteRange {
+        let overlaps = |range| self.index.range(bucket.as_bytes(), key.as_bytes(), range);
+        let trimmed = || {
+            let last = overlaps(range)?.skip(1).last()?;
+            let same_length = ByteRange::new(range.end, range.end + last.bytes);
+            let next = overlaps(same_length)?.next()?;
+            let is_same_chunk = (next.row_group, next.column, next.part)
+                == (last.row_group, last.column, last.part);
+            (is_same_chunk && next.bytes == last.bytes)
+                .then(|| ByteRange::new(range.start, range.end - last.bytes))
+        };
+        trimmed().unwrap_or(range)
     }
 
     /// Whether a read is a guess at a Parquet footer, which does not want the columns that it overlaps. Iceberg's Java

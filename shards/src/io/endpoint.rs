@@ -68,6 +68,18 @@ impl fmt::Display for Peer {
     }
 }
 
+/// How far the bytes that were sent on a connection have come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Delivery {
+    /// What the peer's kernel has acknowledged over the connection's life. Its program may not have read all of that.
+    pub acknowledged_bytes: u64,
+    /// The room that the peer last announced in its receive buffer; zero if that is unknown.
+    pub window_bytes: u64,
+    /// Whether the connection has been reset.
+    pub is_reset: bool,
+}
+
 /// What the other end of a Unix socket has taken, as far as that can be seen.
 #[derive(Clone, Copy, Debug, Default)]
 struct Taken {
@@ -175,7 +187,7 @@ impl Endpoint {
     /// the other side has made room, or a send has just begun.
     pub fn taken_bytes(&self) -> io::Result<u64> {
         match &self.0 {
-            Kind::Stream(stream) => socket::acknowledged_bytes(stream.as_raw_fd()),
+            Kind::Stream(stream) => Ok(socket::delivery(stream.as_raw_fd())?.acknowledged_bytes),
             Kind::UnixStream(stream, taken) => {
                 let waiting_bytes = unix::waiting_bytes(stream.as_raw_fd())?;
                 let Taken { waiting_bytes: before, counted_bytes } = taken.get();
@@ -186,6 +198,31 @@ impl Endpoint {
             Kind::Listener(_) | Kind::UnixListener(_) => Err(io::ErrorKind::NotConnected.into()),
             Kind::Simulated(endpoint) => endpoint.taken_bytes(),
         }
+    }
+
+    /// `None` for a Unix socket, whose kernel does not tell.
+    pub(crate) fn delivery(&self) -> Option<Delivery> {
+        match &self.0 {
+            Kind::Stream(stream) => socket::delivery(stream.as_raw_fd()).ok(),
+            Kind::Simulated(endpoint) => endpoint.delivery(),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
+        match &self.0 {
+            Kind::Stream(stream) => socket::limit_unsent(stream.as_raw_fd(), bytes),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn reset_on_close(&self) -> io::Result<()> {
+        match &self.0 {
+            Kind::Stream(stream) => return socket::reset_on_close(stream.as_raw_fd()),
+            Kind::Simulated(endpoint) => endpoint.reset_on_close(),
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Ends a connection for a peer that takes nothing: operations in flight on it fail, and what

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use crate::io::buffer::Buffer;
-use crate::io::endpoint::{Endpoint, Peer, Transport};
+use crate::io::endpoint::{Delivery, Endpoint, Peer, Transport};
 use crate::io::parts::Parts;
 use crate::io::received::Received;
 use crate::ring::{Operation, Outcome};
@@ -34,6 +34,7 @@ pub(crate) struct SocketCore {
     sending: Cell<Direction>,
     receiving: Cell<Direction>,
     is_nonblocking: Cell<bool>,
+    sent_bytes: Cell<u64>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -46,9 +47,14 @@ enum Direction {
 
 impl Socket {
     pub(crate) fn new(reactor: &Reactor, endpoint: Endpoint) -> Socket {
-        let heads = Inbox::new(HEADS_ARRIVED_MAX);
-        let (sending, receiving, is_nonblocking) = Default::default();
-        let core = Rc::new(SocketCore { endpoint, heads, sending, receiving, is_nonblocking });
+        let core = Rc::new(SocketCore {
+            endpoint,
+            heads: Inbox::new(HEADS_ARRIVED_MAX),
+            sending: Cell::default(),
+            receiving: Cell::default(),
+            is_nonblocking: Cell::new(false),
+            sent_bytes: Cell::new(0),
+        });
         Socket { core, reactor: reactor.clone() }
     }
 
@@ -142,6 +148,7 @@ impl Socket {
         match self.operate(operation).await {
             Outcome::Sent(Ok(count), _) => {
                 claim.release();
+                self.core.sent_bytes.update(|sent| sent + count as u64);
                 Ok(count)
             }
             Outcome::Sent(Err(error), _) => Err(error),
@@ -168,6 +175,27 @@ impl Socket {
     /// told from one that stands still. What waits in this side's kernel does not count.
     pub fn taken_bytes(&self) -> io::Result<u64> {
         self.core.endpoint.taken_bytes()
+    }
+
+    /// The bytes of all sends that have completed.
+    pub fn sent_bytes(&self) -> u64 {
+        self.core.sent_bytes.get()
+    }
+
+    /// How far those bytes have come. It takes a system call. What was sent on a Unix socket counts as acknowledged.
+    pub fn delivery(&self) -> Delivery {
+        let sent = || Delivery { acknowledged_bytes: self.sent_bytes(), ..Delivery::default() };
+        self.core.endpoint.delivery().unwrap_or_else(sent)
+    }
+
+    /// Makes sends wait while the kernel holds so many bytes that the peer has no room for.
+    pub fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
+        self.core.endpoint.limit_unsent(bytes)
+    }
+
+    /// Makes the peer see a reset, not an orderly end, when this socket is dropped. Unsent bytes are lost.
+    pub fn reset_on_close(&self) -> io::Result<()> {
+        self.core.endpoint.reset_on_close()
     }
 
     /// Ends the connection at once, whatever the peer has not taken. A send in flight fails; its

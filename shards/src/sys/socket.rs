@@ -3,6 +3,7 @@
 
 use super::message::{Message, RoomsMessage};
 use crate::io::buffer::Buffer;
+use crate::io::endpoint::Delivery;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
@@ -114,14 +115,16 @@ pub(crate) fn receive_vectored(socket: RawFd, buffers: &mut [Buffer]) -> io::Res
     usize::try_from(received).map_err(|_| io::Error::last_os_error())
 }
 
-/// Where `tcpi_bytes_acked` lies in the kernel's `struct tcp_info`, in words of eight bytes: a field
-/// since Linux 4.1, and where it is for good, since the struct only grows at its end.
-const ACKNOWLEDGED_WORD: usize = 15;
+/// Offsets in the kernel's `struct tcp_info`, which only grows at its end: `tcpi_bytes_acked` (Linux 4.1) and
+/// `tcpi_snd_wnd` (Linux 5.4). The first byte is the connection's state.
+const ACKNOWLEDGED_AT: usize = 120;
+const WINDOW_AT: usize = 228;
+const STATE_CLOSED: u8 = 7;
 
-/// Bytes that the peer's kernel has taken so far, over the connection's life.
-pub(crate) fn acknowledged_bytes(socket: RawFd) -> io::Result<u64> {
-    let mut words = [0_u64; ACKNOWLEDGED_WORD + 1];
-    let mut length = size_of_val(&words) as libc::socklen_t;
+/// What the kernel knows of the other end of a TCP connection.
+pub(crate) fn delivery(socket: RawFd) -> io::Result<Delivery> {
+    let mut info = [0_u8; WINDOW_AT + size_of::<u32>()];
+    let mut length = info.len() as libc::socklen_t;
     // SAFETY: pointer and length are those of an array that lives until the call returns; any bytes
     // the kernel writes are integers.
     check(unsafe {
@@ -129,14 +132,24 @@ pub(crate) fn acknowledged_bytes(socket: RawFd) -> io::Result<u64> {
             socket,
             libc::IPPROTO_TCP,
             libc::TCP_INFO,
-            words.as_mut_ptr().cast(),
+            info.as_mut_ptr().cast(),
             &raw mut length,
         )
     })?;
-    if (length as usize) < size_of_val(&words) {
-        return Err(io::ErrorKind::Unsupported.into());
-    }
-    Ok(words[ACKNOWLEDGED_WORD])
+    let field = |at: usize| info[..length as usize].get(at..).unwrap_or_default();
+    let acknowledged = field(ACKNOWLEDGED_AT).first_chunk().ok_or(io::ErrorKind::Unsupported)?;
+    let window = field(WINDOW_AT).first_chunk().map_or(0, |bytes| u32::from_ne_bytes(*bytes));
+    Ok(Delivery {
+        acknowledged_bytes: u64::from_ne_bytes(*acknowledged),
+        window_bytes: window.into(),
+        is_reset: info[0] == STATE_CLOSED,
+    })
+}
+
+/// Sets `TCP_NOTSENT_LOWAT`.
+pub(crate) fn limit_unsent(socket: RawFd, bytes: u32) -> io::Result<()> {
+    let bytes = bytes.try_into().unwrap_or(i32::MAX);
+    set_integer(socket, libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, bytes)
 }
 
 /// Has the close of a connection throw away what its peer has not taken.

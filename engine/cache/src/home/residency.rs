@@ -27,6 +27,13 @@ pub(crate) async fn resident_or_filling(
     ask_owners(shard, mapping, range, true).await
 }
 
+/// Where the first gap of a range starts, or else the range's end. Bytes that are being filled count as held.
+pub(crate) async fn held_end(shard: &Shard, mapping: &Arc<Mapping>, range: ByteRange) -> u64 {
+    let mut held = resident_or_filling(shard, mapping, range).await;
+    held.sort_by_key(|part| part.start);
+    held.iter().fold(range.start, |end, part| if part.start <= end { part.end } else { end })
+}
+
 async fn ask_owners(
     shard: &Shard,
     mapping: &Arc<Mapping>,

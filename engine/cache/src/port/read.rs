@@ -302,7 +302,7 @@ pub async fn read_version(
 }
 
 /// The same with any identity, and as the node's own read if `is_own`.
-pub(super) async fn read_range(
+pub(crate) async fn read_range(
     shard: &Rc<Shard>,
     mapping: Arc<Mapping>,
     range: ByteRange,

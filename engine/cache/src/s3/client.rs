@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use nilas_base::Monotonic;
 use nilas_net::head::HEAD_BYTES_MAX;
-use nilas_shards::{Buffer, Parts, Peer, Received, Socket};
+use nilas_shards::{Buffer, Delivery, Parts, Peer, Received, Socket};
 
 use crate::metrics::Failure;
 use crate::s3::access::Account;
@@ -28,6 +28,9 @@ pub use tls::HandshakeError;
 
 /// Memory for heads that a connection keeps from one request to the next.
 const HEAD_BYTES_KEPT_MAX: usize = 8 << 10;
+
+/// Two sends, so that the kernel has one left while the next is prepared. By default it would queue 4 MiB.
+const UNSENT_BYTES_MAX: u32 = 512 << 10;
 
 /// Bytes of a refused request's body that are read and thrown away, so that the client reads the
 /// answer instead of a reset.
@@ -181,9 +184,50 @@ impl Client {
         self.shard.s3.sampler.sending(&self.meter, bytes);
         let sent = self.link.send(&self.shard.reactor, &self.shard.s3.limits, parts).await;
         if let Err(SendError::TimedOut) = &sent {
-            self.shard.counters.failure(Failure::ClientTimeout);
+            self.time_out();
         }
         sent
+    }
+
+    /// Fails if the client has taken nothing of earlier sends for too long. A send under way has its own time limit.
+    pub(crate) fn check_stall(&self, stalled_for: Duration) -> Result<(), SendError> {
+        if stalled_for < self.limits().send_idle_timeout || self.link.is_sending() {
+            return Ok(());
+        }
+        self.time_out();
+        Err(SendError::TimedOut)
+    }
+
+    #[cold]
+    fn time_out(&self) {
+        self.shard.counters.failure(Failure::ClientTimeout);
+        self.reset();
+    }
+
+    /// Makes the connection end with a reset. Java's readers request the rest of a response after a reset, but fail
+    /// after an orderly close.
+    pub(crate) fn reset(&self) {
+        self.link.is_reset.set(true);
+        // This fails only if the connection is gone already.
+        let _ = self.link.socket.reset_on_close();
+    }
+
+    /// What the connection has sent so far, including the framing of TLS.
+    pub(crate) fn sent_bytes(&self) -> u64 {
+        self.link.socket.sent_bytes()
+    }
+
+    /// How far those bytes have come.
+    pub(crate) fn delivery(&self) -> Delivery {
+        self.link.socket.delivery()
+    }
+
+    /// From now on, keeps few bytes queued for a client that may hang up without taking them.
+    pub(crate) fn limit_unsent(&self) {
+        if !self.link.is_unsent_limited.replace(true) {
+            // Without the limit, the node only copies more.
+            let _ = self.link.socket.limit_unsent(UNSENT_BYTES_MAX);
+        }
     }
 
     /// Sends the interim response to `Expect: 100-continue`.

@@ -2,8 +2,12 @@
 //! its head and first bytes at once, then slice by slice while the next one is looked up.
 //! HEAD is the same story without its bytes. What cannot be proven here is relayed.
 
+mod chunks;
 mod head;
+mod open_ended;
+mod progress;
 mod stream;
+mod window;
 
 use std::rc::Rc;
 
@@ -20,7 +24,6 @@ use crate::metrics::Failure;
 use crate::object::identity::NameRef;
 use crate::object::mapping::{Mapping, Part, PartAsked};
 use crate::object::naming::table_root_of_metadata;
-use crate::prefetch;
 use crate::s3::client::Client;
 use crate::s3::request::{Next, Request};
 use crate::s3::{answer, relay};
@@ -174,9 +177,7 @@ async fn answer_found(
     };
     if want.body {
         let bytes = shape.bytes(mapping.length);
-        shard.s3.tracer.note(mapping, bytes);
-        prefetch::note_read(shard, mapping, signer, bytes);
-        Stream::new(shard, found, signer, bytes).send(client, request, shape).await
+        Stream::new(shard, client, found, signer, bytes).send(client, request, shape).await
     } else {
         head::alone(shard, client, request, (mapping, signer), shape).await
     }

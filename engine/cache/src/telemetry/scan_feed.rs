@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::object::mapping::Mapping;
 use crate::object::naming::table_roots;
+use crate::prefetch::history::ReaderHistory;
 
 /// Entries of one shard's ring. Losing some only delays prefetch.
 const EVENTS_MAX: usize = 256;
@@ -42,6 +43,8 @@ pub struct ScanEvent {
 pub struct ScanFeed {
     partitions: Box<[Partition]>,
     missed: Notify,
+    /// It is here because the feed is all that the shards share for prefetch.
+    pub(crate) history: ReaderHistory,
 }
 
 struct Partition {
@@ -56,7 +59,7 @@ impl ScanFeed {
             missed: Notify::new(),
         };
         let count = shards.div_ceil(SHARDS_PER_PARTITION).min(PARTITIONS_MAX);
-        ScanFeed { partitions: (0..count).map(partition).collect(), missed: Notify::new() }
+        ScanFeed { partitions: (0..count).map(partition).collect(), ..ScanFeed::default() }
     }
 
     pub(crate) fn push(&self, shard: ShardId, event: ScanEvent) {
@@ -112,7 +115,7 @@ fn drain(partitions: &[Partition]) -> Vec<ScanEvent> {
 }
 
 /// What a key shares with the other files of its table, or of its folder and that folder's partitions.
-fn common_prefix(key: &str) -> &str {
+pub(crate) fn common_prefix(key: &str) -> &str {
     let unpartitioned = key.split_once('=').map_or(key, |(before, _)| before);
     let folder = || unpartitioned.rsplit_once('/').map_or("", |(folder, _)| folder);
     table_roots(key).next().unwrap_or_else(folder)

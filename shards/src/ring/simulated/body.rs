@@ -13,7 +13,7 @@ use super::network::{Network, Ready, Socket};
 use super::silent_doorbell;
 use super::stream::{Reader, Writer};
 use crate::io::doorbell::Doorbell;
-use crate::io::endpoint::{Endpoint, EndpointKey};
+use crate::io::endpoint::{Delivery, Endpoint, EndpointKey};
 use crate::ring::{Completion, Operation, Outcome, Ring, RingBody, RingOptions, RingWait, Token};
 use crate::sys::provided::BufferPool;
 
@@ -179,6 +179,16 @@ impl SimulatedEndpoint {
             Socket::Listener(_) => 0,
             Socket::Stream(stream) => stream.taken_bytes,
         })
+    }
+
+    pub(crate) fn delivery(&self) -> Option<Delivery> {
+        self.network.upgrade()?.borrow_mut().delivery(self.key)
+    }
+
+    pub(crate) fn reset_on_close(&self) {
+        if let Some(network) = self.network.upgrade() {
+            network.borrow_mut().reset_on_close(self.key);
+        }
     }
 
     pub(crate) fn shutdown(&self, how: Shutdown) -> io::Result<()> {

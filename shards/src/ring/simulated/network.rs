@@ -16,7 +16,7 @@ use nilas_base::{Clock, Monotonic, Rng};
 use super::condition::NetworkCondition;
 use super::stream::{Reader, Stream, Writer};
 use super::trace::{Trace, hash_bytes};
-use crate::io::endpoint::EndpointKey;
+use crate::io::endpoint::{Delivery, EndpointKey};
 use crate::ring::{Completion, Outcome, Token};
 use crate::sys::provided::BufferPool;
 use link::Links;
@@ -215,8 +215,8 @@ impl Network {
                 self.rings[stream.ring].sockets.remove(&key);
                 let to = stream.other;
                 // As TCP does: bytes that nobody will read reset the connection.
-                let what =
-                    if stream.arrived.is_empty() { What::End { to } } else { What::Reset { to } };
+                let is_orderly = stream.arrived.is_empty() && !stream.resets_on_close;
+                let what = if is_orderly { What::End { to } } else { What::Reset { to } };
                 self.send_to(to, what);
             }
             Some(Socket::Listener(listener)) => {
@@ -228,6 +228,25 @@ impl Network {
             }
             None => {}
         }
+    }
+
+    pub(super) fn reset_on_close(&mut self, key: EndpointKey) {
+        if let Some(stream) = self.stream(key) {
+            stream.resets_on_close = true;
+        }
+    }
+
+    /// How far a stream's bytes have come. Nothing is known of the window of an end that has closed.
+    pub(super) fn delivery(&mut self, key: EndpointKey) -> Option<Delivery> {
+        let &mut Stream { taken_bytes, reset, other, .. } = self.stream(key)?;
+        let window_bytes = self.condition.window_bytes;
+        let open_bytes =
+            self.stream(other).map_or(window_bytes, |it| it.window_bytes(window_bytes));
+        Some(Delivery {
+            acknowledged_bytes: taken_bytes,
+            window_bytes: open_bytes as u64,
+            is_reset: reset,
+        })
     }
 
     /// What has completed on one ring since the last call.

@@ -30,6 +30,7 @@ pub(super) struct Stream {
     /// This end sends no more.
     pub(super) shut: bool,
     pub(super) reset: bool,
+    pub(super) resets_on_close: bool,
     /// The other end's host lost its power: nothing that it sent arrives any more.
     pub(super) is_orphaned: bool,
     /// Bytes sent from this end that the other's window let in.
@@ -67,6 +68,7 @@ impl Stream {
             ended: false,
             shut: false,
             reset: false,
+            resets_on_close: false,
             is_orphaned: false,
             taken_bytes: 0,
             reader: None,

@@ -29,6 +29,9 @@ pub struct Link {
     /// Set when a TLS handshake begins. Boxed, so that a plain connection stays small.
     pub(super) tls: OnceCell<Box<TlsLayer>>,
     pub(super) is_idle: Cell<bool>,
+    pub(super) is_unsent_limited: Cell<bool>,
+    /// Whether it is to end with a reset.
+    pub(super) is_reset: Cell<bool>,
     /// What the send under way keeps.
     sending: Cell<Option<Scarce>>,
     /// What was taken for the next one.
@@ -72,6 +75,8 @@ impl Link {
             socket,
             tls: OnceCell::new(),
             is_idle: Cell::new(true),
+            is_unsent_limited: Cell::new(false),
+            is_reset: Cell::new(false),
             sending: Cell::default(),
             ahead: Cell::default(),
             progress: Cell::default(),

@@ -182,9 +182,9 @@ impl Client {
         shared.log_failure(&self.peer_text(), cause, self.shard.reactor.clock().now());
     }
 
-    /// Sends `close_notify`, or the alert of a failure. Does nothing on a plain connection.
+    /// Sends `close_notify`, or the alert of a failure. Does nothing on a plain connection, or before a reset.
     pub async fn close_tls(&self) {
-        let Some(tls) = self.link.tls.get() else { return };
+        let Some(tls) = self.link.tls.get().filter(|_| !self.link.is_reset.get()) else { return };
         tls.session.borrow_mut().close();
         // The connection ends whether or not the client takes this.
         let _ = self.shard.reactor.timeout(LINGER_MAX, tls.flush(&self.link.socket)).await;

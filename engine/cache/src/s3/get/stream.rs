@@ -1,6 +1,7 @@
 //! The bytes of a served answer: slice by slice from the blocks' owners, the next slice looked up
 //! while this one is on the wire, the blocks beyond it fetched ahead. A version that goes in
 //! mid-stream cuts the connection: the client sees a short body, never a mixed one.
+//! A range that ends before its object does is wanted whole. For the others, `open_ended` limits how far is read.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -10,13 +11,16 @@ use nilas_origin::{OriginError, Signer};
 use nilas_shards::store::{Leases, ReadKind, take_send};
 
 use super::head::{self, Shape};
+use super::open_ended::{self, OpenEnded, Response};
+use super::progress::{ProgressMeter, ServedBytes};
 use super::{Served, note_table};
 use crate::call::{BlockWant, Call, Found, ReadAnswer, ReadCall, Scarce};
 use crate::join::both_unless_failed;
 use crate::metrics::{Failure, Tier};
 use crate::object::mapping::Mapping;
 use crate::owner::fill::{self, span};
-use crate::s3::client::Client;
+use crate::prefetch;
+use crate::s3::client::{Client, SendError};
 use crate::s3::request::{Next, Request};
 use crate::shard::Shard;
 
@@ -30,14 +34,19 @@ pub(super) struct Stream<'a> {
     mapping: Arc<Mapping>,
     /// As whom the origin is asked.
     signer: &'a Signer,
+    /// The response's first byte.
+    start: u64,
     /// What is still to be looked up.
     rest: ByteRange,
+    open_ended: Option<OpenEnded>,
+    meter: ProgressMeter,
+    served: ServedBytes,
     /// The start of `rest`, if it is leased already: from the home with the mapping, or as the remainder of a batch.
     leased: Leases,
     /// Whether the answer is a small one, for whom a share of the leases is kept.
     kind: ReadKind,
-    /// The first block whose fill was not begun ahead yet.
-    ahead: u32,
+    /// The end of the bytes whose fills have been begun.
+    ahead_end: u64,
     /// The slowest source that it has waited for. What follows was read ahead from there, and counts as its.
     tier: Tier,
     /// Whether this shard has all of the bytes, whoever owns them.
@@ -58,11 +67,14 @@ enum Piece {
     Throttled,
     Unavailable(OriginError),
     Busy,
+    /// The client has gone or timed out while the response waited for it.
+    ClientLost(SendError),
 }
 
 impl<'a> Stream<'a> {
     pub(super) fn new(
         shard: &'a Rc<Shard>,
+        client: &Client,
         found: Found,
         signer: &'a Signer,
         bytes: ByteRange,
@@ -73,16 +85,25 @@ impl<'a> Stream<'a> {
             found.mapping.first_of_a_class(bytes).0.tier()
         };
         let Found { mapping, leases: first, is_replica, .. } = found;
-        let ahead = if is_replica { u32::MAX } else { shard.geometry.block_index(bytes.start) + 1 };
         let kind = fill::read_kind(bytes);
+        let is_open_ended = !is_replica && open_ended::applies(shard, &mapping, bytes);
+        if is_open_ended {
+            client.limit_unsent();
+        } else {
+            note_request(shard, &mapping, signer, bytes);
+        }
         Stream {
             shard,
             mapping,
             signer,
+            start: bytes.start,
             rest: bytes,
+            open_ended: is_open_ended.then(|| OpenEnded::new(shard, bytes)),
+            meter: ProgressMeter::new(client),
+            served: ServedBytes::new(tier),
             leased: first,
             kind,
-            ahead,
+            ahead_end: if is_replica { bytes.end } else { bytes.start },
             tier,
             is_replica,
             is_just_received: false,
@@ -96,11 +117,11 @@ impl<'a> Stream<'a> {
         request: &Request<'_>,
         shape: Shape<'_>,
     ) -> Served {
-        let (start, first) = (self.rest.start, std::mem::take(&mut self.leased));
+        let first = std::mem::take(&mut self.leased);
         let mut piece = match self.first_piece(client, first).await {
             Ok(leases) => leases,
             Err(served) => {
-                self.withdraw_ahead();
+                self.abandon(client);
                 return served;
             }
         };
@@ -115,7 +136,7 @@ impl<'a> Stream<'a> {
             }
             piece.drain(..).for_each(|lease| parts.push_lease(lease));
             if self.rest.is_empty() {
-                self.sample(start);
+                self.finish(self.rest.end);
                 let sent = client.send(parts).await;
                 return self.end(request, shape, sent.map_err(|error| error.failure()));
             }
@@ -125,23 +146,49 @@ impl<'a> Stream<'a> {
                     piece = leases;
                     continue;
                 }
-                Ok(((), Piece::VersionGone | Piece::Failed | Piece::Unavailable(_))) => {
+                // After a reset, a reader could resume in the new version without noticing.
+                Ok(((), Piece::VersionGone)) => Some(Failure::OriginBroken),
+                Ok(((), Piece::Failed | Piece::Throttled | Piece::Unavailable(_))) => {
+                    client.reset();
                     Some(Failure::OriginBroken)
                 }
-                Ok(((), Piece::Throttled)) => Some(Failure::OriginBroken),
-                Ok(((), Piece::Busy)) => Some(Failure::Overloaded),
-                Err(error) => error.failure(),
+                Ok(((), Piece::Busy)) => {
+                    client.reset();
+                    Some(Failure::Overloaded)
+                }
+                Ok(((), Piece::ClientLost(error))) | Err(error) => error.failure(),
             };
-            self.withdraw_ahead();
-            self.sample(start);
+            self.abandon(client);
             return self.end(request, shape, Err(cut_by));
         }
     }
 
-    /// Notes for the heat ledger how far the answer came: some readers ask for all the rest of a file, and hang up.
-    fn sample(&self, start: u64) {
-        let sent = ByteRange::new(start, self.rest.start);
-        self.shard.s3.samples.note(self.shard.id, &self.mapping.name, sent);
+    /// The bytes that have been looked up.
+    fn sent(&self) -> ByteRange {
+        ByteRange::new(self.start, self.rest.start)
+    }
+
+    /// Ends a response before its last byte.
+    #[cold]
+    fn abandon(&mut self, client: &Client) {
+        self.withdraw_ahead();
+        self.finish(self.meter.measure(client, self.sent()).taken_end);
+    }
+
+    /// Reports what the client has taken, to the counters and to all who learn from reads.
+    fn finish(&mut self, taken_end: u64) {
+        let shard = self.shard;
+        self.served.settle(&shard.counters, self.rest.start - taken_end);
+        let mut wanted = ByteRange::new(self.start, taken_end);
+        if let Some(open_ended) = &mut self.open_ended {
+            wanted.end = open_ended.finish(prefetch::history(shard, self.signer), taken_end);
+            if !wanted.is_empty() {
+                note_request(shard, &self.mapping, self.signer, wanted);
+            }
+        }
+        if !wanted.is_empty() {
+            shard.s3.samples.note(shard.id, &self.mapping.name, wanted);
+        }
     }
 
     /// The first bytes; before them nothing was sent, so everything can still be answered.
@@ -161,6 +208,7 @@ impl<'a> Stream<'a> {
             Piece::Failed => Err(Served::Relay),
             Piece::Unavailable(error) => Err(Served::Unavailable(error)),
             Piece::Busy => Err(Served::Busy),
+            Piece::ClientLost(_) => Err(Served::Done(Next::Close)),
         }
     }
 
@@ -182,10 +230,21 @@ impl<'a> Stream<'a> {
     }
 
     async fn next_piece(&mut self, client: &Client) -> Piece {
-        let mut want = fill::block_want(self.shard, &self.mapping, self.signer, self.rest)
+        let mut wanted = self.rest;
+        if let Some(open_ended) = &mut self.open_ended {
+            let (shard, mapping, signer, tier) =
+                (self.shard, &self.mapping, self.signer, self.tier);
+            let sent = ByteRange::new(self.start, self.rest.start);
+            let response =
+                Response { shard, client, mapping, signer, meter: &self.meter, sent, tier };
+            match open_ended.advance(response).await {
+                Ok(limit) => wanted.end = limit,
+                Err(error) => return Piece::ClientLost(error),
+            }
+        }
+        let mut want = fill::block_want(self.shard, &self.mapping, self.signer, wanted)
             .expect("the rest is not empty");
-        let overhang = self.take_overhang(&want);
-        self.begin_ahead(want.index);
+        let overhang = self.begin_ahead(&want, wanted);
         self.is_just_received = false;
         let owner = self.shard.geometry.owner(self.mapping.home_hash, want.index);
         if !self.leased.is_empty() {
@@ -250,40 +309,36 @@ impl<'a> Stream<'a> {
         let tier = class.tier();
         if matches!(self.tier, Tier::Disk | Tier::Peer | Tier::Origin) {
             self.shard.counters.miss(tier);
-            self.shard.counters.sent(self.tier, bytes);
+            self.served.add(&self.shard.counters, self.tier, bytes);
         } else {
-            self.shard.counters.hit(tier, bytes);
+            self.shard.counters.hit(tier, 0);
+            self.served.add(&self.shard.counters, tier, bytes);
         }
     }
 
-    /// The bytes of the next block that the owner of `want` is to have fetched, in place of [`Self::begin_ahead`].
-    fn take_overhang(&mut self, want: &BlockWant) -> u64 {
-        if self.ahead != want.index + 1 {
+    /// Has the owners begin the fills of `wanted` that the read of `want`, its first part, does not begin. Returns the
+    /// overhang instead if that read is to fetch it too; see [`span`].
+    fn begin_ahead(&mut self, want: &BlockWant, wanted: ByteRange) -> u64 {
+        if self.ahead_end >= wanted.end {
             return 0;
         }
-        let overhang = span::overhang(self.shard, want, self.rest);
-        self.ahead += u32::from(overhang > 0);
-        overhang
-    }
-
-    /// Has the owners of the next blocks begin their fills.
-    fn begin_ahead(&mut self, reading: u32) {
-        let last = self.shard.geometry.block_index(self.rest.end - 1);
-        let until = last.min(reading.saturating_add(BLOCKS_AHEAD_MAX));
-        while self.ahead <= until {
-            let block = self.shard.geometry.block_range(self.ahead, self.mapping.length);
-            if let Some(wanted) = block.intersection(self.rest) {
-                fill::prepare_all(self.shard, &self.mapping, self.signer, wanted);
-            }
-            self.ahead += 1;
+        let block_bytes = self.shard.geometry.block_bytes;
+        let block_end = (u64::from(want.index) + 1) * block_bytes;
+        let end = wanted.end.min(block_end + u64::from(BLOCKS_AHEAD_MAX) * block_bytes);
+        let start = if self.ahead_end <= wanted.start { block_end } else { self.ahead_end };
+        self.ahead_end = end;
+        let overhang =
+            if start == block_end { span::overhang(self.shard, want, wanted) } else { 0 };
+        if overhang == 0 && start < end {
+            fill::prepare_all(self.shard, &self.mapping, self.signer, ByteRange::new(start, end));
         }
+        overhang
     }
 
     /// Drops the read-ahead that has not reached the origin, for a response that ends early.
     fn withdraw_ahead(&self) {
-        let end = u64::from(self.ahead) * self.shard.geometry.block_bytes;
         if !self.is_replica
-            && let Some(slice) = self.rest.intersection(ByteRange::new(0, end))
+            && let Some(slice) = self.rest.intersection(ByteRange::new(0, self.ahead_end))
         {
             fill::schedule::withdraw(self.shard, &self.mapping, self.signer, slice);
         }
@@ -307,4 +362,10 @@ impl<'a> Stream<'a> {
         note_table(self.shard, self.mapping.name.as_ref().as_ref());
         Served::Done(request.next(self.shard))
     }
+}
+
+/// Tells the trace and the followers of scans which bytes a client wants.
+fn note_request(shard: &Shard, mapping: &Arc<Mapping>, signer: &Signer, bytes: ByteRange) {
+    shard.s3.tracer.note(mapping, bytes);
+    prefetch::note_read(shard, mapping, signer, bytes);
 }

@@ -119,6 +119,7 @@ async fn passed_on(
                 // The client must see that the body is short: the connection is cut.
                 shard.counters.failure(Failure::OriginBroken);
                 let _ = client.send(parts).await;
+                client.reset();
                 return Next::Close;
             }
         };

@@ -1,0 +1,208 @@
+//! Decides how far a response that reaches the end of its object is read. Such a response promises nothing: Java's
+//! readers ask for the rest of a file, take one column chunk, and hang up or pause.
+//!
+//! While the next bytes are cached, they are sent, and nothing is requested from the origin. So a repeated query
+//! fetches nothing. From the first miss on, the `window` says how far to fetch. A response that has reached the
+//! window's limit waits here until its client has taken enough to move the limit, or has gone.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nilas_base::{ByteRange, Monotonic};
+use nilas_origin::Signer;
+
+use super::chunks::Chunks;
+use super::progress::{Progress, ProgressMeter};
+use super::window::{Boundary, Window};
+use crate::home::residency;
+use crate::metrics::Tier;
+use crate::object::mapping::Mapping;
+use crate::prefetch::{self, history::ReaderHistory};
+use crate::s3::client::{Client, SendError};
+use crate::shard::Shard;
+
+/// How long a client that has received everything up to a boundary gets to hang up. It is less than a request to S3.
+const SHORT_HOLD: Duration = Duration::from_millis(20);
+/// The same if no reader of the column has gone further, or if the client has bytes left to read. It outlasts the
+/// pause in which an engine processes a small row group.
+const LONG_HOLD: Duration = Duration::from_millis(250);
+/// No event tells of acknowledgements, so they are polled for, after one part in so many of the time already waited.
+const POLL_DIVISOR: u32 = 4;
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
+
+/// Whether a response is open-ended. Up to half a block is a footer or a small object, and is wanted whole.
+pub(super) fn applies(shard: &Shard, mapping: &Mapping, bytes: ByteRange) -> bool {
+    bytes.end == mapping.length && bytes.len() > shard.geometry.block_bytes / 2
+}
+
+/// A response as it stands.
+#[derive(Clone, Copy)]
+pub(super) struct Response<'a> {
+    pub(super) shard: &'a Rc<Shard>,
+    pub(super) client: &'a Client,
+    pub(super) mapping: &'a Arc<Mapping>,
+    pub(super) signer: &'a Signer,
+    pub(super) meter: &'a ProgressMeter,
+    /// The bytes that have been looked up. The next one is at its end.
+    pub(super) sent: ByteRange,
+    /// The slowest source that it has waited for.
+    pub(super) tier: Tier,
+}
+
+/// The state of one open-ended response.
+pub(super) struct OpenEnded {
+    window: Window,
+    /// The bytes before it may be read: they are cached, or within the window.
+    limit: u64,
+    /// Whether the byte at `limit` is known not to be cached.
+    is_at_gap: bool,
+    /// Set at the first miss.
+    cold: Option<Box<Cold>>,
+}
+
+struct Cold {
+    /// Where the response stood at its first miss.
+    start: u64,
+    chunks: Option<Chunks>,
+    head_start_blocks: u64,
+    /// Whether the client has stayed beyond its boundary.
+    has_outstayed: bool,
+}
+
+impl OpenEnded {
+    pub(super) fn new(shard: &Shard, bytes: ByteRange) -> OpenEnded {
+        OpenEnded {
+            window: Window::new(bytes, shard.geometry.block_bytes),
+            limit: bytes.start,
+            is_at_gap: false,
+            cold: None,
+        }
+    }
+
+    /// Returns the end of what may be read now, once that lies beyond the next byte.
+    pub(super) async fn advance(&mut self, response: Response<'_>) -> Result<u64, SendError> {
+        let Response { client, meter, sent, tier, .. } = response;
+        if self.cold.is_none() && matches!(tier, Tier::Origin | Tier::Peer) {
+            Box::pin(self.begin_fetching(response)).await;
+        }
+        // A download from memory is spared the system call. A reader that starts further in is likely to hang up.
+        if self.cold.is_some() || tier == Tier::Disk || sent.start > 0 {
+            let limit = self.window_limit(meter.measure(client, sent));
+            if self.cold.is_some() {
+                self.limit = self.limit.max(limit);
+            } else if tier == Tier::Disk && limit > self.limit && !self.is_at_gap {
+                self.extend_over_cached(response, limit).await;
+            }
+        }
+        if self.limit <= sent.end {
+            self.extend_over_cached(response, sent.end + 1).await;
+        }
+        if self.limit <= sent.end {
+            Box::pin(self.wait_for_client(response)).await?;
+        }
+        Ok(self.limit)
+    }
+
+    /// Updates the history for a response that has ended. Returns the end of what its client wanted, as far as that can
+    /// be told.
+    pub(super) fn finish(&mut self, history: Option<&ReaderHistory>, taken_end: u64) -> u64 {
+        let (Some(cold), Some(history)) = (self.cold.take(), history) else { return taken_end };
+        let block_bytes = self.window.block_bytes;
+        let earned_bytes =
+            cold.head_start_blocks * block_bytes + taken_end.saturating_sub(cold.start);
+        let wasted_bytes = self.limit.saturating_sub(taken_end);
+        history.deposit(earned_bytes.saturating_sub(wasted_bytes) / block_bytes);
+        match cold.chunks {
+            Some(chunks) => chunks.learn(history, taken_end, cold.has_outstayed),
+            None => taken_end,
+        }
+    }
+
+    /// A client's buffer may have shrunk for good. So at most half a window counts as unread, and a full window always moves.
+    fn window_limit(&self, progress: Progress) -> u64 {
+        let taken_end_min = progress.acknowledged_end.saturating_sub(self.window.size_max() / 2);
+        self.window.limit(progress.taken_end.max(taken_end_min))
+    }
+
+    /// Moves the limit over the bytes that are cached or on their way, up to the end of the block before `end`.
+    async fn extend_over_cached(&mut self, response: Response<'_>, end: u64) {
+        let Response { shard, mapping, sent, .. } = response;
+        let end = end.next_multiple_of(shard.geometry.block_bytes).min(mapping.length);
+        let range = ByteRange::new(self.limit.max(sent.end).min(end), end);
+        self.limit = residency::held_end(shard, mapping, range).await;
+        self.is_at_gap = self.limit < end;
+    }
+
+    /// Chooses the boundary and the head start, at the first miss.
+    async fn begin_fetching(&mut self, response: Response<'_>) {
+        let Response { shard, mapping, signer, sent, tier, .. } = response;
+        let history = prefetch::history(shard, signer);
+        let chunks = match history {
+            Some(history) => Chunks::load(shard, (mapping, signer), sent.start, history).await,
+            None => None,
+        };
+        let began_warm = sent.len() >= shard.geometry.block_bytes / 2
+            && !matches!(tier, Tier::Origin | Tier::Peer);
+        match &chunks {
+            Some(chunks) => self.window.set_boundary(Boundary::Chunks(chunks.expected_end())),
+            None if began_warm => self.window.set_boundary(Boundary::Cached(sent.end)),
+            None => {}
+        }
+        let head_start_blocks = history
+            .filter(|_| sent.end < self.window.expected_end())
+            .map_or(0, |history| history.withdraw(self.window.head_start_wanted()));
+        self.window.add_head_start(head_start_blocks);
+        let cold = Cold { start: sent.end, chunks, head_start_blocks, has_outstayed: false };
+        self.cold = Some(Box::new(cold));
+    }
+
+    /// Moves the limit beyond the next byte, which is not cached.
+    async fn wait_for_client(&mut self, response: Response<'_>) -> Result<(), SendError> {
+        let Response { shard, client, meter, sent, .. } = response;
+        if self.cold.is_none() {
+            self.begin_fetching(response).await;
+        }
+        // When the client last acknowledged something, and how far that took it.
+        let mut moved: Option<(Monotonic, u64)> = None;
+        loop {
+            let (progress, now) = (meter.measure(client, sent), shard.reactor.clock().now());
+            if progress.is_reset {
+                return Err(SendError::Gone);
+            }
+            self.limit = self.limit.max(self.window_limit(progress));
+            if self.limit > sent.end {
+                return Ok(());
+            }
+            moved = moved.filter(|(_, end)| *end == progress.acknowledged_end);
+            let idle = now.since(moved.get_or_insert((now, progress.acknowledged_end)).0);
+            // The acknowledgement of the last segments may be delayed.
+            if progress.acknowledged_end + self.window.probe_bytes() < sent.end {
+                client.check_stall(idle)?;
+            } else if idle >= self.hold(progress, sent.end) {
+                self.pass_boundary(sent.end);
+                return Ok(());
+            }
+            let interval = (idle / POLL_DIVISOR).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
+            shard.reactor.sleep(interval).await;
+        }
+    }
+
+    /// A client that has paused looks like one that waits, so the node can only go on after a while.
+    fn hold(&self, progress: Progress, next: u64) -> Duration {
+        let chunks = self.cold.as_ref().and_then(|cold| cold.chunks.as_ref());
+        let is_surprise = next >= self.window.expected_end()
+            && chunks.is_some_and(|chunks| chunks.is_beyond_all_readers(next));
+        let has_unread = progress.taken_end < progress.acknowledged_end;
+        if is_surprise || has_unread { LONG_HOLD } else { SHORT_HOLD }
+    }
+
+    fn pass_boundary(&mut self, next: u64) {
+        if let Some(cold) = self.cold.as_mut().filter(|_| next >= self.window.expected_end()) {
+            cold.has_outstayed = true;
+            self.window.pass_boundary();
+        }
+        self.limit = self.window.limit(next);
+    }
+}
