@@ -21,7 +21,7 @@ pub use io::parts::{
     HEAD_BUFFER_BYTES, HeadBuffer, HeadFull, PARTS_MAX, POOLED_RESPONSES_MAX, Parts,
 };
 pub use io::received::Received;
-pub use policy::{admission, carry_over, eviction};
+pub use policy::{admission, carry_over, eviction, protection};
 pub use ring::simulated::{
     ClockSkew, DiskCondition, DiskEvents, LinkCondition, NetworkCondition, SimulatedHost,
     SimulatedWorld, TraceEvent,

@@ -4,4 +4,5 @@ pub mod admission;
 pub mod carry_over;
 pub mod eviction;
 pub(crate) mod kind;
+pub mod protection;
 pub(crate) mod sketch;

@@ -1,10 +1,9 @@
 //! The store: the blocks that one shard holds in DRAM, filled sector by sector, read by lease.
 //! Synchronous and for one thread; it does no I/O and never waits: who must wait is told so.
 //! `arena` owns the memory, `index` says where a block's sectors are, `fill` brings bytes in, and
-//! a policy of `eviction` chooses who leaves.
+//! a policy of `eviction` chooses who leaves, among the blocks without `protection`.
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 use std::io;
 use std::rc::Rc;
@@ -14,6 +13,7 @@ use nilas_base::ByteRange;
 
 use crate::disk::format::PAGE_BYTES;
 use crate::policy::eviction::Eviction;
+use crate::policy::protection::Protections;
 use crate::store::arena::Arena;
 use config::Geometry;
 use fill::Fill;
@@ -21,11 +21,11 @@ use index::{BlockNumber, Index};
 use scratch::Scratch;
 
 mod arena;
-mod awaited;
 mod batch;
 mod config;
 mod fill;
 mod index;
+mod protection;
 mod scratch;
 mod sector;
 #[cfg(test)]
@@ -48,6 +48,9 @@ pub(crate) const ZERO_COPY_READ_BYTES_MAX: u64 = 512 << 10;
 /// Writes to the device lease sectors while less than one part in so many of the ceiling is leased, which is 3 % of
 /// the arena. A device that hangs then starves no reader.
 const WRITE_LEASES_DIVISOR: u32 = 8;
+
+/// One block can be protected for every so many sectors of the arena, which bounds the memory of their table.
+const SECTORS_PER_PROTECTED_BLOCK: u32 = 4;
 
 /// A block: which version of which object (in which geometry, from which origin), and which block
 /// of it.
@@ -137,8 +140,7 @@ pub struct Store {
     arena: Arena,
     index: Index,
     eviction: Box<dyn Eviction>,
-    /// Blocks that the policy does not know yet, with the bytes that they hold; the oldest first.
-    awaited: VecDeque<(BlockId, u64)>,
+    protections: Protections,
     /// Fills whose permit was dropped before its end, not settled yet.
     abandoned: Rc<RefCell<Vec<Fill>>>,
     /// Slots that eviction keeps free, to stand in for evicted ones that a write still leases.
@@ -154,12 +156,17 @@ impl Store {
     pub fn new(config: StoreConfig, eviction: Box<dyn Eviction>) -> io::Result<Store> {
         let geometry = config.geometry();
         let arena = Arena::new(config.arena_shape()?, config.doorbell)?;
+        let slots = arena.counts().all();
+        let protections = Protections::new(
+            u64::from(slots) * config.sector_bytes,
+            (slots / SECTORS_PER_PROTECTED_BLOCK) as usize,
+        );
         Ok(Store {
             geometry,
             arena,
             index: Index::new(),
             eviction,
-            awaited: VecDeque::new(),
+            protections,
             abandoned: Rc::default(),
             spare_slots: 0,
             scratch: Scratch::default(),
@@ -192,26 +199,26 @@ impl Store {
         self.read_up_to(id, want, kind, READ_BYTES_MAX)
     }
 
+    /// As [`Store::read`], but it is no use of the block and ends no protection.
+    pub fn peek(&mut self, id: BlockId, want: ByteRange, kind: ReadKind) -> Read {
+        let mut leases = Leases::new();
+        match self.lease(id, (want, kind), READ_BYTES_MAX, &mut leases) {
+            Some((_, stop)) if leases.is_empty() => stop.without_bytes(),
+            Some(_) => Read::Hit(leases),
+            None => Read::Miss,
+        }
+    }
+
     #[inline]
     fn read_up_to(&mut self, id: BlockId, want: ByteRange, kind: ReadKind, bytes_max: u64) -> Read {
-        assert!(!want.is_empty(), "a read wants a byte");
-        assert!(want.end <= self.geometry.block_bytes, "a read ends in its block");
-        self.settle_abandoned();
-        let Some(number) = self.index.find(id) else { return Read::Miss };
         let mut leases = Leases::new();
-        let mut stop = self.lease_prefix(number, (want, kind), bytes_max, &mut leases);
-        if leases.is_empty() && stop == Stop::Ceiling {
-            self.arena.take_returns_and_want_more();
-            stop = self.lease_prefix(number, (want, kind), bytes_max, &mut leases);
-        }
+        let Some((number, stop)) = self.lease(id, (want, kind), bytes_max, &mut leases) else {
+            return Read::Miss;
+        };
         let block = self.index.get_mut(number);
         if leases.is_empty() {
             block.expect_read(want.start);
-            return match stop {
-                Stop::InFlight => Read::Filling,
-                Stop::Ceiling => Read::Full,
-                Stop::End => Read::Miss,
-            };
+            return stop.without_bytes();
         }
         self.hits += 1;
         let bytes: usize = leases.iter().map(|lease| lease.len()).sum();
@@ -219,13 +226,38 @@ impl Store {
         if leases.len() > 1 {
             self.arena.note_read(&mut leases, bytes);
         }
-        let is_new_read = block.note_read(want.start, want.start + bytes as u64);
-        match block.place {
-            Some(place) if is_new_read => self.eviction.touch(place),
-            Some(_) => {}
-            None => self.stop_awaiting(id),
+        let read = ByteRange { start: want.start, end: want.start + bytes as u64 };
+        let is_repeated = block.note_read(read);
+        if is_repeated && let Some(place) = block.place {
+            self.eviction.touch(place);
+        }
+        if block.is_protected
+            && self.protections.note_read(id, read, is_repeated && block.place.is_none())
+        {
+            self.release(id);
         }
         Read::Hit(leases)
+    }
+
+    /// Leases a prefix of `want`, if the block is there.
+    #[inline]
+    fn lease(
+        &mut self,
+        id: BlockId,
+        (want, kind): (ByteRange, ReadKind),
+        bytes_max: u64,
+        leases: &mut Leases,
+    ) -> Option<(BlockNumber, Stop)> {
+        assert!(!want.is_empty(), "a read wants a byte");
+        assert!(want.end <= self.geometry.block_bytes, "a read ends in its block");
+        self.settle_abandoned();
+        let number = self.index.find(id)?;
+        let mut stop = self.lease_prefix(number, (want, kind), bytes_max, leases);
+        if leases.is_empty() && stop == Stop::Ceiling {
+            self.arena.take_returns_and_want_more();
+            stop = self.lease_prefix(number, (want, kind), bytes_max, leases);
+        }
+        Some((number, stop))
     }
 
     /// The first run of sectors in `want` that is neither held nor in flight, as bytes of the
@@ -285,8 +317,8 @@ impl Store {
     /// Forgets a block at once. Its leased sectors live on until they are returned, and a fill of
     /// it goes on without effect.
     pub fn remove(&mut self, id: BlockId) {
-        self.awaited.retain(|(awaited, _)| *awaited != id);
         let Some(number) = self.index.find(id) else { return };
+        self.protections.remove(id);
         if let Some(place) = self.index.get_mut(number).place.take() {
             self.eviction.remove(place);
         }
@@ -296,7 +328,7 @@ impl Store {
     /// Has the policy count so many reads of a block that did not happen: for bytes that are known to be wanted, which
     /// a full store would else take for a scan's and let go first.
     pub fn credit(&mut self, id: BlockId, uses: u8) {
-        self.stop_awaiting(id);
+        self.release(id);
         if let Some(place) = self.index.find(id).and_then(|number| self.index.get(number).place) {
             (0..uses).for_each(|_| self.eviction.touch(place));
         }
@@ -346,6 +378,7 @@ impl Store {
             index_bytes: self.index.memory_bytes(slots.held + slots.in_flight)
                 + self.arena.table_bytes()
                 + self.scratch.memory_bytes()
+                + self.protections.memory_bytes()
                 + self.eviction.memory_bytes(),
             hits: self.hits,
             evictions: self.evictions,
@@ -392,17 +425,24 @@ impl Store {
             self.remove(id);
             return true;
         }
-        let index = &self.index;
-        let Some(id) = self.eviction.evict(&|id| index.may_leave(id)) else {
-            let Some(&(oldest, _)) = self.awaited.front() else { return false };
-            self.stop_awaiting(oldest);
-            return self.evict();
-        };
-        let number = self.index.find(id).expect("a policy holds blocks of the index alone");
-        self.index.get_mut(number).place = None;
-        self.evictions += 1;
-        self.forget(number);
-        true
+        loop {
+            let index = &self.index;
+            let Some(id) = self.eviction.evict(&|id| index.may_leave(id)) else {
+                // A read never waits for memory that a protected block has.
+                let weakest = self.protections.weakest_first().find(|id| index.may_leave(*id));
+                let Some(weakest) = weakest else { return false };
+                self.release(weakest);
+                continue;
+            };
+            let number = self.index.find(id).expect("a policy holds blocks of the index alone");
+            let block = self.index.get_mut(number);
+            block.place = None;
+            if !block.is_protected {
+                self.evictions += 1;
+                self.forget(number);
+                return true;
+            }
+        }
     }
 
     /// Takes a block, which the policy holds no more, out of the index.
@@ -425,4 +465,15 @@ enum Stop {
     InFlight,
     /// A ceiling on leases.
     Ceiling,
+}
+
+impl Stop {
+    /// The result of a read that stopped here before its first byte.
+    fn without_bytes(self) -> Read {
+        match self {
+            Stop::InFlight => Read::Filling,
+            Stop::Ceiling => Read::Full,
+            Stop::End => Read::Miss,
+        }
+    }
 }

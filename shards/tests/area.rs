@@ -7,6 +7,8 @@ mod content;
 mod model;
 #[path = "area/pool.rs"]
 mod pool;
+#[path = "area/protection.rs"]
+mod protection;
 #[expect(dead_code, reason = "the stage of the reactor's suite has more than is needed here")]
 #[path = "reactor/stage.rs"]
 mod stage;

@@ -29,7 +29,7 @@ from lakehouse.compatibility import (
     sources,
     write_back,
 )
-from lakehouse.compatibility.binaries import BUCKET, Binaries, read_json
+from lakehouse.compatibility.binaries import BUCKET, Binaries, read_json, write_json
 from lakehouse.endpoint import Endpoint
 from lakehouse.http_service import HttpService
 from lakehouse.node import s3_origin
@@ -57,6 +57,7 @@ NO_POSTGRES = {"NILAS_PLATFORM_POSTGRES": "postgres:///nilas?host=/nonexistent&u
 REGION_DEFAULT = re.compile(r"(default|field) .*\b(origin|catalog|catalog\.0)\.region\b")
 # The policy changes only what is cached, never a response. Each released value must still be a choice.
 EVICTION_DEFAULT = 'default cache.eviction "w-tinylfu"'
+EVICTION_POLICIES = ["fifo", "lru", "sieve", "s3-fifo", "w-tinylfu"]
 
 
 @pytest.fixture(params=RELEASES, ids=lambda folder: folder.name)
@@ -101,6 +102,17 @@ def test_the_cache_device_is_inspected_and_verified(release, tmp_path):
 @pytest.mark.parametrize("release", RELEASES, ids=lambda folder: folder.name)
 def test_the_cache_device_serves_all_but_the_purged_objects_without_the_origin(release, added_devices, shards, tmp_path):
     check_served_objects(release, "device", added_devices, shards, tmp_path)
+
+
+@pytest.mark.parametrize("policy", EVICTION_POLICIES)
+def test_the_cache_device_is_kept_under_every_released_eviction_policy(policy, tmp_path):
+    release = tmp_path / "release"
+    shutil.copytree(next(it for it in RELEASES if it.name == NEWEST), release)
+    recorded = read_json(release / "device.json")
+    recorded["settings"]["cache.eviction"] = policy
+    write_json(release / "device.json", recorded)
+    (tmp_path / "device").mkdir()
+    check_served_objects(release, "device", 0, 2, tmp_path / "device")
 
 
 @pytest.mark.parametrize("release", WITH_POOLED_DEVICE, ids=lambda folder: folder.name)

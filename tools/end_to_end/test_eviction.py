@@ -26,10 +26,9 @@ MEMORY = {
     "cache.metadata_bytes": "16MiB",
     "cache.mutable_ttl": "1h",
 }
-# The policies, and how often a block is read before a scan leaves it: S3-FIFO's small queue wants it touched twice by
-# those who come after the first.
-READS = {"fifo": 3, "lru": 3, "sieve": 2, "s3-fifo": 3, "w-tinylfu": 2}
-DEFAULT = "sieve"
+# The policies, and how often a block is read before a scan.
+READS = {"fifo": 3, "lru": 3, "sieve": 2, "s3-fifo": 2, "w-tinylfu": 2}
+DEFAULT = "s3-fifo"
 WAIT_SECONDS_MAX = 30
 LAST_MODIFIED = "Sat, 30 Nov 2024 00:00:00 GMT"
 

@@ -379,7 +379,8 @@ pub struct BlockWant {
     pub is_own: bool,
     /// For which node.
     pub requester: Requester,
-    /// How many reads the tiers are to count for them when they come; none but for what is preloaded.
+    /// Zero, unless they are loaded for later readers and so protected from eviction: 1 if a client has written them, and
+    /// otherwise the reads that the eviction policy is to count once they have been read.
     pub uses: u8,
     /// As whom the origin is asked for what of them is missing.
     pub signer: Signer,

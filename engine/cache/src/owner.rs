@@ -3,4 +3,5 @@
 pub(crate) mod copy;
 pub mod disk;
 pub mod fill;
+pub(crate) mod protect;
 pub mod stall;

@@ -11,6 +11,7 @@ use nilas_shards::store::Usage;
 use crate::home::persist::{self, Persist};
 use crate::home::replica;
 use crate::metrics::{DiskCount, Resource, Tier};
+use crate::owner::protect;
 use crate::shard::Shard;
 
 /// How old a gauge may be.
@@ -58,7 +59,9 @@ impl Shard {
         counters.in_use(Resource::DiskMetadataBytes, metadata.used_bytes);
         let lists =
             [&disk.unwritten_data, &disk.unwritten_metadata].map(|it| it.borrow().memory_bytes());
-        counters.in_use(Resource::DiskTableBytes, tables.iter().chain(&lists).sum());
+        let protected = [&disk.data, &disk.metadata].map(|it| it.protection_table_bytes());
+        counters
+            .in_use(Resource::DiskTableBytes, tables.iter().chain(&lists).chain(&protected).sum());
         counters.in_use(Resource::DiskBlocks, data.blocks + metadata.blocks);
         let journals = self.persist.iter().flat_map(Persist::usages);
         let error = self.count_disk([data, metadata], journals, |what, count| {
@@ -137,6 +140,7 @@ fn used_bytes(usage: &Usage) -> u64 {
 pub(crate) async fn repeat(shard: Weak<Shard>) {
     while let Some(shard) = shard.upgrade() {
         replica::sweep(&shard);
+        protect::expire(&shard);
         shard.counters.evicted(Tier::Mapping, shard.mappings.borrow_mut().take_evicted());
         shard.report_use();
         // Not in `report_use`, which every fill calls: this reads the floors of all shards.

@@ -1,6 +1,6 @@
 //! Caches large and multipart uploads. Blocks are keyed by version and offset, and neither is known while a part
-//! passes. So its bytes are first *staged* in the data stores, under an ID that no read can name. They are evicted like
-//! any other data, which bounds their memory and disposes of abandoned uploads.
+//! passes. So its bytes are first *staged* in the data stores, under an ID that no read can name. They are protected
+//! like any written data and then evicted, which bounds their memory and disposes of abandoned uploads.
 //!
 //! When the origin has completed the object, its home shard on its owner node *assembles* it: it moves the staged bytes
 //! from all members into the version's blocks. A byte gets there only if

@@ -106,11 +106,11 @@ pub struct Job {
     pub files: u64,
     /// Bytes in all: exact for whole files, else by the share of the columns; zero of a prefetch.
     pub estimated_bytes: u64,
-    /// Files that were read.
+    /// Files that were read and, once the job has ended, were still resident then.
     pub files_done: u64,
     /// Bytes that are at hand.
     pub bytes_done: u64,
-    /// Of these, bytes that the origin was asked for.
+    /// Bytes that the origin was asked for.
     pub origin_bytes: u64,
     /// Files that there is no room for.
     pub left_out: u64,
@@ -424,6 +424,11 @@ impl Known {
             }
             Progress::Done => job.files_done += 1,
             Progress::LeftOut => job.left_out += 1,
+            Progress::Evicted { bytes, was_done } => {
+                job.bytes_done -= bytes;
+                job.files_done -= u64::from(was_done);
+                job.left_out += u64::from(was_done);
+            }
             Progress::Failed(why, _) => {
                 job.failed += 1;
                 counts.failed_files += 1;

@@ -168,7 +168,7 @@ impl Reader {
         starts.filter_map(move |start| ByteRange::new(start, start + unit).intersection(range))
     }
 
-    /// Brings a piece of a file's data into the cache, as if read `uses` times; gives the bytes that were missing.
+    /// Brings a piece of a file's data into the cache, where it is protected until it is read; gives the bytes that were missing.
     /// These are paid for before they are asked for, and give way to clients.
     pub async fn preload(
         &self,
@@ -217,6 +217,17 @@ impl Reader {
     ) -> Result<Vec<ByteRange>, ReadTrouble> {
         let name = self.object(location)?;
         patiently(|| self.port.resident(name, range)).await
+    }
+
+    /// Whether this node holds all of these bytes of an object.
+    pub(super) async fn holds(&self, location: &str, extent: Extent) -> Result<bool, ReadTrouble> {
+        let name = self.object(location)?;
+        patiently(|| self.port.holds(name, extent.form())).await
+    }
+
+    /// A count that grows whenever the node evicts table metadata; `None` if it is too busy to say.
+    pub(super) async fn metadata_evictions(&self) -> Option<u64> {
+        patiently(|| self.port.metadata_evictions()).await.ok()
     }
 
     /// Makes the next read of an object ask the origin.

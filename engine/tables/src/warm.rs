@@ -2,6 +2,7 @@
 //! it at hand. Current snapshots of all tables come first, history after; it stops at the store's budget.
 //! What it reads it reads as a client would, within the bounds of `reader`.
 
+mod audit;
 mod item;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use super::read::{blocking, ended_in};
 use super::reader::ReadTrouble;
 use super::registry::{Generation, RegisteredTable, Registry, TableId, Warmth};
 use super::repairs::RepairWatcher;
+use audit::Audit;
 use item::{Failed, Failure, note, warm_one};
 
 /// How long the warmer rests before it tries again what could not be had; doubled each time, up to the longest.
@@ -60,6 +62,8 @@ struct Kept {
     failed: Failed,
     /// The progress of a retry. It is shown when it is complete, so that faults do not disappear meanwhile.
     draft: Option<Warmth>,
+    /// Whether metadata has been evicted since `at_hand` was last checked.
+    needs_audit: bool,
     /// What its commits have set going.
     followed: Followed,
 }
@@ -69,7 +73,9 @@ impl Kept {
     fn plan_retry(&mut self, now: Monotonic) {
         let wait = doubled(RETRY_WAIT, self.retries, RETRY_WAIT_MAX);
         self.retry_at = match self.failed {
-            Failed { has_temporary: true, .. } => Some(now.after(wait)),
+            Failed { has_temporary: true, .. } | Failed { has_evicted: true, .. } => {
+                Some(now.after(wait))
+            }
             Failed { repairable: 0, .. } => None,
             Failed { repairable, .. } => {
                 Some(now.after(wait.max(RETRY_WAIT_PER_FAULT * repairable)))
@@ -100,6 +106,7 @@ impl Warmer {
             (self.shelf.clone(), self.footers.clone(), self.clock.clone());
         tokio::spawn(RepairWatcher { shelf, footers, checks_manifests: self.is_on, clock }.run());
         let mut kept: BTreeMap<TableId, Kept> = BTreeMap::new();
+        let mut audit = Audit::new(self.clock.now());
         loop {
             while self.warm_batch(&mut kept).await {}
             let history = kept.iter_mut().find(|(_, it)| !it.rest.is_empty());
@@ -107,7 +114,11 @@ impl Warmer {
                 self.warm_history(id, one).await;
                 continue;
             }
-            let retry_at = kept.values().filter_map(|it| it.retry_at).min();
+            if self.audit_next(&mut audit, &mut kept).await {
+                continue;
+            }
+            let audit_at = (!kept.is_empty()).then_some(audit.due_at);
+            let retry_at = kept.values().filter_map(|it| it.retry_at).chain(audit_at).min();
             let retry = async {
                 match retry_at {
                     Some(at) => tokio::time::sleep(at.since(self.clock.now())).await,
@@ -266,7 +277,7 @@ impl Warmer {
         let names = own.state.as_ref().and_then(|state| state.metadata().name_mapping());
         let mut reads = JoinSet::new();
         let mut items = items.into_iter();
-        let mut later_in_a_row = 0;
+        let (mut later_in_a_row, mut fetched) = (0, Vec::new());
         let begun_max = READS_BEGUN_MIN.max(self.footers.reader.requests_max());
         loop {
             while reads.len() < begun_max
@@ -288,7 +299,9 @@ impl Warmer {
                 Err(failure) => own.failed.add(&item, failure),
             }
             self.update(id, own, |warmth| note(warmth, &item, ended));
+            fetched.push(item);
         }
+        self.forget_evicted(id, own, &fetched).await;
         own.at_hand_bytes = own.at_hand.values().sum::<u64>() + own.failed.cached_bytes;
     }
 }

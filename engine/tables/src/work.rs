@@ -1,5 +1,6 @@
 //! How a job reads: some files at a time, of each its footer and then the ranges that are wanted, in pieces side by
-//! side. Dropped, it asks for nothing more. Which files, and what became of it, is `jobs`.
+//! side. At the end it checks that they are still resident. Dropped, it asks for nothing more. Which files, and what
+//! became of it, is `jobs`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,8 +25,8 @@ const FILES_BEGUN_MIN: usize = 16;
 /// Pieces of one file that are read at once: as many as the reader runs, within these bounds.
 const PIECES_BEGUN_MIN: usize = 8;
 const PIECES_BEGUN_MAX: usize = 32;
-/// How many reads the cache is to count for what is fetched here. The least is more than a scan leaves, or a full cache
-/// would turn it away; the most is what its frequency sketch can count.
+/// How many reads the cache is to count for what is fetched here, once a client has read it. The least is more than a
+/// scan or an upload leaves; the most is what a frequency sketch can count.
 const USES_MIN: u8 = 2;
 const USES_MAX: u8 = 15;
 /// What Polars, and DuckDB of a large file, read of its end in search of the footer.
@@ -130,8 +131,17 @@ pub(super) enum Progress {
     Done,
     /// A file has no room, or not all of it.
     LeftOut,
+    /// So many bytes that were read have been evicted since. If their file `was_done`, it is left out after all.
+    Evicted { bytes: u64, was_done: bool },
     /// A file cannot be read: which, and why. With a fault if the cause lies in the file.
     Failed(String, Option<JobFault>),
+}
+
+/// What has been read of a file.
+struct Loaded {
+    location: Box<str>,
+    ranges: Vec<ByteRange>,
+    is_done: bool,
 }
 
 struct Running<T> {
@@ -154,21 +164,58 @@ impl Work {
             is_for_all_zones: self.is_for_all_zones,
             tell,
         });
-        let mut reads = Bounded::new(FILES_BEGUN_MIN.max(running.footers.reader.requests_max()));
+        let files_max = FILES_BEGUN_MIN.max(running.footers.reader.requests_max());
+        let (mut reads, mut loaded) = (Bounded::new(files_max), Vec::new());
         for file in self.files {
             let running = Arc::clone(&running);
-            let read = async move {
-                let ended = running.read_file(&file).await;
-                (running.tell)(ended.unwrap_or_else(|trouble| file.failure(&trouble)));
-            };
-            reads.begin(read).await;
+            loaded.extend(reads.begin(async move { running.load(&file).await }).await);
         }
-        while reads.next().await.is_some() {}
+        while let Some(file) = reads.next().await {
+            loaded.push(file);
+        }
+        let mut checks = Bounded::new(files_max);
+        for file in loaded.into_iter().flatten() {
+            let running = Arc::clone(&running);
+            checks.begin(async move { running.check(&file).await }).await;
+        }
+        while checks.next().await.is_some() {}
     }
 }
 
 impl<T: Fn(Progress) + Send + Sync + 'static> Running<T> {
-    async fn read_file(self: &Arc<Self>, work: &WorkFile) -> Result<Progress, ReadTrouble> {
+    /// Reads a file and reports the outcome.
+    async fn load(self: &Arc<Self>, work: &WorkFile) -> Option<Loaded> {
+        let mut ranges = Vec::new();
+        let ended = self.read_file(work, &mut ranges).await;
+        let loaded = ended.as_ref().ok().map(|end| Loaded {
+            location: Box::from(&*work.file.location),
+            ranges,
+            is_done: matches!(end, Progress::Done),
+        });
+        (self.tell)(ended.unwrap_or_else(|trouble| work.failure(&trouble)));
+        loaded
+    }
+
+    /// Reports what is no longer resident of a file. A job can evict its own start if the cache is too small for it.
+    async fn check(&self, file: &Loaded) {
+        let mut bytes = 0;
+        for range in &file.ranges {
+            // What the node cannot confirm does not count as resident.
+            let held =
+                self.footers.reader.resident(&file.location, *range).await.unwrap_or_default();
+            bytes += range.len().saturating_sub(held.into_iter().map(ByteRange::len).sum());
+        }
+        if bytes > 0 {
+            (self.tell)(Progress::Evicted { bytes, was_done: file.is_done });
+        }
+    }
+
+    /// Adds the pieces that it reads to `loaded`.
+    async fn read_file(
+        self: &Arc<Self>,
+        work: &WorkFile,
+        loaded: &mut Vec<ByteRange>,
+    ) -> Result<Progress, ReadTrouble> {
         let retries = if matches!(work.want, Want::Hot(..)) { RETRIES_MAX } else { 0 };
         let (mut footer, mut file_bytes, mut end) = (None, work.file.bytes, Progress::Done);
         if work.has_columns {
@@ -199,6 +246,7 @@ impl<T: Fn(Progress) + Send + Sync + 'static> Running<T> {
                     }
                     break 'ranges;
                 }
+                loaded.push(piece);
                 let (running, file) = (Arc::clone(self), work.file.clone());
                 let read = async move {
                     let preload =

@@ -1,13 +1,14 @@
 //! One area of a cache device: blocks that a shard keeps on NVMe, in log-structured segments. What is written is read
 //! back whole or not at all: a page whose checksum fails is a miss. It never waits for the device on behalf of a
 //! reader: what finds no buffer is not kept. What is worth keeping is for policies: `admission` says what comes in once
-//! there is no room without others leaving, `carry_over` what stays.
+//! there is no room without others leaving, `carry_over` what stays. `protection` overrides both.
 //! `writer` appends, `reader` reads and checks, `reclaim` makes room, `recovery` finds what was there before.
 
 mod headers;
 mod inherited;
 mod join;
 mod pool;
+mod protection;
 mod reader;
 mod reclaim;
 mod recovery;
@@ -18,7 +19,7 @@ mod set;
 mod turn;
 mod writer;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
 use std::rc::Rc;
 
@@ -28,6 +29,7 @@ use crate::disk::format::{AreaPlace, DiskIndex};
 use crate::io::file::File;
 use crate::policy::admission::{Admission, AdmissionKind};
 use crate::policy::carry_over::{CarryOver, CarryOverKind};
+use crate::policy::protection::Protections;
 use crate::runtime::reactor::Reactor;
 use crate::runtime::signal::Signal;
 use crate::store::BlockId;
@@ -168,6 +170,12 @@ struct Area {
     contribution: RefCell<Contribution>,
     admission: RefCell<Box<dyn Admission>>,
     carry_over: RefCell<Box<dyn CarryOver>>,
+    /// The table of the set that the area belongs to.
+    protections: OnceCell<Rc<RefCell<Protections>>>,
+    /// What reclaim may carry over beyond its usual share of a segment.
+    extra_carry_bytes: Cell<u64>,
+    /// Reclaim needs all the room that is left, so other writes wait.
+    is_reserved_for_reclaim: Cell<bool>,
     headers: RefCell<Headers>,
     segments: RefCell<Segments>,
     writer: RefCell<Writer>,
@@ -216,6 +224,9 @@ impl AreaStore {
             index: RefCell::default(),
             admission: RefCell::new(admission),
             carry_over: RefCell::new(carry_over),
+            protections: OnceCell::new(),
+            extra_carry_bytes: Cell::new(0),
+            is_reserved_for_reclaim: Cell::new(false),
             headers: RefCell::new(Headers::new(header_bytes_max)),
             segments: RefCell::new(Segments::new(place, share.clone())),
             share,

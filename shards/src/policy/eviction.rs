@@ -67,8 +67,8 @@ named_kinds! {
 }
 
 impl EvictionKind {
-    /// It lets new data into a full cache, and keeps what was read twice through a scan.
-    pub const DEFAULT: EvictionKind = EvictionKind::Sieve;
+    /// The only one that both lets new data into any full cache and keeps what was read twice through a scan.
+    pub const DEFAULT: EvictionKind = EvictionKind::S3Fifo;
 
     /// One that holds nothing.
     pub fn build(self) -> Box<dyn Eviction> {

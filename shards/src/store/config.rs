@@ -15,8 +15,8 @@ const LEASES_MAX: usize = 16 << 10;
 
 /// What the tables beside an arena come to at most for each of its sectors, when each is a block of
 /// its own: the index (a hash table that has just doubled, the block, its list of sectors), the
-/// policy's node and ghost, the slot's state.
-pub const INDEX_BYTES_PER_SECTOR_MAX: u64 = 448;
+/// policy's node and ghost, the slot's state, and a share of the table of protected blocks.
+pub const INDEX_BYTES_PER_SECTOR_MAX: u64 = 512;
 
 /// What tables take that are too small to be measured by the sector: a policy's least sketch, the first entries of lists.
 const SMALLEST_TABLES_BYTES: u64 = 1 << 10;

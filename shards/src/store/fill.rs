@@ -239,10 +239,12 @@ impl Store {
         match block.place {
             _ if kept == 0 => {}
             Some(place) => self.eviction.grow(place, weight_bytes),
-            None => match self.awaited.iter_mut().find(|(id, _)| *id == block.id) {
-                Some((_, held_bytes)) => *held_bytes += weight_bytes,
-                None => block.place = Some(self.eviction.insert(block.id, weight_bytes)),
-            },
+            None if block.is_protected => {}
+            None => block.place = Some(self.eviction.insert(block.id, weight_bytes)),
+        }
+        if block.is_protected {
+            let id = block.id;
+            self.weigh_protected(id);
         }
         self.drop_if_unused(fill.block);
     }
@@ -277,6 +279,7 @@ impl Store {
             return;
         }
         if block.linked {
+            self.protections.remove(block.id);
             self.index.unlink(number);
         }
         self.index.vacate(number);

@@ -3,8 +3,9 @@
 //! the number, so it outlives the block's id. Never more blocks than slots: each has a sector.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
-use nilas_base::HashMap;
+use nilas_base::{ByteRange, HashMap};
 
 use super::BlockId;
 use super::sector::{Sector, SectorTable};
@@ -21,11 +22,15 @@ pub(super) struct Block {
     pub(super) linked: bool,
     /// Fills that have not ended.
     pub(super) fills: u32,
-    /// With the policy: exactly while it is linked, holds a sector and is not awaited.
+    /// With the policy: only while it is linked and holds a sector, and then always unless it is protected.
     pub(super) place: Option<Place>,
     pub(super) sectors: SectorTable,
     /// Where the next read of the same reader begins; `None` before the first.
-    read_end: Option<u64>,
+    read_end: Option<u32>,
+    /// From the lowest to the highest byte that has been read.
+    read_span: Range<u32>,
+    /// It has an entry in the store's table of protected blocks.
+    pub(super) is_protected: bool,
     /// To leave before all others; a read takes that back.
     pub(super) is_demoted: bool,
     /// Its number stands in `Index::demoted`, whichever block has had it since.
@@ -33,22 +38,25 @@ pub(super) struct Block {
 }
 
 impl Block {
-    /// Whether neither the policy nor a reader has met it.
+    /// Whether it is unprotected, and neither the policy nor a reader has met it.
     pub(super) fn is_new(&self) -> bool {
-        self.place.is_none() && self.read_end.is_none()
+        self.place.is_none() && self.read_end.is_none() && !self.is_protected
     }
 
-    /// Notes a read; whether it is a use of its own. A read that goes on where the last one
-    /// ended, or that gets what it missed before, is the same use; so is the first read after the
-    /// first fill, which is what the fill was for.
-    pub(super) fn note_read(&mut self, start: u64, end: u64) -> bool {
+    /// Notes a read, and returns whether it repeats an earlier one. It does not if it continues the last read, gets what
+    /// it missed before, or starts outside what has been read. So a scan of several chunks of a block is a single use.
+    pub(super) fn note_read(&mut self, read: ByteRange) -> bool {
         self.is_demoted = false;
-        self.read_end.replace(end).is_some_and(|expected| expected != start)
+        let (start, end) = (read.start as u32, read.end as u32);
+        let span = self.read_span.clone();
+        self.read_span =
+            if span.is_empty() { start..end } else { span.start.min(start)..span.end.max(end) };
+        self.read_end.replace(end) != Some(start) && span.contains(&start)
     }
 
     /// A reader was told to come back for the byte at `start`.
     pub(super) fn expect_read(&mut self, start: u64) {
-        self.read_end = Some(start);
+        self.read_end = Some(start as u32);
     }
 }
 
@@ -105,13 +113,15 @@ impl Index {
                 place: None,
                 sectors: SectorTable::new(),
                 read_end: None,
+                read_span: 0..0,
+                is_protected: false,
                 is_demoted: false,
                 is_queued: false,
             });
             BlockNumber(self.blocks.len() as u32 - 1)
         });
         let block = self.get_mut(number);
-        (block.id, block.linked, block.read_end) = (id, true, None);
+        (block.id, block.linked, block.read_end, block.read_span) = (id, true, None, 0..0);
         self.numbers.insert(id, number);
         number
     }
@@ -139,7 +149,7 @@ impl Index {
     /// Takes a block from under its id; its number stays.
     pub(super) fn unlink(&mut self, number: BlockNumber) {
         let block = &mut self.blocks[number.0 as usize];
-        (block.linked, block.is_demoted) = (false, false);
+        (block.linked, block.is_demoted, block.is_protected) = (false, false, false);
         self.numbers.remove(&block.id);
     }
 

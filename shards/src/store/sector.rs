@@ -31,6 +31,15 @@ impl SectorTable {
         self.0.is_empty()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// How many are not in flight.
+    pub(super) fn held(&self) -> usize {
+        self.0.iter().filter(|sector| !sector.in_flight).count()
+    }
+
     /// The sector `first` and those that follow it without a gap.
     pub(super) fn contiguous_from(&self, first: u16) -> impl Iterator<Item = Sector> {
         let expected = usize::from(first)..;

@@ -2,6 +2,7 @@
 
 mod model;
 mod policy;
+mod protection;
 mod random;
 mod receive;
 mod scratch;
@@ -11,6 +12,7 @@ use nilas_base::ByteRange;
 use super::*;
 use crate::io::doorbell::Doorbell;
 use crate::policy::eviction::{EvictionKind, S3Fifo};
+use crate::policy::protection::Protection;
 use policy::Witness;
 
 const SECTOR: u64 = 4096;
@@ -379,6 +381,9 @@ fn the_tables_beside_the_arena_stay_within_what_is_announced() {
         let most = 20_000 * INDEX_BYTES_PER_SECTOR_MAX + INDEX_BYTES_FIXED;
         for index in 0..70_000 {
             fill(&mut store, index, range(0, SECTOR));
+            if index > 40_000 {
+                store.protect(id(index), range(0, SECTOR), Protection::Warmed, 0);
+            }
             let index_bytes = store.usage().index_bytes;
             assert!(index_bytes <= most, "{kind}: {index_bytes} of {most}");
         }
@@ -437,6 +442,19 @@ fn a_read_in_slices_is_one_use() {
     assert_eq!(touches(), 1);
     slices(&mut store);
     assert_eq!(touches(), 2);
+}
+
+#[test]
+fn a_scan_of_several_chunks_of_a_block_is_one_use() {
+    let (witness, log) = Witness::around(S3Fifo::new());
+    let mut store = Store::new(config(4), Box::new(witness)).expect("it can be mapped");
+    fill(&mut store, 1, range(0, BLOCK));
+    for touches in [0, 3] {
+        for chunk in [range(0, 100), range(200, SECTOR), range(5 * SECTOR, 6 * SECTOR)] {
+            check_hit(&mut store, 1, chunk, chunk);
+        }
+        assert_eq!(log.borrow().touches, touches);
+    }
 }
 
 #[test]

@@ -450,6 +450,10 @@ impl Life {
         self.stage.block_on(self.kept.area.close());
     }
 
+    pub(crate) fn area(&self) -> AreaStore {
+        self.kept.area.clone()
+    }
+
     pub(crate) fn usage(&self) -> AreaUsage {
         self.kept.area.usage()
     }

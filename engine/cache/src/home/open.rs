@@ -49,6 +49,7 @@ use crate::object::identity::{HomeHash, NameRef, ObjectName};
 use crate::object::mapping::{EMPTY_ETAG, Mapping, Subject};
 use crate::object::purge_log::Era;
 use crate::owner::fill;
+use crate::owner::protect::WRITTEN_USES;
 use crate::shard::Shard;
 use crate::source::{Proven, Reply, is_failure};
 use crate::upload::assemble::hold_back;
@@ -513,13 +514,17 @@ async fn take_in(shard: &Rc<Shard>, asking: Asking<'_>, proven: Proven) -> Outco
     let Proven { mapping, range, body, .. } = proven;
     let mapping = asking.tails.tailed(mapping);
     let at_hand = asking.written.and_then(|written| written.bytes_of(shard, &mapping));
+    let uses = if at_hand.is_some() { WRITTEN_USES } else { 0 };
     let bytes = match at_hand {
         Some(bytes) => (ByteRange::new(0, bytes.len() as u64), AnswerBody::whole(bytes)),
         None => (range, body),
     };
     let source = asking.lease.map_or(FillSource::Origin, |lease| lease.source);
     // Offered before anybody finds the version: who did would fetch what is on its way.
-    spread::spread(shard, &mapping, asking.signer, bytes, source).await;
+    spread::spread(shard, &mapping, asking.signer, bytes, (source, uses)).await;
+    if let Some(written) = asking.written {
+        written.check_kept(shard, &mapping).await;
+    }
     learn(shard, &mapping, asking);
     Outcome::Current(mapping, (!range.is_empty()).then_some(source))
 }

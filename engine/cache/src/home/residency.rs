@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use nilas_base::ByteRange;
+use nilas_net::range::{RangeForm, Resolved};
 
 use crate::call::{BlockWant, Call, ResidentCall};
 use crate::home::open;
@@ -32,6 +33,26 @@ pub(crate) async fn held_end(shard: &Shard, mapping: &Arc<Mapping>, range: ByteR
     let mut held = resident_or_filling(shard, mapping, range).await;
     held.sort_by_key(|part| part.start);
     held.iter().fold(range.start, |end, part| if part.start <= end { part.end } else { end })
+}
+
+/// Whether all of a version is resident or being filled.
+pub(crate) async fn has_all(shard: &Shard, mapping: &Arc<Mapping>) -> bool {
+    covers(&resident_or_filling(shard, mapping, whole(mapping)).await, whole(mapping))
+}
+
+/// Whether the mapping of an object and all of a range of it are resident.
+pub(crate) async fn holds(shard: &Shard, name: Arc<ObjectName>, range: RangeForm) -> bool {
+    let Some(mapping) = peek(shard, name).await else { return false };
+    let range = match range.resolve(mapping.length) {
+        Resolved::Slice(slice) => slice,
+        Resolved::Whole | Resolved::Unsatisfiable | Resolved::Relay => whole(&mapping),
+    };
+    covers(&ask_owners(shard, &mapping, range, false).await, range)
+}
+
+/// `parts` are disjoint parts of `range`.
+fn covers(parts: &[ByteRange], range: ByteRange) -> bool {
+    parts.iter().map(|part| part.len()).sum::<u64>() == range.len()
 }
 
 async fn ask_owners(
@@ -128,6 +149,9 @@ fn held_bytes(shard: &Shard, want: &BlockWant) -> u64 {
 pub fn demote_here(shard: &Shard, mapping: &Arc<Mapping>) {
     for want in owned(shard, mapping, whole(mapping)) {
         shard.stores.borrow_mut().of(want.class).demote(want.id());
+        if let Some(disk) = &shard.disk {
+            disk.of(want.class).unprotect(want.id());
+        }
     }
 }
 

@@ -18,12 +18,13 @@ use nilas_shards::Delivered;
 
 use crate::call::{Brought, Call, NameCall, Requester, Stage, WriteId, WrittenCall};
 use crate::home::persist::End;
-use crate::home::{broadcast, invalidate, open};
+use crate::home::{broadcast, invalidate, open, residency};
 use crate::metrics::WriteAllocation;
 use crate::mutation::Mutation;
 use crate::object::epoch::Moment;
 use crate::object::identity::{NameRef, ObjectName};
 use crate::object::mapping::Mapping;
+use crate::owner::protect::WRITTEN_USES;
 use crate::port::read::{self, ReadRequest};
 use crate::shard::Shard;
 use crate::upload::ShardUploads;
@@ -146,7 +147,7 @@ pub(crate) fn read_back(shard: &Rc<Shard>, name: NameRef<'_>) {
     let reading = Rc::clone(shard);
     shard.spawn_caller(async move {
         // After a failure, the first client's read fills the cache.
-        drop(read::read(&reading, &request, 0, Requester::Local).await);
+        drop(read::read(&reading, &request, WRITTEN_USES, Requester::Local).await);
         reading.written.borrow_mut().asking -= 1;
     });
 }
@@ -183,5 +184,12 @@ impl Written {
         };
         self.end.set(how);
         (how == WriteAllocation::Kept).then(|| bytes.slice(..mapping.length as usize))
+    }
+
+    /// Corrects the outcome if the owners of the blocks have found no memory for some of the bytes.
+    pub(crate) async fn check_kept(&self, shard: &Shard, mapping: &Arc<Mapping>) {
+        if self.end.get() == WriteAllocation::Kept && !residency::has_all(shard, mapping).await {
+            self.end.set(WriteAllocation::NoRoom);
+        }
     }
 }

@@ -45,6 +45,10 @@ const READ_BYTES_MAX: u64 = 512 << 10;
 const READ_SECTORS_MAX: u64 = 16;
 /// Runs that wait for room on the device. What they are is in the store meanwhile, or lost.
 const BACKLOG_MAX: usize = 1024;
+/// Further places for protected runs, so that a scan cannot crowd them out.
+const BACKLOG_PROTECTED_MAX: usize = 1024;
+/// How long a warming read waits for a device that is behind. A stalled device must not stop warming.
+const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Fills of a shard that read at a time, per device.
 const READERS_MAX: usize = 64;
 
@@ -111,6 +115,7 @@ impl DiskTier {
                 let slots = devices[device].pools(pools).map(|it| it.share(kind, shard.0));
                 (device, AreaStore::with_share(config, slots))
             }))
+            .with_protection(budget.protection_bytes())
         };
         let of_metadata = AreaPolicies { admission: AdmissionKind::Always, ..policies };
         let data_areas = set(AreaKind::Data, |device| &device.data, data, policies);
@@ -142,7 +147,7 @@ impl DiskTier {
         &self.devices
     }
 
-    fn of(&self, class: StoreClass) -> &AreaSet {
+    pub(crate) fn of(&self, class: StoreClass) -> &AreaSet {
         match class {
             StoreClass::Metadata => &self.metadata,
             StoreClass::Data => &self.data,
@@ -328,13 +333,14 @@ pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
     }
     let areas = disk.of(want.class);
     let number = areas.choose(want.id());
+    let is_protected = areas.is_protected(want.id(), run);
     if is_replica(shard, want) {
         if !admits_replica(shard, disk, want, run) {
             return;
         }
         areas.get(number).admit(run);
-    } else if want.uses > 0 {
-        areas.get(number).admit(run);
+    } else if is_protected {
+        areas.get(number).admit_protected(run);
     } else if !areas.admits(number, want.id(), run) {
         return note_unwritten(shard, disk, want, run);
     }
@@ -347,13 +353,24 @@ pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
     if rest.is_empty() {
         return;
     }
-    if backlog.len() == BACKLOG_MAX {
+    if backlog.len() >= BACKLOG_MAX + if is_protected { BACKLOG_PROTECTED_MAX } else { 0 } {
         areas.get(number).note_lost();
         return note_unwritten(shard, disk, want, rest);
     }
     backlog.push_back((want.clone(), rest, number));
     if backlog.len() == 1 {
         shard.spawn(keep_backlog(Rc::clone(shard)));
+    }
+}
+
+/// Waits until the device has taken the warmed data that waits for it. If warming outran the device, memory would evict
+/// that data before it is written.
+pub(crate) async fn wait_for_backlog(shard: &Shard) {
+    let Some(disk) = &shard.disk else { return };
+    let deadline = shard.reactor.clock().now().after(BACKLOG_WAIT_MAX);
+    let is_behind = || disk.backlog.borrow().iter().any(|(want, ..)| want.uses > 0);
+    while is_behind() && shard.reactor.clock().now() < deadline {
+        shard.reactor.sleep(LOOK_INTERVAL).await;
     }
 }
 

@@ -14,6 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nilas_base::ByteRange;
+use nilas_shards::protection::Protection;
 use nilas_shards::store::{BlockId, FillPermit, Leases, Read, ReadKind, Store, Usage};
 use nilas_shards::{Buffer, Delivered};
 
@@ -25,6 +26,7 @@ use crate::call::{BlockWant, Call, ReadAnswer, Requester};
 use crate::metrics::FillEnd;
 use crate::object::mapping::{Mapping, StoreClass};
 use crate::owner::disk::{self, FillSource};
+use crate::owner::protect::protect;
 use crate::prefetch;
 use crate::shard::Shard;
 use schedule::class_of;
@@ -141,7 +143,12 @@ fn attempt(
     let is_just_received = call.waited && !call.is_from_disk;
     let is_batched =
         (is_remote || is_just_received) && want.requester == Requester::Local && !want.is_own;
+    let is_preload = want.protection().is_some();
+    if is_preload {
+        protect(shard, want);
+    }
     let read = match shard.stores.borrow_mut().of(want.class) {
+        store if is_preload => store.peek(want.id(), want.range, kind),
         store if is_batched => store.read_batch(want.id(), want.range, kind),
         store => store.read(want.id(), want.range, kind),
     };
@@ -245,6 +252,7 @@ fn begin_missing(shard: &Rc<Shard>, want: &BlockWant, class: Class) -> Begun {
         }
         let Some(permit) = permit(shard, want, run) else { return begun };
         begun = Begun::First;
+        protect(shard, want);
         shard.counters.fill_begun();
         if source != FillSource::Disk {
             prefetch::note_miss(shard, want, run);
@@ -316,7 +324,11 @@ pub fn begin_ahead(shard: &Rc<Shard>, want: &BlockWant) {
     {
         begin_missing(shard, want, Class::Speculative);
     }
-    shard.stores.borrow_mut().of(want.class).await_read(want.id());
+    match shard.stores.borrow_mut().of(want.class) {
+        // The scan follower predicts exact chunks, which may share their block with chunks that are read earlier.
+        store if want.is_own => store.protect(want.id(), want.range, Protection::Ahead, 0),
+        store => store.await_read(want.id()),
+    }
 }
 
 /// Whether a store has room for so many bytes of which nobody waits for the first.
@@ -396,9 +408,6 @@ fn settle(shard: &Shard, want: &BlockWant, permit: FillPermit, how: FillEnd) -> 
     let (run, came_to) = (permit.run(), permit.remaining().start);
     shard.stores.borrow_mut().of(want.class).end_fill(permit);
     shard.sources.fills.remove(want, run);
-    if want.uses > 0 {
-        shard.stores.borrow_mut().of(want.class).credit(want.id(), want.uses);
-    }
     shard.counters.fill_ended(how, came_to - run.start);
     shard.report_use();
     (run, came_to)

@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::call::{Call, Found, OpenAnswer, OpenWant, ReadAnswer, ReadCall, Requester};
 use crate::home::open;
 use crate::home::residency;
+use crate::metrics::Tier;
 use crate::object::identity::{Geometry, NameRef, ObjectName};
 use crate::object::mapping::Mapping;
 use crate::owner::fill;
@@ -107,6 +108,9 @@ enum Order {
     Read(ReadRequest, u8, oneshot::Sender<Answer>),
     LoadInOtherZones(Arc<ObjectName>, ByteRange, u8, oneshot::Sender<Result<u64, ReadError>>),
     Resident(Arc<ObjectName>, ByteRange, oneshot::Sender<Vec<ByteRange>>),
+    Holds(Arc<ObjectName>, RangeForm, oneshot::Sender<bool>),
+    /// For the shard with this index.
+    MetadataEvictions(usize, oneshot::Sender<u64>),
     Demote(Arc<ObjectName>, oneshot::Sender<()>),
     Forget(Arc<ObjectName>, oneshot::Sender<()>),
 }
@@ -121,7 +125,10 @@ impl Order {
             Order::LoadInOtherZones(name, range, ..) | Order::Resident(name, range, _) => {
                 (ObjectName::as_ref(name), Some(*range))
             }
-            Order::Demote(name, _) | Order::Forget(name, _) => (ObjectName::as_ref(name), None),
+            Order::Holds(name, ..) | Order::Demote(name, _) | Order::Forget(name, _) => {
+                (ObjectName::as_ref(name), None)
+            }
+            Order::MetadataEvictions(shard, _) => return *shard,
         };
         // A damaged manifest can name any offset.
         let index = range.and_then(|it| u32::try_from(it.start / geometry.block_bytes).ok());
@@ -169,8 +176,8 @@ impl ReadPort {
         self.preload(what, 0).await
     }
 
-    /// The same for bytes that are known to be wanted: nothing beyond their sectors is fetched, the device admits them,
-    /// and memory counts them as read `uses` times.
+    /// The same for bytes that are known to be wanted: nothing beyond their sectors is fetched, and both tiers protect
+    /// them from eviction; see [`crate::call::BlockWant::uses`].
     pub async fn preload(&self, what: ReadRequest, uses: u8) -> Answer {
         self.ask(|reply| Order::Read(what, uses, reply)).await?
     }
@@ -193,6 +200,24 @@ impl ReadPort {
         range: ByteRange,
     ) -> Result<Vec<ByteRange>, ReadError> {
         self.ask(|reply| Order::Resident(NameRef { bucket, key }.to_name(), range, reply)).await
+    }
+
+    /// Whether this node, and not another member, holds all of a range of an object.
+    pub async fn holds(
+        &self,
+        (bucket, key): (&str, &str),
+        range: RangeForm,
+    ) -> Result<bool, ReadError> {
+        self.ask(|reply| Order::Holds(NameRef { bucket, key }.to_name(), range, reply)).await
+    }
+
+    /// A count that grows whenever a tier evicts table metadata or a mapping.
+    pub async fn metadata_evictions(&self) -> Result<u64, ReadError> {
+        let mut count = 0;
+        for shard in 0..self.queues.len() {
+            count += self.ask(|reply| Order::MetadataEvictions(shard, reply)).await?;
+        }
+        Ok(count)
     }
 
     /// Has an object's bytes evicted before others, unless they are read again.
@@ -240,6 +265,16 @@ async fn carry_out(shard: &Rc<Shard>, order: Order) {
                 None => residency::resident(shard, name, range).await,
             };
             drop(reply.send(ranges));
+        }
+        Order::Holds(name, range, reply) => {
+            let _ = reply.send(residency::holds(shard, name, range).await);
+        }
+        Order::MetadataEvictions(_, reply) => {
+            let evictions = &shard.counters.cells().evictions;
+            let in_memory = [Tier::Metadata, Tier::Mapping].map(|it| evictions[it.index()].get());
+            let areas = shard.disk.iter().flat_map(|disk| disk.metadata.iter());
+            let on_device = areas.map(|area| area.usage().counts.evicted);
+            let _ = reply.send(on_device.chain(in_memory).sum());
         }
         Order::Forget(name, reply) => {
             residency::forget(shard, name).await;

@@ -18,11 +18,13 @@ use super::parts::{self, Body, Tag};
 use super::{ShardUploads, staging};
 use crate::call::Call;
 use crate::home::open::{self, uploaded};
+use crate::home::residency;
 use crate::join;
 use crate::metrics::WriteAllocation;
 use crate::object::identity::{NameRef, ObjectName};
 use crate::object::mapping::Mapping;
 use crate::owner::fill;
+use crate::owner::protect::WRITTEN_USES;
 use crate::shard::Shard;
 
 /// Completed uploads that one home works on. More are not cached.
@@ -153,7 +155,8 @@ impl Assembly {
         let Some(segments) = place(&selected, mapping.length).filter(|_| is_same) else {
             return WriteAllocation::Unproven;
         };
-        let has_bytes = self.copy(mapping, &segments).await;
+        self.copy(mapping, &segments).await;
+        let is_kept = residency::has_all(shard, mapping).await;
         // Reads that have stopped waiting may have seen a newer state of the key.
         let head = match self.is_late.get() {
             true => uploaded::head(shard, &self.name, &self.signer).await,
@@ -162,7 +165,7 @@ impl Assembly {
         if let Some(head) = head {
             head.install(shard, &self.signer);
         }
-        if has_bytes { WriteAllocation::Kept } else { WriteAllocation::NoRoom }
+        if is_kept { WriteAllocation::Kept } else { WriteAllocation::NoRoom }
     }
 
     /// Another member's write holds the key until its end arrives, on another connection than the completion. Returns
@@ -180,8 +183,8 @@ impl Assembly {
         true
     }
 
-    /// Moves the segments into the version's blocks. Returns whether any was still there.
-    async fn copy(&self, mapping: &Arc<Mapping>, segments: &[Segment]) -> bool {
+    /// Moves the segments into the version's blocks.
+    async fn copy(&self, mapping: &Arc<Mapping>, segments: &[Segment]) {
         let _turn = match segments {
             [] | [_] => None,
             _ => Some(self.uploads.assemblies.turn.lock().await),
@@ -205,11 +208,11 @@ impl Assembly {
             taken.retain(|(offset, bytes)| offset + bytes.len() as u64 > border);
         }
         self.fill(mapping, pending, &taken).await;
-        pending.end > 0
     }
 
     async fn fill(&self, mapping: &Arc<Mapping>, mut range: ByteRange, taken: &[(u64, Bytes)]) {
-        while let Some(want) = fill::block_want(&self.shard, mapping, &self.signer, range) {
+        while let Some(mut want) = fill::block_want(&self.shard, mapping, &self.signer, range) {
+            want.uses = WRITTEN_USES;
             range.start += want.range.len();
             let owner = self.shard.geometry.owner(mapping.home_hash, want.index);
             let taken = taken.to_vec();

@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use nilas_base::{ByteRange, ShardId};
+use nilas_shards::protection::Protection;
 use nilas_shards::store::{BlockId, FillPermit, Read, ReadKind};
 
 use super::parts::{Body, Part, Tag, UploadId};
@@ -13,6 +14,7 @@ use super::{ShardUploads, Uploads};
 use crate::call::BlockWant;
 use crate::object::identity::{Digest16, block_id};
 use crate::object::mapping::StoreClass;
+use crate::owner::protect::protect;
 use crate::owner::{disk, fill};
 use crate::shard::Shard;
 
@@ -154,7 +156,7 @@ impl PartWriter {
         if to == self.shard.id || usage.leased_bytes > usage.leased_bytes_max / LEASES_DIVISOR {
             return;
         }
-        let Read::Hit(leases) = store.read(id, run, ReadKind::Large) else { return };
+        let Read::Hit(leases) = store.peek(id, run, ReadKind::Large) else { return };
         let is_whole = leases.iter().map(|lease| lease.len() as u64).sum::<u64>() == run.len();
         let receive = move |shard: &Rc<Shard>| {
             insert(shard, StoreClass::Data, id, run, leases.iter().map(|lease| &lease[..]));
@@ -174,12 +176,14 @@ impl Drop for PartWriter {
     }
 }
 
-/// Reads that wait for memory go first.
+/// Reserves memory for written bytes, and protects them. Reads that wait for memory go first.
 fn reserve(shard: &Shard, class: StoreClass, id: BlockId, run: ByteRange) -> Option<FillPermit> {
     if shard.lines.borrow().has(class, fill::wait_queue::Lack::Fill) {
         return None;
     }
-    fill::evicting(shard, class, |store| store.begin_fill(id, run)).ok()
+    let permit = fill::evicting(shard, class, |store| store.begin_fill(id, run)).ok()?;
+    shard.stores.borrow_mut().of(class).protect(id, run, Protection::Written, 0);
+    Some(permit)
 }
 
 /// Fills a missing run in one step, so that no read waits for it. Returns whether there was room.
@@ -233,6 +237,7 @@ pub(super) fn discard(uploads: &Uploads, parts: &[Part]) {
 /// On a block's owner: caches the whole sectors of the wanted bytes that it lacks, and offers them to the cache device.
 /// `segments` cover those bytes, each with its offset in the object.
 pub(super) fn fill_block(shard: &Rc<Shard>, want: &BlockWant, segments: &[(u64, Bytes)]) {
+    protect(shard, want);
     let block = shard.geometry.block_range(want.index, want.mapping.length);
     let sector_bytes = shard.settings.sector_bytes(want.class);
     let mut start = want.range.start.next_multiple_of(sector_bytes);

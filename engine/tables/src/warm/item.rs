@@ -18,6 +18,8 @@ use crate::registry::{FAILURES_SHOWN_MAX, Warmth};
 pub(super) struct Failed {
     /// Whether something failed for a temporary reason.
     pub(super) has_temporary: bool,
+    /// Whether something was warmed and then evicted.
+    pub(super) has_evicted: bool,
     /// Files that are missing or damaged, and may be restored.
     pub(super) repairable: u32,
     /// What the footers that are cached but unusable take.

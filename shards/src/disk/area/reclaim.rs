@@ -1,6 +1,6 @@
-//! Room: the oldest segment is emptied and becomes free. Records that a policy of `carry_over` thinks worth it are
-//! carried over into the open segment, merged with their neighbours in the block; the others are forgotten. It goes
-//! before room is needed, one segment at a time, behind whatever clients wait for.
+//! Room: the oldest segment is emptied and becomes free. Protected records are carried over into the open segment. So are
+//! those that a policy of `carry_over` thinks worth it, merged with their neighbours in the block; the others are
+//! forgotten. It goes before room is needed, one segment at a time, behind whatever clients wait for.
 
 use std::rc::Rc;
 
@@ -45,13 +45,22 @@ impl Area {
         }
         let area = Rc::clone(self);
         self.reactor.spawn(async move {
+            // Protected records can fill one area of several, or its index. If a whole round of the log has made no
+            // room, they leave like any others.
+            let mut protected_segments = area.segments.borrow().count();
             while area.must_reclaim() {
                 let Some(segment) = area.take_oldest() else { break };
-                area.empty(segment).await;
+                area.empty(segment, protected_segments > 0).await;
+                protected_segments = protected_segments.saturating_sub(1);
             }
             area.is_reclaiming.set(false);
             area.changed.raise();
         });
+    }
+
+    /// The bytes of the segments that hold records when the area is full.
+    pub(super) fn usable_bytes(&self) -> u64 {
+        self.place.length.saturating_sub(FREE_MIN as u64 * u64::from(self.place.segment_bytes))
     }
 
     fn must_reclaim(&self) -> bool {
@@ -75,7 +84,7 @@ impl Area {
         oldest
     }
 
-    async fn empty(self: &Rc<Self>, segment: u32) {
+    async fn empty(self: &Rc<Self>, segment: u32, keeps_protected: bool) {
         // What is being written to it can be found afterwards, and is to be forgotten too.
         while self.is_being_written(segment) {
             self.changed.next().await;
@@ -83,13 +92,18 @@ impl Area {
         // Inherited records are not carried over: other shards own their blocks.
         if !self.release_slot(segment) {
             let blocks = self.blocks_of(segment).await;
-            self.carry_over(segment, &blocks).await;
+            let protected_bytes = match keeps_protected {
+                true => self.carry_protected(segment, &blocks).await,
+                false => 0,
+            };
+            self.carry_over(segment, &blocks, protected_bytes).await;
             self.forget(segment, &blocks);
         }
         while self.segments.borrow().is_pinned(segment) && !is_reused_early() {
             self.changed.next().await;
         }
         self.segments.borrow_mut().release(segment);
+        self.is_reserved_for_reclaim.set(false);
         self.count(|counts| counts.reclaimed += 1);
         self.changed.raise();
     }
@@ -105,16 +119,43 @@ impl Area {
         }
     }
 
-    async fn carry_over(self: &Rc<Self>, segment: u32, blocks: &HashSet<BlockId>) {
-        let runs = blocks.iter().flat_map(|block| {
-            self.runs_in(segment, *block).map(|run| (*block, run)).collect::<Vec<_>>()
-        });
-        let with_worth = runs.map(|(block, run)| (self.worth(block, run), block, run));
+    /// Returns the bytes that it has written. They are at most a segment, which the reserved one has room for.
+    async fn carry_protected(self: &Rc<Self>, segment: u32, blocks: &HashSet<BlockId>) -> u64 {
+        let mut runs = self.all_runs_in(segment, blocks);
+        runs.retain(|(block, run)| self.is_protected(*block, run.range()));
+        runs.sort_unstable_by_key(|(_, run)| run.place);
+        if runs.is_empty() {
+            return 0;
+        }
+        self.is_reserved_for_reclaim.set(true);
+        for (block, run) in &runs {
+            self.carry(*block, run.range()).await;
+        }
+        // A record can be found only once it is written, and the old ones are about to be forgotten.
+        AreaStore(Rc::clone(self)).flush().await;
+        runs.iter().map(|(_, run)| u64::from(run.pages()) * PAGE_BYTES as u64).sum()
+    }
+
+    async fn carry_over(
+        self: &Rc<Self>,
+        segment: u32,
+        blocks: &HashSet<BlockId>,
+        protected_bytes: u64,
+    ) {
+        let runs = self.all_runs_in(segment, blocks);
+        let with_worth = runs.into_iter().map(|(block, run)| (self.worth(block, run), block, run));
         let mut hot: Vec<(u8, BlockId, Run)> =
             with_worth.filter(|(worth, ..)| *worth > 0).collect();
         // What spares most questions to the origin for each byte that is written.
         hot.sort_unstable_by_key(|(worth, _, run)| (run.data_bytes / u32::from(*worth), run.place));
-        let mut bytes_left = u64::from(self.place.segment_bytes) / CARRIED_DIVISOR;
+        let segment_bytes = u64::from(self.place.segment_bytes);
+        let usual_bytes = segment_bytes / CARRIED_DIVISOR;
+        let bytes_max = (usual_bytes + self.extra_carry_bytes.get())
+            .min(segment_bytes.saturating_sub(protected_bytes));
+        if bytes_max > usual_bytes && !hot.is_empty() {
+            self.is_reserved_for_reclaim.set(true);
+        }
+        let mut bytes_left = bytes_max;
         for (_, block, run) in hot {
             // Carried already, as the neighbour of another.
             let is_still_there =
@@ -127,6 +168,13 @@ impl Area {
                 self.carry(block, range).await;
             }
         }
+        let extra_bytes = (bytes_max - bytes_left).saturating_sub(usual_bytes);
+        self.extra_carry_bytes.update(|bytes| bytes - extra_bytes);
+    }
+
+    fn all_runs_in(&self, segment: u32, blocks: &HashSet<BlockId>) -> Vec<(BlockId, Run)> {
+        let of_block = |&block| self.runs_in(segment, block).map(move |run| (block, run));
+        blocks.iter().flat_map(of_block).collect()
     }
 
     fn worth(&self, block: BlockId, run: Run) -> u8 {

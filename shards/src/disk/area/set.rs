@@ -2,13 +2,14 @@
 //! A lookup consults every index, so no block has a fixed area, and areas can come and go between starts.
 //! New blocks are dealt out in proportion to the areas' sizes, to those that work.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 use nilas_base::ByteRange;
 
 use super::{AreaCounts, AreaStore, AreaUsage, IoClass};
+use crate::policy::protection::Protections;
 use crate::store::BlockId;
 
 /// How long an area may make no room before the others take its writes.
@@ -18,6 +19,7 @@ const STALL_TIME: Duration = Duration::from_secs(2);
 pub struct AreaSet {
     members: Vec<Member>,
     bytes: u64,
+    pub(super) protections: Rc<RefCell<Protections>>,
 }
 
 struct Member {
@@ -83,7 +85,12 @@ impl AreaSet {
         };
         let members: Vec<Member> = areas.into_iter().map(member).collect();
         assert!(!members.is_empty(), "a set has an area");
-        AreaSet { bytes: members.iter().map(|it| it.area.0.place.length).sum(), members }
+        let protections = Rc::new(RefCell::new(Protections::new(0, 0)));
+        for member in &members {
+            member.area.0.protections.get_or_init(|| Rc::clone(&protections));
+        }
+        let bytes = members.iter().map(|it| it.area.0.place.length).sum();
+        AreaSet { members, bytes, protections }
     }
 
     /// The area with this number.

@@ -222,7 +222,8 @@ impl Area {
         if !self.may_append(offer) {
             return Offered::Refused;
         }
-        if !self.is_recovered.get() {
+        if !self.is_recovered.get() || (self.is_reserved_for_reclaim.get() && !offer.is_carry_over)
+        {
             return Offered::Busy;
         }
         if !self.index_has_room() {

@@ -1,7 +1,7 @@
 //! S3-FIFO (Yang et al., "FIFO queues are all you need for cache eviction", SOSP 2023), by weight:
 //! a small queue takes every newcomer, and only what is read again on its way through gets into
-//! the main queue, so a scan passes through a tenth of the memory.
-//! The small queue's tenth is of what is held, not of the budget: fills in flight may take half of
+//! the main queue, so a scan passes through a third of the memory.
+//! The small queue's third is of what is held, not of the budget: fills in flight may take half of
 //! the budget for a while, and the main queue does not pay for them.
 
 use super::ghost::Ghost;
@@ -9,14 +9,16 @@ use super::queue::{Nodes, Queue};
 use super::{Eviction, Place};
 use crate::store::BlockId;
 
-/// The small queue gives while it holds at least one part in so many.
-const SMALL_DIVISOR: u64 = 10;
+/// The small queue gives while it holds at least one part in so many. The paper has a tenth. A query reads all its
+/// columns before the next one reads them again, so a new partition hits on its second read only if it fits here.
+const SMALL_DIVISOR: u64 = 3;
 
 /// Reads are counted up to here; so often may a block go round in the main queue unread.
 const FREQUENCY_MAX: u8 = 3;
 
-/// Reads on its way through the small queue that take a block into the main one (paper: > 1).
-const PROMOTION_FREQUENCY: u8 = 2;
+/// Reads on its way through the small queue that take a block into the main one (paper: > 1). The store counts
+/// only repeated reads, so one is enough.
+const PROMOTION_FREQUENCY: u8 = 1;
 
 /// What the policy knows of a block.
 #[derive(Default)]
@@ -39,8 +41,16 @@ impl S3Fifo {
         S3Fifo { nodes: Nodes::new(), small: Queue::new(), main: Queue::new(), ghost: Ghost::new() }
     }
 
-    fn evict_small(&mut self, may_leave: &dyn Fn(BlockId) -> bool) -> Option<BlockId> {
+    /// Gives up as soon as the small queue weighs less than `weight_bytes_min`.
+    fn evict_small(
+        &mut self,
+        weight_bytes_min: u64,
+        may_leave: &dyn Fn(BlockId) -> bool,
+    ) -> Option<BlockId> {
         for _ in 0..self.small.blocks() {
+            if self.small.weight_bytes() < weight_bytes_min {
+                return None;
+            }
             let place = self.small.pop(&mut self.nodes)?;
             let node = self.nodes.get_mut(place);
             let id = node.id;
@@ -115,13 +125,12 @@ impl Eviction for S3Fifo {
     }
 
     fn evict(&mut self, may_leave: &dyn Fn(BlockId) -> bool) -> Option<BlockId> {
-        if self.small.weight_bytes() * SMALL_DIVISOR < self.weight_bytes()
-            && let Some(id) = self.evict_main(may_leave)
-        {
-            return Some(id);
-        }
-        // What the small queue has just promoted, the main queue may give.
-        self.evict_small(may_leave).or_else(|| self.evict_main(may_leave))
+        // Promotions can take the small queue below its share. Its newcomers must not pay for that.
+        self.evict_small(self.weight_bytes().div_ceil(SMALL_DIVISOR), may_leave)
+            .or_else(|| self.evict_main(may_leave))
+            .or_else(|| self.evict_small(0, may_leave))
+            // What the small queue has just promoted, the main queue may give.
+            .or_else(|| self.evict_main(may_leave))
     }
 
     fn weight_bytes(&self) -> u64 {

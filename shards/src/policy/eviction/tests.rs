@@ -218,11 +218,10 @@ fn hot_percent_after_scan(kind: EvictionKind, reads: usize, blocks: u64, first: 
 #[test]
 fn a_hot_set_survives_a_scan_but_under_the_two_that_a_scan_flushes() {
     for kind in EvictionKind::ALL {
-        let reads = if *kind == EvictionKind::S3Fifo { 3 } else { 2 };
         // Powers of two, where the sketch of W-TinyLFU is the smallest for what it counts, and what is beside them.
         for blocks in [20, 32, 64, 126, 128, 130, 256, 512] {
             for first in (0..20).map(|draw| draw * 1_000_000) {
-                let percent = hot_percent_after_scan(*kind, reads, blocks, first);
+                let percent = hot_percent_after_scan(*kind, 2, blocks, first);
                 match kind {
                     EvictionKind::Fifo | EvictionKind::Lru => assert_eq!(percent, 0, "{kind}"),
                     _ => assert!(
@@ -231,6 +230,20 @@ fn a_hot_set_survives_a_scan_but_under_the_two_that_a_scan_flushes() {
                     ),
                 }
             }
+        }
+    }
+}
+
+/// SIEVE and W-TinyLFU pass on the first days, and then keep the old partitions for good.
+#[test]
+fn the_default_fetches_each_new_partition_once_however_many_came_before() {
+    let mut cache = Cache::new(EvictionKind::DEFAULT, 100);
+    (10_000..10_120).for_each(|number| cache.read(number));
+    for day in 0..20 {
+        let partition = day * 25..(day + 1) * 25;
+        partition.clone().for_each(|number| cache.read(number));
+        for _ in 0..4 {
+            assert!(partition.clone().all(|number| cache.access(id(number), 1)), "day {day}");
         }
     }
 }
@@ -281,15 +294,15 @@ fn a_removed_block_leaves_no_ghost() {
 #[test]
 fn s3_fifo_finds_a_victim_among_what_it_has_just_promoted() {
     let mut policy = EvictionKind::S3Fifo.build();
-    let small = policy.insert(id(0), 10);
-    (0..2).for_each(|_| policy.touch(small));
+    let old = policy.insert(id(0), 10);
+    policy.touch(old);
     let heavy = policy.insert(id(1), 1);
-    (0..2).for_each(|_| policy.touch(heavy));
+    policy.touch(heavy);
     policy.insert(id(2), 1);
-    assert_eq!(policy.evict(&|_| true), Some(id(2)), "the others are in the main queue now");
+    assert_eq!(policy.evict(&|_| true), Some(id(0)), "without it, the small queue is short");
     policy.grow(heavy, 1000);
     let read = policy.insert(id(3), 1);
-    (0..2).for_each(|_| policy.touch(read));
+    policy.touch(read);
     assert_eq!(policy.evict(&|block| block == id(3)), Some(id(3)));
 }
 

@@ -15,18 +15,18 @@ use crate::object::mapping::{Mapping, StoreClass};
 use crate::shard::Shard;
 
 /// Offers the body, which holds `range` of the object, to the owners of its blocks; returns when
-/// all have decided, so that whoever asks them now finds the bytes announced.
+/// all have decided, so that whoever asks them now finds the bytes announced. `uses` is [`BlockWant::uses`].
 pub async fn spread(
     shard: &Rc<Shard>,
     mapping: &Arc<Mapping>,
     signer: &Signer,
     (range, body): (ByteRange, AnswerBody),
-    source: FillSource,
+    (source, uses): (FillSource, u8),
 ) {
     let (first, mut turn) = oneshot::channel();
     let _ = first.send(BodyAt { body, offset: range.start });
     for piece in pieces(shard, mapping, range) {
-        turn = offer(shard, mapping, signer, piece, (turn, source)).await;
+        turn = offer(shard, mapping, signer, piece, (turn, source, uses)).await;
     }
 }
 
@@ -68,13 +68,13 @@ async fn offer(
     mapping: &Arc<Mapping>,
     signer: &Signer,
     (class, piece): (StoreClass, ByteRange),
-    (turn, source): (oneshot::Receiver<BodyAt>, FillSource),
+    (turn, source, uses): (oneshot::Receiver<BodyAt>, FillSource, u8),
 ) -> oneshot::Receiver<BodyAt> {
     let (next, next_turn) = oneshot::channel();
     let index = shard.geometry.block_index(piece.start);
     let block_start = u64::from(index) * shard.geometry.block_bytes;
     let want = BlockWant {
-        uses: 0,
+        uses,
         mapping: Arc::clone(mapping),
         index,
         range: ByteRange::new(piece.start - block_start, piece.end - block_start),

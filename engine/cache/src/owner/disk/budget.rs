@@ -52,7 +52,9 @@ impl DiskBudget {
         let part = |of: u64| (u128::from(of) * u128::from(bytes) / u128::from(all_bytes)) as u64;
         DiskBudget {
             index_bytes: part(self.index_bytes),
-            header_bytes: part(self.header_bytes - self.unwritten_bytes()),
+            header_bytes: part(
+                self.header_bytes - self.unwritten_bytes() - self.protection_bytes(),
+            ),
             buffer_bytes: self.buffer_bytes / areas as u64,
         }
     }
@@ -61,6 +63,11 @@ impl DiskBudget {
     /// it has room for two runs per data sector in memory.
     pub(super) fn unwritten_bytes(&self) -> u64 {
         self.header_bytes.saturating_sub(TABLE_BYTES_MIN) / 3
+    }
+
+    /// The part of `header_bytes` that lists protected blocks.
+    pub(super) fn protection_bytes(&self) -> u64 {
+        self.header_bytes / 4
     }
 }
 
@@ -119,7 +126,7 @@ mod tests {
             areas in prop::collection::vec((4 * MIB)..(1 << 44), 1..32),
         ) {
             let StoreBudget { store_bytes, disk } = StoreBudget::of_areas(budget_mib * MIB, &areas, 64 << 10);
-            let mut bytes = store_bytes + disk.unwritten_bytes();
+            let mut bytes = store_bytes + disk.unwritten_bytes() + disk.protection_bytes();
             for area in &areas {
                 let share = disk.share(areas.len(), *area, areas.iter().sum());
                 prop_assert!(share.buffer_bytes >= AREA_BUFFER_BYTES_MIN);

@@ -14,6 +14,7 @@ use super::{FillError, end, fetch, permit, span};
 use crate::call::{BlockWant, BodyAt, Call};
 use crate::metrics::OriginEvent;
 use crate::owner::disk::FillSource;
+use crate::owner::protect::protect;
 use crate::shard::Shard;
 
 /// Answers [`Call::Adopt`]: with `turn` taken where the bytes are wanted.
@@ -27,6 +28,7 @@ pub fn serve_adopt(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
         shard.counters.fill_begun();
         shard.spawn(adopt(Rc::clone(shard), call.want.clone(), permit, links, call.source));
     }
+    protect(shard, &call.want);
     delivered.reply();
 }
 

@@ -10,6 +10,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use super::{INNER_READS_WAITING_MAX, Order, ReadQueue, carry_out, owner_node};
 use crate::call::Call;
 use crate::object::mapping::StoreClass;
+use crate::owner::disk;
 use crate::shard::Shard;
 
 /// Reads of data that a shard runs at once, and as many other orders. Together they fit the background lane.
@@ -74,7 +75,9 @@ impl Server {
                 let block_bytes = self.shard.geometry.block_bytes;
                 let bytes = what.slice().map_or(block_bytes, |slice| slice.len().min(block_bytes));
                 let turns = bytes.div_ceil(self.turn_bytes).clamp(1, RUNNING_MAX.into());
-                self.data_turns.acquire_many(turns as u32).await
+                let turn = self.data_turns.acquire_many(turns as u32).await;
+                disk::wait_for_backlog(&self.shard).await;
+                turn
             }
             Order::LoadInOtherZones(..) => self.data_turns.acquire().await,
             _ => self.other_turns.acquire().await,

@@ -151,12 +151,15 @@ struct S3Fifo {
 }
 
 impl S3Fifo {
-    fn evict_small(&mut self, may_leave: MayLeave<'_>) -> Option<BlockId> {
+    fn evict_small(&mut self, keeps_a_third: bool, may_leave: MayLeave<'_>) -> Option<BlockId> {
         for _ in 0..self.small.len() {
+            if keeps_a_third && 2 * weight_bytes(&self.small) < weight_bytes(&self.main) {
+                return None;
+            }
             let block = self.small.remove(0);
             if !may_leave(block.id) {
                 self.small.push(block);
-            } else if block.reads >= 2 {
+            } else if block.reads >= 1 {
                 self.main.push(Block { reads: 0, ..block });
             } else {
                 self.take_ghost(block.id);
@@ -201,10 +204,10 @@ impl Oracle for S3Fifo {
     }
 
     fn evict(&mut self, may_leave: MayLeave<'_>) -> Option<BlockId> {
-        let small_bytes = weight_bytes(&self.small);
-        let is_small_over = small_bytes * 10 >= small_bytes + weight_bytes(&self.main);
-        let of_main = if is_small_over { None } else { self.evict_main(may_leave) };
-        of_main.or_else(|| self.evict_small(may_leave)).or_else(|| self.evict_main(may_leave))
+        self.evict_small(true, may_leave)
+            .or_else(|| self.evict_main(may_leave))
+            .or_else(|| self.evict_small(false, may_leave))
+            .or_else(|| self.evict_main(may_leave))
     }
 
     fn lines(&mut self) -> Vec<&mut Line> {

@@ -1,0 +1,95 @@
+//! Protection on the cache device; `policy::protection` has the limits. The areas of a set share one table, because a
+//! block has no fixed area. Protected bytes bypass admission, and `reclaim` carries them over.
+//!
+//! Unlike in memory, a read does not end the protection: most first reads are served from memory, unseen by the device.
+
+use nilas_base::{ByteRange, Monotonic};
+
+use super::{Area, AreaSet, AreaStore};
+use crate::policy::protection::{ENTRY_BYTES_MAX, Protection, Protections};
+use crate::store::BlockId;
+
+/// The extra carry-over that an area can save up is one part in so many of it.
+const EXTRA_CARRY_DIVISOR: u64 = 2;
+
+impl AreaSet {
+    /// Allows protection, with a table of at most this much memory.
+    #[must_use]
+    pub fn with_protection(self, table_bytes_max: u64) -> AreaSet {
+        let capacity_bytes = self.iter().map(|area| area.0.usable_bytes()).sum();
+        let entries_max = usize::try_from(table_bytes_max / ENTRY_BYTES_MAX).unwrap_or(usize::MAX);
+        self.protections.replace(Protections::new(capacity_bytes, entries_max));
+        self
+    }
+
+    /// Protects a range of a block, whether or not it has been written yet. Returns whether that is new for any of it.
+    ///
+    /// Written bytes are refused once their share is full. If they displaced older ones, a long job of uploads would be
+    /// admitted in full and overwrite the whole device.
+    pub fn protect(
+        &self,
+        id: BlockId,
+        range: ByteRange,
+        block_bytes: u64,
+        kind: Protection,
+    ) -> bool {
+        let mut table = self.protections.borrow_mut();
+        if kind == Protection::Written && !table.has_room_for_written(range.len()) {
+            return false;
+        }
+        let weight_bytes = table.weight_as(id, kind);
+        let added_bytes = table.add(id, (range, block_bytes), kind, 0);
+        if added_bytes > 0 {
+            table.set_weight(id, block_bytes.min(weight_bytes + added_bytes));
+        }
+        remove_excess(&mut table);
+        added_bytes > 0
+    }
+
+    /// Whether any byte of `range` is protected.
+    pub fn is_protected(&self, id: BlockId, range: ByteRange) -> bool {
+        self.protections.borrow().covers(id, range)
+    }
+
+    /// Ends a block's protection.
+    pub fn unprotect(&self, id: BlockId) {
+        self.protections.borrow_mut().remove(id);
+    }
+
+    /// Ends the protections whose time is up. New ones are timed from the last call, so call it regularly.
+    pub fn expire_protections(&self, now: Monotonic) {
+        let mut table = self.protections.borrow_mut();
+        table.set_time(now);
+        remove_excess(&mut table);
+    }
+
+    /// The memory of the table of protected blocks.
+    pub fn protection_table_bytes(&self) -> u64 {
+        self.protections.borrow().memory_bytes()
+    }
+}
+
+fn remove_excess(table: &mut Protections) {
+    while let Some(id) = table.excess() {
+        table.remove(id);
+    }
+}
+
+impl AreaStore {
+    /// Counts protected bytes as admitted. In a full area, each lets reclaim carry over one more byte of what clients
+    /// have read, so that data which nobody has read yet does not push that out.
+    pub fn admit_protected(&self, bytes: ByteRange) {
+        self.admit(bytes);
+        let area = &self.0;
+        if area.is_under_pressure() {
+            let bytes_max = area.usable_bytes() / EXTRA_CARRY_DIVISOR;
+            area.extra_carry_bytes.update(|extra| bytes_max.min(extra + bytes.len()));
+        }
+    }
+}
+
+impl Area {
+    pub(super) fn is_protected(&self, id: BlockId, range: ByteRange) -> bool {
+        self.protections.get().is_some_and(|table| table.borrow().covers(id, range))
+    }
+}

@@ -1,0 +1,214 @@
+//! Protection: blocks that were cached before anybody read them. To an eviction or admission policy they look like
+//! blocks that nobody wants, so both tiers keep them regardless of their policy, within limits of time and space.
+//! This is the table of those blocks. It does no I/O and is told the time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use nilas_base::{ByteRange, HashMap, Monotonic};
+
+use crate::store::BlockId;
+
+/// Warmed and written blocks together take at most one part in so many of a tier.
+const LOADED_DIVISOR: u64 = 2;
+/// Written blocks alone take less, because many are never read.
+const WRITTEN_DIVISOR: u64 = 4;
+/// Blocks that were read ahead have a share of their own, so that a scan cannot displace the others.
+const AHEAD_DIVISOR: u64 = 4;
+/// What an entry takes at most in a hash table that has just grown, and in its queue.
+pub(crate) const ENTRY_BYTES_MAX: u64 = 256;
+/// What an entry takes in a queue whose nodes are half full.
+const QUEUED_BYTES: usize = 2 * size_of::<(u64, BlockId)>();
+
+/// Why a block is protected. A later variant takes precedence over an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Protection {
+    /// It was fetched ahead of a stream or a scan.
+    Ahead,
+    /// A client has uploaded it.
+    Written,
+    /// It was warmed, or prefetched after a commit.
+    Warmed,
+}
+
+impl Protection {
+    const ALL: [Protection; 3] = [Protection::Ahead, Protection::Written, Protection::Warmed];
+
+    /// How long it lasts at most.
+    pub const fn duration(self) -> Duration {
+        match self {
+            Protection::Ahead => Duration::from_mins(5),
+            Protection::Written => Duration::from_hours(1),
+            // The queries that follow a nightly compaction may come at any time of the next day.
+            Protection::Warmed => Duration::from_hours(24),
+        }
+    }
+}
+
+/// A protected block.
+#[derive(Clone, Copy)]
+pub(crate) struct Entry {
+    kind: Protection,
+    /// Its key in the queue of its kind.
+    serial: u64,
+    since: Monotonic,
+    /// The protected pieces, each a 64th of the block.
+    pieces: u64,
+    piece_shift: u8,
+    weight_bytes: u32,
+    /// The reads to report to the eviction policy when the protection ends, provided that the block `was_read`.
+    credit: u8,
+    was_read: bool,
+}
+
+impl Entry {
+    /// A block that nobody has read earns nothing, or unread data would push out the hot set.
+    pub(crate) fn earned_reads(&self) -> u8 {
+        if self.was_read { self.credit } else { 0 }
+    }
+
+    /// The pieces that overlap `range`.
+    fn pieces_of(&self, range: ByteRange) -> u64 {
+        if range.is_empty() {
+            return 0;
+        }
+        let piece = |offset: u64| (offset >> self.piece_shift).min(63);
+        (u64::MAX << piece(range.start)) & (u64::MAX >> (63 - piece(range.end - 1)))
+    }
+}
+
+/// The protected blocks of one tier of one shard.
+pub(crate) struct Protections {
+    capacity_bytes: u64,
+    entries_max: usize,
+    entries: HashMap<BlockId, Entry>,
+    /// By kind, the oldest first.
+    queues: [BTreeMap<u64, BlockId>; 3],
+    weights_bytes: [u64; 3],
+    last_serial: u64,
+    now: Monotonic,
+}
+
+impl Protections {
+    /// An empty table for a tier of this size.
+    pub(crate) fn new(capacity_bytes: u64, entries_max: usize) -> Protections {
+        Protections {
+            capacity_bytes,
+            entries_max,
+            entries: HashMap::default(),
+            queues: Default::default(),
+            weights_bytes: [0; 3],
+            last_serial: 0,
+            now: Monotonic(0),
+        }
+    }
+
+    pub(crate) fn set_time(&mut self, now: Monotonic) {
+        self.now = now;
+    }
+
+    /// Protects a range of a block, or renews its protection. Returns about how many of the bytes were not protected as
+    /// `kind` before. The caller then sets the weight, and takes the excess.
+    pub(crate) fn add(
+        &mut self,
+        id: BlockId,
+        (range, block_bytes): (ByteRange, u64),
+        kind: Protection,
+        credit: u8,
+    ) -> u64 {
+        if self.entries.get(&id).is_some_and(|entry| entry.kind > kind) {
+            return 0;
+        }
+        let old = self.remove(id);
+        self.last_serial += 1;
+        let mut entry = Entry {
+            kind,
+            serial: self.last_serial,
+            since: self.now,
+            pieces: old.filter(|old| old.kind == kind).map_or(0, |old| old.pieces),
+            piece_shift: block_bytes.ilog2().saturating_sub(u64::BITS.ilog2()) as u8,
+            weight_bytes: old.map_or(0, |old| old.weight_bytes),
+            credit: old.map_or(credit, |old| old.credit.max(credit)),
+            was_read: old.is_some_and(|old| old.was_read),
+        };
+        let added = entry.pieces_of(range) & !entry.pieces;
+        entry.pieces |= added;
+        self.queues[kind as usize].insert(entry.serial, id);
+        self.weights_bytes[kind as usize] += u64::from(entry.weight_bytes);
+        self.entries.insert(id, entry);
+        range.len().min(u64::from(added.count_ones()) << entry.piece_shift)
+    }
+
+    /// What a block counts towards the share of its kind, if that is `kind`.
+    pub(crate) fn weight_as(&self, id: BlockId, kind: Protection) -> u64 {
+        let entry = self.entries.get(&id).filter(|entry| entry.kind == kind);
+        entry.map_or(0, |entry| entry.weight_bytes.into())
+    }
+
+    pub(crate) fn set_weight(&mut self, id: BlockId, weight_bytes: u64) {
+        let Some(entry) = self.entries.get_mut(&id) else { return };
+        let total = &mut self.weights_bytes[entry.kind as usize];
+        *total = *total - u64::from(entry.weight_bytes) + weight_bytes;
+        entry.weight_bytes = u32::try_from(weight_bytes).expect("a block is below 4 GiB");
+    }
+
+    /// Whether any byte of `range` is protected.
+    pub(crate) fn covers(&self, id: BlockId, range: ByteRange) -> bool {
+        self.entries.get(&id).is_some_and(|entry| entry.pieces & entry.pieces_of(range) != 0)
+    }
+
+    /// Notes a client's read, and returns whether all protected pieces of the block have now been read.
+    pub(crate) fn note_read(&mut self, id: BlockId, range: ByteRange, is_repeated: bool) -> bool {
+        let Some(entry) = self.entries.get_mut(&id) else { return true };
+        entry.pieces &= !entry.pieces_of(range);
+        entry.was_read = true;
+        entry.credit = entry.credit.saturating_add(is_repeated.into());
+        entry.pieces == 0
+    }
+
+    pub(crate) fn remove(&mut self, id: BlockId) -> Option<Entry> {
+        let entry = self.entries.remove(&id)?;
+        self.queues[entry.kind as usize].remove(&entry.serial);
+        self.weights_bytes[entry.kind as usize] -= u64::from(entry.weight_bytes);
+        Some(entry)
+    }
+
+    /// Whether so many more written bytes would displace no others.
+    pub(crate) fn has_room_for_written(&self, bytes: u64) -> bool {
+        self.weights_bytes[Protection::Written as usize] + bytes
+            <= self.capacity_bytes / WRITTEN_DIVISOR
+    }
+
+    /// A block whose protection has to end: the oldest of a kind that is over its share, or one whose time is up.
+    pub(crate) fn excess(&self) -> Option<BlockId> {
+        let [ahead_bytes, written_bytes, warmed_bytes] = self.weights_bytes;
+        let oldest = |kind: Protection| self.queues[kind as usize].values().next().copied();
+        if ahead_bytes > self.capacity_bytes / AHEAD_DIVISOR {
+            return oldest(Protection::Ahead);
+        }
+        if !self.has_room_for_written(0) {
+            return oldest(Protection::Written);
+        }
+        if written_bytes + warmed_bytes > self.capacity_bytes / LOADED_DIVISOR {
+            return oldest(Protection::Warmed);
+        }
+        if self.entries.len() > self.entries_max {
+            let longest = self.queues.iter().max_by_key(|queue| queue.len())?;
+            return longest.values().next().copied();
+        }
+        Protection::ALL.into_iter().find_map(|kind| {
+            oldest(kind).filter(|id| self.now.since(self.entries[id].since) >= kind.duration())
+        })
+    }
+
+    /// All blocks, in the order in which they give way if nothing else can be evicted.
+    pub(crate) fn weakest_first(&self) -> impl Iterator<Item = BlockId> {
+        self.queues.iter().flat_map(|queue| queue.values().copied())
+    }
+
+    /// What the table takes, estimated.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        (self.entries.allocation_size() + self.entries.len() * QUEUED_BYTES) as u64
+    }
+}

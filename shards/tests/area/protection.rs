@@ -1,0 +1,100 @@
+//! What protection keeps on a full device and what it may not, under every policy.
+
+use std::ops::Range;
+
+use nilas_base::{ByteRange, Monotonic};
+use nilas_shards::admission::AdmissionKind;
+use nilas_shards::area::{AreaPolicies, AreaSet};
+use nilas_shards::carry_over::CarryOverKind;
+use nilas_shards::protection::Protection;
+
+use crate::content::block;
+use crate::model::{Ceilings, Life, Medium};
+
+/// What [`Life::keep_all`] writes of a block. A segment holds five, and ten segments are in use.
+const RANGE: ByteRange = ByteRange { start: 0, end: 200_000 };
+const SEGMENTS: u64 = 12;
+
+struct Full {
+    life: Life,
+    set: AreaSet,
+}
+
+impl Full {
+    fn new(carry_over: CarryOverKind, ceilings: Ceilings) -> Full {
+        let medium = std::rc::Rc::new(Medium::simulated(5, SEGMENTS));
+        medium.set_policies(AreaPolicies { admission: AdmissionKind::Always, carry_over });
+        medium.set_ceilings(ceilings);
+        let mut life = Life::begin(&medium);
+        life.keep_all(1000..1060);
+        let set = AreaSet::new([(0, life.area())]).with_protection(1 << 20);
+        Full { life, set }
+    }
+
+    /// Returns how many of the blocks were protected, and so written.
+    fn load(&mut self, numbers: Range<u32>, kind: Protection) -> usize {
+        let mut count = 0;
+        for number in numbers {
+            if self.set.protect(block(number), RANGE, 1 << 20, kind) {
+                self.set.get(0).admit_protected(RANGE);
+                count += self.life.keep_all(number..number + 1);
+            }
+        }
+        count
+    }
+
+    /// Counts without reading, which would be a use.
+    fn held(&self, numbers: Range<u32>) -> usize {
+        numbers.filter(|number| self.set.find(block(*number), RANGE).is_some()).count()
+    }
+
+    fn end(self) {
+        drop(self.set);
+        self.life.end();
+    }
+}
+
+#[test]
+fn protected_blocks_survive_three_times_the_area_until_their_time_is_up() {
+    for carry_over in CarryOverKind::ALL {
+        let mut full = Full::new(*carry_over, Ceilings::WIDE);
+        full.load(0..14, Protection::Warmed);
+        full.load(14..24, Protection::Written);
+        full.life.keep_all(100..280);
+        assert_eq!(full.held(0..24), 24, "{carry_over}");
+        full.set.expire_protections(Monotonic(0).after(Protection::Written.duration()));
+        full.life.keep_all(300..360);
+        assert_eq!((full.life.hits(0..14), full.held(14..24)), (14, 0), "{carry_over}");
+        full.end();
+    }
+}
+
+#[test]
+fn warming_displaces_older_warming_and_uploads_stop_at_their_share() {
+    let mut full = Full::new(CarryOverKind::Never, Ceilings::WIDE);
+    assert_eq!(full.load(0..40, Protection::Written), 13);
+    assert_eq!(full.load(100..160, Protection::Warmed), 60);
+    full.life.keep_all(200..280);
+    assert_eq!([0..40, 100..147, 147..160].map(|it| full.held(it)), [13, 0, 13]);
+    full.end();
+}
+
+#[test]
+fn warming_a_whole_area_does_not_push_out_what_clients_have_read() {
+    let mut full = Full::new(CarryOverKind::Touched, Ceilings::WIDE);
+    full.life.keep_all(0..15);
+    assert_eq!(full.life.hits(0..15), 15);
+    full.load(100..145, Protection::Warmed);
+    assert_eq!(full.held(0..15), 15);
+    full.end();
+}
+
+#[test]
+fn protected_blocks_that_fill_the_index_do_not_stop_writes() {
+    let ceilings = Ceilings { index_bytes: 1 << 10, ..Ceilings::WIDE };
+    let mut full = Full::new(CarryOverKind::Touched, ceilings);
+    full.load(0..24, Protection::Warmed);
+    full.life.keep_all(100..101);
+    assert_eq!(full.life.hits(100..101), 1);
+    full.end();
+}
