@@ -12,6 +12,7 @@ pub mod command;
 pub mod compare;
 mod counter;
 mod data_path;
+pub mod day;
 pub mod disk_read;
 pub mod error;
 pub mod instructions;

@@ -11,6 +11,7 @@ use nilas_perf::bake_off::{self, serve_runtime};
 use nilas_perf::cleanup;
 use nilas_perf::cold_read::{self, ColdReadOptions, serve_origin};
 use nilas_perf::command::{Harness, say};
+use nilas_perf::day;
 use nilas_perf::disk_read::{self, DiskReadOptions, DiskReadOutcome, disk_read_table};
 use nilas_perf::error::{Error, Result};
 use nilas_perf::instructions::{self, InstructionOptions};
@@ -45,6 +46,13 @@ enum Action {
     Harness(Harness),
     #[command(flatten)]
     Platform(PlatformCommand),
+    /// Measures a working day of Spark, Trino and DuckDB on a full cache, beside nginx's slice cache.
+    #[command(disable_help_flag = true)]
+    Day {
+        /// Passed on to `python -m lakehouse.day`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Measures a node with the shards and memory of a large machine, mostly by counts.
     #[command(disable_help_flag = true)]
     LargeNode {
@@ -204,6 +212,7 @@ fn run(action: Action) -> Result<()> {
     match action {
         Action::Harness(harness) => harness.run(),
         Action::Platform(command) => command.run(),
+        Action::Day { arguments } => day::run(&arguments),
         Action::LargeNode { arguments } => large_node::run(&arguments),
         Action::Throttling { arguments } => nilas_perf::throttling::run(&arguments),
         Action::ServeMatrix { options, run, keep, gate } => {
@@ -248,18 +257,7 @@ fn run(action: Action) -> Result<()> {
             let words = (tables_table(&rows), tables::missed_aims(&rows));
             finish_suite(tables::SUITE, (machine, facts, rows), words, (&keep, gate))
         }
-        Action::Replay { options, keep } => {
-            if !options.device_shares.is_empty() {
-                let facts = machine_facts(&Clock::system());
-                let rows = replay::measure_device(&options, &mut stderr())?;
-                say(&device_table(&rows));
-                return keep_record(replay::DEVICE_SUITE, &Record { facts, rows }, &keep);
-            }
-            let facts = machine_facts(&Clock::system());
-            let rows = replay::measure(&options, &mut stderr())?;
-            say(&replay_table(&rows));
-            keep_record(replay::SUITE, &Record { facts, rows }, &keep)
-        }
+        Action::Replay { options, keep } => run_replay(&options, &keep),
         Action::BakeOff { runtimes, run, keep } => {
             let facts = machine_facts(&Clock::system());
             let outcome = bake_off::measure(&runtimes, &run, &mut stderr())?;
@@ -269,6 +267,18 @@ fn run(action: Action) -> Result<()> {
         Action::ColdOrigin { address, root, link } => serve_origin(address, &root, link),
         Action::BakeOffServer { runtime, address, root } => serve_runtime(runtime, address, &root),
     }
+}
+
+fn run_replay(options: &ReplayOptions, keep: &Keep) -> Result<()> {
+    let facts = machine_facts(&Clock::system());
+    if !options.device_shares.is_empty() {
+        let rows = replay::measure_device(options, &mut stderr())?;
+        say(&device_table(&rows));
+        return keep_record(replay::DEVICE_SUITE, &Record { facts, rows }, keep);
+    }
+    let rows = replay::measure(options, &mut stderr())?;
+    say(&replay_table(&rows));
+    keep_record(replay::SUITE, &Record { facts, rows }, keep)
 }
 
 /// Names and values.

@@ -14,6 +14,8 @@ use crate::server::build_node;
 const WAVE: &str = "lakehouse.wave";
 const BINARY_FLAG: &str = "--server-binary";
 const RECORD_FLAG: &str = "--record";
+/// Options whose value is a path, beside those that name a binary.
+const PATH_FLAGS: [&str; 4] = [RECORD_FLAG, "--plot", "--replay", "--trace"];
 pub(crate) const NODE: Binary = Binary { flag: BINARY_FLAG, build: build_node };
 
 /// A program that a module starts: the option that names it, and how to build it otherwise.
@@ -56,7 +58,7 @@ pub(crate) fn run_module(module: &str, arguments: &[String], binaries: &[Binary]
     while let Some(argument) = rest.next() {
         let (flag, value) =
             argument.split_once('=').map_or((argument.as_str(), None), |it| (it.0, Some(it.1)));
-        if flag == RECORD_FLAG || binaries.iter().any(|binary| binary.flag == flag) {
+        if PATH_FLAGS.contains(&flag) || binaries.iter().any(|binary| binary.flag == flag) {
             // The module runs in another directory.
             let path = value.or_else(|| rest.next().map(String::as_str)).unwrap_or_default();
             command.arg(flag).arg(std::path::absolute(path).doing(flag)?);

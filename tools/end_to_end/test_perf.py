@@ -2,6 +2,7 @@
 
 import collections
 import contextlib
+import csv
 import html
 import http.server
 import json
@@ -19,6 +20,8 @@ from pathlib import Path
 import pytest
 
 from lakehouse import machine, programs
+from lakehouse.day import optimum
+from lakehouse.day import trace as day_trace
 from lakehouse.node import SERVER, quiet_environment
 from lakehouse.recorder import BINARIES, REPOSITORY
 
@@ -367,6 +370,42 @@ def test_throttling_is_measured_against_every_target():
     ratios = json.loads(done.stdout)["ratios"]
     assert [ratio["aim"] for ratio in ratios] == [0.9, 0, 0.9, 0, 0.9, 0]
     assert all(ratio["value"] > 0 for ratio in ratios if ratio["aim"])
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+def test_a_working_day_is_measured_against_every_target_and_its_trace_replayed(tmp_path):
+    trace, plot = tmp_path / "trace.csv", tmp_path / "day.svg"
+    flags = [NODE, "--json", f"--record={tmp_path}"]
+    day = json.loads(perf("day", "--scale=1", f"--trace={trace}", f"--plot={plot}", *flags, NILAS_PYTHON=sys.executable).stdout)
+    counted = [0.02, 0.02, 0.02, 1.3, 1.3, 4, 0.02, 0.02, 1.3]
+    assert [ratio["aim"] for ratio in day["ratios"]] == [*counted, 0.6, 0.8, 0.8, 0.8] * 2
+    fetched = {side: day["figures"][f"{side}/origin-mib"] for side in ("optimum", "memory", "device", "nginx", "direct")}
+    assert min(fetched, key=fetched.get) == "optimum" and fetched["nginx"] < fetched["direct"]
+    assert len(xml.etree.ElementTree.parse(plot).findall(".//{*}polyline")) == 4
+    (record,) = tmp_path.glob("*-day.csv")
+    assert all(f"# {ratio['name']}: {ratio['value']}\n" in record.read_text() for ratio in day["ratios"])
+    replayed = json.loads(perf("day", f"--replay={trace}", *flags, NILAS_PYTHON=sys.executable).stdout)
+    assert [ratio["aim"] for ratio in replayed["ratios"]] == counted * 2
+    assert replayed["figures"]["optimum/origin-mib"] == fetched["optimum"]
+
+
+def test_the_recorded_day_has_the_same_optimum_in_both_replays(tmp_path):
+    # `replay` counts every read, and knows nothing of uploads.
+    day = day_trace.load(REPOSITORY / "perf" / "trace" / "day.csv")
+    day.steps = [step for step in day.steps if step.kind.is_counted and step.reads]
+    sectors = {
+        (read.file, index)
+        for step in day.steps
+        for read in step.reads
+        for index in range(read.start >> 16, ((read.start + read.taken_bytes - 1) >> 16) + 1)
+    }
+    day.cache_bytes = (len(sectors) << 16) * 5 // 100
+    path = save(tmp_path / "day.csv", day.text())
+    perf("replay", f"--trace={path}", "--shares=5", "--policies=lru", f"--record={tmp_path}")
+    (record,) = tmp_path.glob("*-replay.csv")
+    best, lru = csv.DictReader(line for line in record.read_text().splitlines() if not line.startswith("#"))
+    assert int(best["origin_bytes"]) == sum(optimum.origin_bytes(day)) < int(lru["origin_bytes"])
 
 
 @pytest.mark.long

@@ -1,4 +1,4 @@
-//! The formats that traces come in: this program's own, and two that public ones are told in. What
+//! The formats that traces come in: this program's own two, and two of public traces. What
 //! reads nothing (writes, deletes, HEADs) is passed over; a line that makes no sense is an error.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -9,6 +9,8 @@ use crate::error::{Error, Result};
 
 /// The first line of this program's own format; then a line a read.
 pub const COLUMNS: &str = "object,length,start,end";
+/// How a trace of `cargo perf day` begins. `lakehouse/day/trace.py` in tools/end_to_end defines it.
+const DAY_HEADER: &str = "day-trace,1,";
 /// Bytes of a record of the format `oracleGeneral`: time (u32), object (u64), bytes (u32), when it is
 /// next read (i64), little-endian and without gaps.
 const ORACLE_RECORD_BYTES: usize = 24;
@@ -16,7 +18,7 @@ const ORACLE_RECORD_BYTES: usize = 24;
 /// Formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// `object,length,start,end`, the end not among the bytes read.
+    /// `object,length,start,end`, the end not among the bytes read; or a trace of `day`.
     Nilas,
     /// libCacheSim's `oracleGeneral`, uncompressed: reads of whole objects.
     OracleGeneral,
@@ -58,8 +60,10 @@ fn text(bytes: &[u8]) -> std::result::Result<&str, String> {
 
 fn own(text: &str) -> std::result::Result<Vec<Request>, String> {
     let mut lines = text.lines().enumerate().filter(|(_, line)| !line.starts_with('#'));
-    if lines.next().map(|(_, line)| line) != Some(COLUMNS) {
-        return Err(format!("its first line is not `{COLUMNS}`"));
+    match lines.next() {
+        Some((_, COLUMNS)) => {}
+        Some((_, first)) if first.starts_with(DAY_HEADER) => return day(lines),
+        _ => return Err(format!("its first line is not `{COLUMNS}` or `{DAY_HEADER}CACHE_BYTES`")),
     }
     let request = |(at, line): (usize, &str)| {
         let why = || format!("line {}: `{line}` is not `{COLUMNS}`", at + 1);
@@ -72,6 +76,28 @@ fn own(text: &str) -> std::result::Result<Vec<Request>, String> {
         Request::of(object, length, start, end).ok_or_else(why)
     };
     lines.map(request).collect()
+}
+
+/// The bytes that the clients of a working day took, whatever they asked for.
+fn day<'a>(
+    lines: impl Iterator<Item = (usize, &'a str)>,
+) -> std::result::Result<Vec<Request>, String> {
+    let mut requests = Vec::new();
+    for (at, line) in lines {
+        let why = || format!("line {}: `{line}` is not a record of a day's trace", at + 1);
+        let number = |field: &str| field.parse::<u64>().map_err(|_| why());
+        match line.split(',').collect::<Vec<_>>()[..] {
+            ["read", object, length, start, _, taken] => {
+                let start = number(start)?;
+                let end = start.saturating_add(number(taken)?);
+                let request = Request::of(number(object)?, number(length)?, start, end);
+                requests.push(request.ok_or_else(why)?);
+            }
+            ["file" | "step" | "add" | "remove", ..] => {}
+            _ => return Err(why()),
+        }
+    }
+    Ok(requests)
 }
 
 fn oracle_general(bytes: &[u8]) -> std::result::Result<Vec<Request>, String> {
@@ -171,6 +197,23 @@ mod tests {
                 let _ = decode(&bytes, format);
             }
         }
+    }
+
+    proptest! {
+        #[test]
+        fn any_record_of_a_day_is_read_or_refused(record in "(read|step|x)(,[0-9]{0,21}){0,7}") {
+            let _ = decode(format!("{DAY_HEADER}1\n{record}").as_bytes(), Format::Nilas);
+        }
+    }
+
+    #[test]
+    fn a_day_gives_the_bytes_that_its_clients_took() {
+        let text = "day-trace,1,4096\nfile,events,0,100,90,4+86\nstep,append,,0\nadd,0\n\
+            step,report,spark,30\nread,0,100,4,,30\nread,0,100,90,100,10\n";
+        let read = decode(text.as_bytes(), Format::Nilas);
+        assert_eq!(read, Ok(vec![of(0, 100, 4, 34), of(0, 100, 90, 100)]));
+        let refused = decode(format!("{text}read,0,100,4\n").as_bytes(), Format::Nilas);
+        assert!(refused.expect_err("two fields are missing").starts_with("line 8: `read,0,100,4`"));
     }
 
     #[test]
