@@ -54,8 +54,8 @@ class Day:
         for engine, title in ENGINE_TITLES.items():
             runs = self._queries(side, Kind.REPORT, engine)
             is_open = any(read.end is None for step, _ in runs for read in step.reads)
-            target = FIRST_OPEN_MAX if is_open else FIRST_EXACT_MAX
-            yield Measure(f"first/{engine}", f"Its first run in {title}", _worst_share(runs), target)
+            first_max = FIRST_OPEN_MAX if is_open else FIRST_EXACT_MAX
+            yield Measure(f"first/{engine}", f"A report's first run in {title}", _worst_share(runs), first_max)
         for kind, title, target in [
             (Kind.APPEND, "an append", AFTER_COMMIT_MAX),
             (Kind.COMPACTION, "the compaction", AFTER_COMMIT_MAX),
