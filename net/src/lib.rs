@@ -41,6 +41,7 @@ pub mod query;
 pub mod range;
 /// Response heads.
 pub mod response;
+pub mod sigv2;
 /// Signature Version 4: verifying clients, signing for origins.
 pub mod sigv4;
 /// Bucket and key out of host and path.

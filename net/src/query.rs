@@ -3,9 +3,9 @@
 
 use std::borrow::Cow;
 
-use crate::Sink;
 use crate::ascii::{split, split_once};
 use crate::percent::{self, BadEscape, Plus};
+use crate::{Sink, sigv2};
 
 /// One `name=value` as sent; a name alone has no value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,9 +55,13 @@ pub fn decode(raw: &str) -> Result<Cow<'_, str>, BadEscape> {
 
 /// Writes the query without the parameters of a presigned URL, the rest as it was sent.
 pub fn without_presign<S: Sink + ?Sized>(query_raw: &str, sink: &mut S) {
+    let is_version_2 = !query_raw.is_empty() && find(query_raw, sigv2::ACCESS_KEY).is_some();
     let mut first = true;
     for piece in query_raw.split('&').filter(|piece| !piece.is_empty()) {
-        if Pair::of(piece).is_presign() {
+        let pair = Pair::of(piece);
+        if pair.is_presign()
+            || (is_version_2 && sigv2::AUTHENTICATION.iter().any(|name| pair.is(name)))
+        {
             continue;
         }
         if !first {

@@ -7,7 +7,7 @@ mod chain;
 mod claim;
 mod key;
 mod presigned;
-mod refusal;
+pub(crate) mod refusal;
 mod signer;
 #[cfg(test)]
 mod tests;

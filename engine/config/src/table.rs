@@ -355,7 +355,7 @@ const NODE_KEYS: &[Key] = &[
         "s3: how to handle unsigned requests. deny: refuse them. relay: forward them unsigned, so that the origin \
          decides."),
     key("auth", "sigv2", Kind::Choice(&["deny", "relay"]), Some("deny"),
-        "s3: how to handle Signature Version 2 requests. deny: refuse them. relay: forward them unchanged; the origin \
+        "s3: how to handle Signature Version 2 requests that the node does not verify itself. deny: refuse them. relay: forward them unchanged; the origin \
          must know the client's key."),
 
     key("cache", "data_bytes", BUDGET, Some("1GiB"),

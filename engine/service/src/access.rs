@@ -15,5 +15,5 @@ pub use limits::{Account, LimitNumbers, Limits};
 pub use roster::{Grant, Roster, Unproven};
 pub use scope::{KeysInBody, Mode, Scope, is_administrative};
 pub use scoped::{PrefixGrant, ScopeError, ScopedSession, bearer_string, is_scoped_token};
-pub use session::{Session, SessionIssuer};
+pub use session::{Session, SessionIssuer, is_issued_token};
 pub use system::{SYSTEM_NAMESPACE, SystemFolders};

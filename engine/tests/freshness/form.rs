@@ -197,7 +197,7 @@ fn a_form_that_is_not_proved_never_reaches_the_origin(ring: RingBody) {
         (of("own", KEY).condition("{\"acl\": \"private\"}").body(), 403, "AccessDenied"),
         (of("own", "").body(), 400, "InvalidArgument"),
         (of("own", KEY).field("key", "another").body(), 403, "AccessDenied"),
-        (version_2.to_vec(), 501, "NotImplemented"),
+        (version_2.to_vec(), 400, "InvalidPolicyDocument"),
         (unsigned.to_vec(), 403, "AccessDenied"),
         (b"no form".to_vec(), 400, "MalformedPOSTRequest"),
         (vec![b'x'; 200_000], 400, "MaxPostPreDataLengthExceededError"),

@@ -1,17 +1,28 @@
 //! Any bytes as a signed request: no panic, no secret in an answer. And whatever path, query and header
 //! values the bytes make, what our signer signs our verifier accepts, and a changed request it does not.
+//! A link of version 2 verifies only if it means the same as one that was signed.
 
 use nilas_base::UnixMillis;
 use nilas_net::head::{Parsed, parse_head};
 use nilas_net::percent::{encode_path, encode_query};
+use nilas_net::sigv2::{Link, is_link};
 use nilas_net::sigv4::{
     Credential, Credentials, PayloadHash, Presented, SigningIdentity, ToSign, Verifier, sign,
 };
+use nilas_net::target::Addressing;
 
 const ACCESS_KEY: &str = "AKIAIOSFODNN7EXAMPLE";
 const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 /// The day of the documentation's examples, which are in the corpus.
 const NOW: UnixMillis = UnixMillis(1_369_353_600_000);
+
+/// What the links in the corpus were signed for. No fuzzer forges a signature, so nothing else may verify.
+const SIGNED_LINKS: [&str; 3] = [
+    "PUT lake k partNumber=2&uploadId=u",
+    "PUT lake k  content-md5:aaa= content-type:text/csv x-amz-acl:private x-amz-meta-foo:b  c \
+     x-amz-tagging:a=b",
+    "HEAD lake k  x-amz-security-token:to+k/en=",
+];
 
 struct One;
 
@@ -24,6 +35,35 @@ impl Credentials for One {
 pub fn run(data: &[u8]) {
     raw(data);
     round_trip(data);
+    link(data);
+}
+
+fn link(data: &[u8]) {
+    let Ok(Parsed::Whole(head, _)) = parse_head(data) else { return };
+    let (mut scratch, mut translated) = (Vec::new(), Vec::new());
+    let addressing = Addressing::new(["s3.test".to_owned()]);
+    let Ok(target) = addressing.resolve(head.host(), head.path_raw(), &mut scratch) else { return };
+    let Ok(link) = Link::parse(&head, &target, &mut translated) else { return };
+    // The translation may exceed a limit, but it is one whole request, with the same body.
+    let (request, length) = match parse_head(&translated) {
+        Ok(Parsed::Whole(request, length)) => (request, length),
+        Ok(Parsed::Partial) => panic!("the translation is incomplete"),
+        Err(_) => return,
+    };
+    assert_eq!(length, translated.len());
+    assert_eq!((request.body(), request.keep_alive()), (head.body(), head.keep_alive()));
+    assert!(!is_link(&request));
+    if link.verify(&One, NOW).is_ok() {
+        let (bucket, key) = (target.bucket.unwrap_or_default(), target.key.unwrap_or_default());
+        let mut meaning =
+            format!("{} {bucket} {key} {}", request.method().name(), request.query_raw());
+        for (name, value) in request.headers() {
+            if name.starts_with("x-amz-") || ["content-md5", "content-type"].contains(&name) {
+                meaning += &format!(" {name}:{}", String::from_utf8_lossy(value));
+            }
+        }
+        assert!(SIGNED_LINKS.contains(&meaning.as_str()), "{meaning}");
+    }
 }
 
 fn raw(data: &[u8]) {

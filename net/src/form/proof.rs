@@ -1,15 +1,11 @@
 //! Who signed a form's policy. Where the origin holds the same key, the policy itself is its to
 //! judge; else `policy` reads it and `verdict` does.
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
-use hmac::{Hmac, Mac};
-use sha1::Sha1;
 use subtle::ConstantTimeEq;
 
 use super::FormHead;
 use crate::sigv4::{ALGORITHM, form_signature, is_form_credential};
-use crate::{Code, S3Error};
+use crate::{Code, S3Error, sigv2};
 
 /// What a form proves itself by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,11 +94,7 @@ impl<'a> FormProof<'a> {
         match self {
             FormProof::None => false,
             FormProof::V2 { policy, signature, .. } => {
-                let mut mac = Hmac::<Sha1>::new_from_slice(secret.as_bytes())
-                    .expect("HMAC takes a key of any length");
-                mac.update(policy.as_bytes());
-                let expected = BASE64_STANDARD.encode(mac.finalize().into_bytes());
-                bool::from(expected.as_bytes().ct_eq(signature.as_bytes()))
+                sigv2::is_signature(signature.as_bytes(), secret, policy.as_bytes())
             }
             FormProof::V4 { credential, policy, signature } => {
                 form_signature(secret, credential, policy).is_some_and(|expected| {

@@ -6,7 +6,7 @@ use nilas_base::UnixMillis;
 use super::{Condition, FormHead, LengthRange, Policy, PolicyError};
 
 /// Fields that no condition needs to cover.
-const UNCOVERED: [&str; 3] = ["file", "policy", "x-amz-signature"];
+const UNCOVERED: [&str; 5] = ["awsaccesskeyid", "file", "policy", "signature", "x-amz-signature"];
 /// What fields are called that nobody looks at.
 pub(super) const IGNORED_PREFIX: &str = "x-ignore-";
 

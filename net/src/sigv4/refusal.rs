@@ -53,7 +53,7 @@ pub(super) fn no_date() -> S3Error {
     )
 }
 
-pub(super) fn unknown_key(access_key: &str, has_session_token: bool) -> S3Error {
+pub(crate) fn unknown_key(access_key: &str, has_session_token: bool) -> S3Error {
     let message = if has_session_token {
         "The AWS Access Key Id you provided does not exist in our records. The request carries a session token: \
          its credentials were made for the object store itself, perhaps vended by a catalog. Configure the client \
@@ -76,6 +76,12 @@ pub(super) fn expired(time: UnixSeconds, expires_seconds: u64, now: UnixMillis) 
     let end = UnixMillis(time.0.saturating_add(expires_seconds).saturating_mul(1000));
     S3Error::because(Code::AccessDenied, "Request has expired")
         .with("X-Amz-Expires", expires_seconds.to_string())
+        .with("Expires", ascii(&iso_date(end)))
+        .with("ServerTime", ascii(&iso_date(now)))
+}
+
+pub(crate) fn expired_at(end: UnixMillis, now: UnixMillis) -> S3Error {
+    S3Error::because(Code::AccessDenied, "Request has expired")
         .with("Expires", ascii(&iso_date(end)))
         .with("ServerTime", ascii(&iso_date(now)))
 }

@@ -4,6 +4,7 @@
 //! The credentials themselves are in `nilas_service::access`.
 
 mod bucket_policy;
+mod link;
 
 pub use nilas_service::access::{
     AccessDoor, AccessView, Account, Grant, LimitNumbers, Limits, Mode, Roster, Scope, Session,
@@ -19,7 +20,7 @@ use nilas_net::sigv4::{
     has_odd_lifetime,
 };
 use nilas_net::target::Target;
-use nilas_net::{Code, S3Error};
+use nilas_net::{Code, S3Error, sigv2};
 use nilas_origin::Signer;
 
 use crate::shard::Shard;
@@ -44,14 +45,51 @@ impl Sender {
     }
 }
 
-/// Admits a request, or says why not.
+/// A request that was admitted.
+pub(crate) struct Admitted<'a> {
+    pub(crate) sender: Sender,
+    /// For a URL with Signature Version 2: the head that replaces the client's.
+    pub(crate) translated: Option<Box<RequestHead<'a>>>,
+}
+
+/// Admits a request as it was sent, or says why not. It does not verify URLs with Signature Version 2.
 pub fn admit(
     shard: &Shard,
     head: &RequestHead<'_>,
     target: &Target<'_>,
 ) -> Result<Sender, S3Error> {
+    let sender = prove(shard, &shard.access.current(), (head, target))?;
+    let sender = sender.ok_or_else(|| S3Error::because(Code::InvalidRequest, SIGV2_REFUSED))?;
+    check_bucket(shard, head, target)?;
+    Ok(sender)
+}
+
+/// The same for all requests. `memory` holds the translated head.
+#[inline]
+pub(crate) fn admit_or_translate<'a>(
+    shard: &Shard,
+    (head, target): (&RequestHead<'_>, &Target<'_>),
+    memory: &'a mut Vec<u8>,
+) -> Result<Admitted<'a>, S3Error> {
     let roster = shard.access.current();
-    let sender = prove(shard, &roster, (head, target))?;
+    let admitted = match prove(shard, &roster, (head, target))? {
+        Some(sender) => Admitted { sender, translated: None },
+        None => match link::verify(shard, &roster, (head, target), memory) {
+            Err(_) if link::may_be_relayed(&roster, head) => {
+                let sender = left_to_origin(head, &roster, Signer::AsSent)?;
+                Admitted { sender, translated: None }
+            }
+            verified => verified?,
+        },
+    };
+    match &admitted.translated {
+        Some(translated) => check_bucket(shard, translated, target)?,
+        None => check_bucket(shard, head, target)?,
+    }
+    Ok(admitted)
+}
+
+fn check_bucket(shard: &Shard, head: &RequestHead<'_>, target: &Target<'_>) -> Result<(), S3Error> {
     match target.bucket {
         Some(bucket) if !bucket_policy::is_served(&shard.settings, head, bucket) => {
             Err(S3Error::because(
@@ -62,15 +100,16 @@ pub fn admit(
         Some(_) if bucket_policy::is_refused_write(&shard.settings, head, target) => {
             Err(S3Error::because(Code::AccessDenied, READ_ONLY))
         }
-        _ => Ok(sender),
+        _ => Ok(()),
     }
 }
 
+/// `None` for a URL with Signature Version 2, which is left to `link`.
 fn prove(
     shard: &Shard,
     roster: &Roster,
     (head, target): (&RequestHead<'_>, &Target<'_>),
-) -> Result<Sender, S3Error> {
+) -> Result<Option<Sender>, S3Error> {
     let now = shard.reactor.clock().wall();
     let unproven =
         |policy: Unproven, signer: Signer, code: Code, because: &'static str| match policy {
@@ -85,11 +124,13 @@ fn prove(
     // A browser asks before it uses a signature: its question bears none, or one of another request.
     // There are origins where a bucket is one of the key's tenant.
     if head.method() == Method::Options {
-        let signer = if is_of_shared_key() { Signer::AsSent } else { Signer::Nobody };
-        return left_to_origin(head, roster, signer);
+        let is_as_sent =
+            is_of_shared_key() && (!sigv2::is_link(head) || link::may_be_relayed(roster, head));
+        let signer = if is_as_sent { Signer::AsSent } else { Signer::Nobody };
+        return left_to_origin(head, roster, signer).map(Some);
     }
     let session_refusal = match prove_session(shard, head, now) {
-        Some(Ok(sender)) => return Ok(sender),
+        Some(Ok(sender)) => return Ok(Some(sender)),
         other => other.and_then(Result::err),
     };
     let presented = shard.s3.verifier.borrow_mut().authenticate(head, roster, now);
@@ -99,11 +140,11 @@ fn prove(
         }
         // No origin takes such a lifetime, but each has words of its own for it.
         Err(_) if has_odd_lifetime(head) && is_of_shared_key() => {
-            return left_to_origin(head, roster, Signer::AsSent);
+            return left_to_origin(head, roster, Signer::AsSent).map(Some);
         }
         presented => presented?,
     };
-    match presented {
+    let sender = match presented {
         Presented::V4(verified) => Ok(Sender {
             grant: Arc::clone(roster.grant(verified.credential)),
             payload: verified.payload,
@@ -122,10 +163,12 @@ fn prove(
         Presented::Anonymous => {
             unproven(roster.anonymous, Signer::Nobody, Code::AccessDenied, ANONYMOUS_REFUSED)
         }
+        Presented::SigV2 if sigv2::is_link(head) => return Ok(None),
         Presented::SigV2 => {
             unproven(roster.sigv2, Signer::AsSent, Code::InvalidRequest, SIGV2_REFUSED)
         }
-    }
+    };
+    sender.map(Some)
 }
 
 /// A sender with a session token of this node; `None` without one.

@@ -9,7 +9,7 @@ use nilas_net::{Code, S3Error};
 use nilas_shards::{Listener, Socket};
 
 use crate::metrics::{Failure, Resource};
-use crate::s3::access::admit;
+use crate::s3::access::{Admitted, admit_or_translate};
 use crate::s3::audit::{self, Notes};
 use crate::s3::balance::{Assignment, BalancerSeat};
 use crate::s3::client::{Client, HandshakeError, NoHead, is_trusted};
@@ -216,10 +216,11 @@ async fn answer_head(
     let id = RequestId(shard.next_request_id());
     let target = shard.settings.addressing.resolve(head.host(), head.path_raw(), decoded_path);
     let found = target.as_ref().ok().copied();
-    let admitted = target
-        .map_err(S3Error::from)
-        .and_then(|target| admit(shard, head, &target).map(|sender| (target, sender)));
-    let (target, sender) = match admitted {
+    let mut link_memory = Vec::new();
+    let admitted = target.map_err(S3Error::from).and_then(|target| {
+        admit_or_translate(shard, (head, &target), &mut link_memory).map(|it| (target, it))
+    });
+    let (target, Admitted { sender, translated }) = match admitted {
         Ok(admitted) => admitted,
         Err(error) => {
             shard.counters.failure(Failure::Refused);
@@ -230,6 +231,7 @@ async fn answer_head(
             return next;
         }
     };
+    let head = translated.as_deref().unwrap_or(head);
     let classified = classify(head, target.bucket.is_some(), target.key.is_some());
     let notes = Notes::default();
     let request = Request { head, target, classified, sender, id, started, notes };

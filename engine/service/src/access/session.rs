@@ -301,7 +301,13 @@ pub(super) fn token<'a>(head: &RequestHead<'a>) -> Option<Cow<'a, str>> {
         Some(value) => std::str::from_utf8(value).ok()?.into(),
         None => query::find(head.query_raw(), "X-Amz-Security-Token")?.decoded().ok()?,
     };
-    (token.starts_with(TOKEN_PREFIX) || is_scoped_token(&token)).then_some(token)
+    is_issued_token(&token).then_some(token)
+}
+
+/// Whether a session token claims to come from a [`SessionIssuer`].
+#[inline]
+pub fn is_issued_token(token: &str) -> bool {
+    token.starts_with(TOKEN_PREFIX) || is_scoped_token(token)
 }
 
 impl Credentials for Grant {

@@ -57,11 +57,7 @@ pub(super) fn prove(
     if !is_origins_to_refuse && !proof.holds(found.secret) {
         return Err(S3Error::new(Code::SignatureDoesNotMatch));
     }
-    match (is_origins, is_version_2) {
-        (true, _) => Ok(Proved::LeftToOrigin(Some(grant))),
-        (false, false) => Ok(Proved::JudgedHere(grant)),
-        (false, true) => Err(S3Error::because(Code::NotImplemented, UNKNOWN_TO_ORIGIN)),
-    }
+    Ok(if is_origins { Proved::LeftToOrigin(Some(grant)) } else { Proved::JudgedHere(grant) })
 }
 
 /// Verifies a form that carries the token of the scoped credentials `grant`.
@@ -70,13 +66,12 @@ pub(super) fn prove_scoped(
     proof: FormProof<'_>,
     form: &FormHead,
 ) -> Result<Proved, S3Error> {
-    if matches!(proof, FormProof::V2 { .. }) {
-        return Err(S3Error::because(Code::NotImplemented, UNKNOWN_TO_ORIGIN));
-    }
     if proof.access_key() != Some(grant.access_key.as_str()) {
         return Err(S3Error::new(Code::InvalidAccessKeyId));
     }
-    FormProof::check_whole(form)?;
+    if !matches!(proof, FormProof::V2 { .. }) {
+        FormProof::check_whole(form)?;
+    }
     if !proof.holds(&grant.secret_key) {
         return Err(S3Error::new(Code::SignatureDoesNotMatch));
     }
@@ -84,5 +79,3 @@ pub(super) fn prove_scoped(
 }
 
 const UNSIGNED: &str = "Forms without a signed policy are not allowed.";
-const UNKNOWN_TO_ORIGIN: &str = "Signature version 2 is not supported for the form policy of an \
-    access key that is unknown to the origin or limited to prefixes. Please use AWS4-HMAC-SHA256.";
