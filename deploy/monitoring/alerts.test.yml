@@ -576,3 +576,49 @@ tests:
       - expr: count(ALERTS{alertname="NilasDatabaseBackupOverdue", alertstate="firing", database="app"})
         eval_time: 95m
         exp_samples: [{labels: "{}", value: 1}]
+  # Only the first two tables lose. The others are warmed for three hours, read once, or fetched by one member for another.
+  - interval: 5m
+    input_series:
+      - series: nilas_table_origin_bytes_total{job="nilas",instance="a",table="lookups"}
+        values: 0+1e9x100
+      - series: nilas_table_warming_bytes_total{job="nilas",instance="a",table="lookups"}
+        values: 0+0x100
+      - series: nilas_table_served_bytes_total{job="nilas",instance="a",table="lookups"}
+        values: 0+1e6x100
+      - series: nilas_table_origin_bytes_total{job="nilas",instance="a",table="unread"}
+        values: 0+1e9x100
+      - series: nilas_table_warming_bytes_total{job="nilas",instance="a",table="unread"}
+        values: 0+1e9x100
+      - series: nilas_table_served_bytes_total{job="nilas",instance="a",table="unread"}
+        values: 0+0x100
+      - series: nilas_table_origin_bytes_total{job="nilas",instance="a",table="warmed"}
+        values: 0+1e9x36 36e9+0x63
+      - series: nilas_table_warming_bytes_total{job="nilas",instance="a",table="warmed"}
+        values: 0+1e9x36 36e9+0x63
+      - series: nilas_table_served_bytes_total{job="nilas",instance="a",table="warmed"}
+        values: 0+0x100
+      - series: nilas_table_origin_bytes_total{job="nilas",instance="a",table="once"}
+        values: 0+1e10x4 4e10+0x95
+      - series: nilas_table_warming_bytes_total{job="nilas",instance="a",table="once"}
+        values: 0+0x100
+      - series: nilas_table_served_bytes_total{job="nilas",instance="a",table="once"}
+        values: 0+1e9x4 4e9+0x95
+      - series: nilas_table_origin_bytes_total{job="nilas",instance="a",table="shared"}
+        values: 0+1e9x100
+      - series: nilas_table_warming_bytes_total{job="nilas",instance="a",table="shared"}
+        values: 0+0x100
+      - series: nilas_table_served_bytes_total{job="nilas",instance="a",table="shared"}
+        values: 0+0x100
+      - series: nilas_table_origin_bytes_total{job="nilas",instance="b",table="shared"}
+        values: 0+0x100
+      - series: nilas_table_warming_bytes_total{job="nilas",instance="b",table="shared"}
+        values: 0+0x100
+      - series: nilas_table_served_bytes_total{job="nilas",instance="b",table="shared"}
+        values: 0+1e9x100
+    promql_expr_test:
+      - expr: count by (table) (count_over_time(ALERTS{alertname="NilasTableOverfetched", alertstate="firing"}[8h]))
+        eval_time: 8h
+        exp_samples: [{labels: '{table="lookups"}', value: 1}]
+      - expr: count by (table) (count_over_time(ALERTS{alertname="NilasTableLoses", alertstate="firing"}[8h]))
+        eval_time: 8h
+        exp_samples: [{labels: '{table="lookups"}', value: 1}, {labels: '{table="unread"}', value: 1}]

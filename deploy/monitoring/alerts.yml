@@ -45,6 +45,26 @@ groups:
         annotations:
           summary: Less than half of the bytes served come from the cache.
           description: The working set may exceed cache.data_bytes and disk.data_bytes.
+      - alert: NilasTableOverfetched
+        # Summed over a cluster, because one member fetches what another serves. A first read ends before `for` does.
+        expr: |
+          sum by (job, table) (increase(nilas_table_origin_bytes_total[15m]))
+          - sum by (job, table) (increase(nilas_table_warming_bytes_total[15m]))
+          > 5 * sum by (job, table) (increase(nilas_table_served_bytes_total[15m])) + 16 * 1024 * 1024
+        for: 45m
+        labels: {severity: warning}
+        annotations:
+          summary: Reads of {{ $labels.table }} keep fetching more than five times what clients take.
+          description: If the reads repeat, raise cache.data_bytes or disk.data_bytes. If they do not, let the clients read this table from the origin.
+      - alert: NilasTableLoses
+        expr: |
+          sum by (job, table) (increase(nilas_table_origin_bytes_total[1h]))
+          > 1.5 * sum by (job, table) (increase(nilas_table_served_bytes_total[1h])) + 16 * 1024 * 1024
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: For six hours, the cache has fetched far more of {{ $labels.table }} than clients took.
+          description: nilas status shows how much of it is warming. If most is, warm or prefetch less of the table. Otherwise enlarge the cache, or let the clients read the table from the origin.
       - alert: NilasNotReady
         # A drained member is not ready for cluster.warm_window.
         expr: nilas_ready == 0 unless on (job, instance) nilas_cluster_members{state="draining"} > 0

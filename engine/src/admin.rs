@@ -20,6 +20,7 @@ mod query;
 mod reachability;
 mod record;
 mod route;
+mod savings;
 mod signature;
 mod tables;
 mod trace;

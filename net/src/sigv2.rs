@@ -208,7 +208,9 @@ impl<'a> SignedParts<'a> {
             }
             self.headers.insert(header, value.trim_ascii().to_vec()).is_some()
         } else {
-            return Err(refuse(&format!("is not signed. Remove it. If it is needed: {USE_VERSION_4}")));
+            return Err(refuse(&format!(
+                "is not signed. Remove it. If it is needed: {USE_VERSION_4}"
+            )));
         };
         if is_repeated {
             return Err(refuse("appears twice. Send it once."));

@@ -235,7 +235,6 @@ def test_lists_are_the_origins(clients, key):
 
 
 def test_presigned_addresses_work(node, key):
-    # boto3 would still presign with the second version of the signature.
     through = node.endpoint.boto3(signature_version="s3v4")
     place = {"Bucket": OBJECT_BUCKET, "Key": f"{key} é+"}
     put = through.generate_presigned_url("put_object", Params=place)

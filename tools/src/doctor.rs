@@ -1,6 +1,6 @@
 //! `nilas doctor`: runs every check for a configuration and prints each finding with its fix.
 //! The machine's checks are the server's start-up probes (`nilas_engine::startup::diagnosis`);
-//! `origin`, `buckets`, `clock`, `cluster`, `write_back`, `wal`, `query` and `platform` use the network. Nothing is written anywhere.
+//! `origin`, `buckets`, `clock`, `cluster`, `savings`, `write_back`, `wal`, `query` and `platform` use the network. Nothing is written anywhere.
 
 mod buckets;
 mod clock;
@@ -8,6 +8,7 @@ mod cluster;
 mod origin;
 mod platform;
 mod query;
+mod savings;
 mod wal;
 mod write_back;
 
@@ -18,6 +19,7 @@ use clap::Args;
 use nilas_base::KIB;
 use nilas_engine::catalog::{self, CatalogSettings};
 use nilas_engine::config::{Config, ConfigWarning, RingChoice, Secret};
+use nilas_engine::origin::Endpoint;
 use nilas_engine::startup::diagnosis::{self, Check, Outcome};
 use nilas_engine::startup::{connect, drop_privileges, unknown_read_only};
 use nilas_shards::{Finding, Severity};
@@ -44,6 +46,9 @@ pub(crate) struct DoctorArguments {
     /// A bucket to test the origin's credentials on [default: from buckets.allow]
     #[arg(long)]
     bucket: Option<String>,
+    /// The admin ports of a cluster's other members, to check the savings of each table
+    #[arg(long, value_name = "URL", value_delimiter = ',', value_parser = parse_member)]
+    members: Vec<String>,
     /// How long to wait for each origin and catalog
     #[arg(long, default_value = "15s", value_name = "DURATION", value_parser = parse_duration)]
     timeout: Duration,
@@ -129,6 +134,9 @@ impl DoctorArguments {
             let node = node("the admin port uses TLS; see `nilas cluster status`");
             checks.extend(cluster::check(cluster, node, timeout).await);
         }
+        let own = node("the admin port uses TLS; see `nilas status`");
+        let members = self.members.iter().filter_map(|url| port_at(url, config, timeout));
+        checks.extend(savings::check(own, members.collect()).await);
         if config.write_back.is_some() {
             let node = node("the admin port uses TLS; see `nilas write-back status`");
             checks.extend(write_back::check(node).await);
@@ -162,9 +170,16 @@ async fn running_node(config: &Config, timeout: Duration) -> Option<Value> {
 }
 
 fn admin_port(config: &Config, timeout: Duration) -> Option<AdminPort> {
+    port_at(&connect::url(config.server.admin, false), config, timeout)
+}
+
+fn port_at(url: &str, config: &Config, timeout: Duration) -> Option<AdminPort> {
     let token = config.server.admin_token.as_ref().map(Secret::expose);
-    let port = AdminPort::new(&connect::url(config.server.admin, false), token, None).ok()?;
-    Some(port.with_timeout(timeout))
+    Some(AdminPort::new(url, token, None).ok()?.with_timeout(timeout))
+}
+
+fn parse_member(url: &str) -> Result<String, String> {
+    Endpoint::parse(url).map(|_| url.to_owned()).map_err(|error| error.to_string())
 }
 
 /// Switches to `server.user` as the server does, before any thread exists, to check its permissions.

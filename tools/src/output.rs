@@ -116,6 +116,10 @@ pub(crate) fn size_text(bytes: u64) -> String {
     }
 }
 
+pub(crate) fn signed_size_text(bytes: i64) -> String {
+    format!("{}{}", if bytes < 0 { "-" } else { "" }, size_text(bytes.unsigned_abs()))
+}
+
 pub(crate) fn percent_text(share: Option<f64>) -> String {
     share.map_or("-".to_owned(), |share| format!("{:.1} %", 100.0 * share))
 }

@@ -2,11 +2,11 @@
 //! started. A node that fails is shown beside the others and sets the exit code.
 
 pub(crate) mod sample;
-
-use std::collections::BTreeMap;
+mod savings;
+pub(crate) mod tables;
 
 use clap::Args;
-use nilas_base::{Clock, GIB, counted};
+use nilas_base::{Clock, counted};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -15,6 +15,8 @@ use crate::exit::{Exit, Failure, Report};
 use crate::output::{Style, escape, json_text, percent_text, size_text, table};
 use crate::write_back::backlog::figures_text;
 use sample::{Sample, Tier, Traffic, tiers, tiers_text};
+use savings::{Savings, reprice};
+use tables::Balances;
 
 #[derive(Args)]
 pub(crate) struct StatusArguments {
@@ -37,14 +39,6 @@ struct Summary {
     savings: Savings,
 }
 
-#[derive(Serialize)]
-struct Savings {
-    requests: u64,
-    bytes: u64,
-    /// By currency: nodes may differ.
-    money: BTreeMap<String, f64>,
-}
-
 type Node<'a> = (&'a AdminPort, &'a Result<Sample, Failure>);
 
 impl StatusArguments {
@@ -57,12 +51,14 @@ impl StatusArguments {
             return Err(failure.clone());
         }
         let nodes: Vec<Node> = ports.iter().zip(&results).collect();
-        let total = Summary::of(&results.iter().flatten().collect::<Vec<_>>());
+        let samples: Vec<&Sample> = results.iter().flatten().collect();
+        let (total, balances) = (Summary::of(&samples), Balances::of(&samples));
         let text = match json {
-            true => json_text(
-                &json!({"nodes": nodes.iter().map(node_json).collect::<Value>(), "total": total}),
-            ),
-            false => report(&nodes, &total),
+            true => {
+                let nodes: Value = nodes.iter().map(node_json).collect();
+                json_text(&json!({"nodes": nodes, "total": total, "tables": balances.json()}))
+            }
+            false => report(&nodes, &total, &balances),
         };
         let exits = results.iter().map(|result| match result {
             Ok(sample) => Exit::failed_if(!sample.is_healthy()),
@@ -84,18 +80,18 @@ async fn priced_sample(
     get: Option<f64>,
     transfer: Option<f64>,
 ) -> Result<Sample, Failure> {
-    let mut sample = Sample::take(port.clone()).await?;
-    if get.is_some() || transfer.is_some() || sample.is_member() {
+    let mut sample = Sample::take_with_tables(port.clone()).await?;
+    // Earlier releases report no negative money, so it is computed here for any node that has a loss.
+    let has_loss = list(&sample.0["savings"]["balance"]).any(|it| it.as_i64() < Some(0));
+    if get.is_some() || transfer.is_some() || has_loss {
         let config = port.page("/admin/config").await?;
         let price =
             |given: Option<f64>, key: &str| given.or(config[key]["value"].as_f64()).unwrap_or(0.0);
-        let [requests, bytes] =
-            [0, 1].map(|at: usize| sample.0["savings"]["balance"][at].as_f64().unwrap_or(0.0));
-        let money = requests / 1000.0 * price(get, "prices.get_per_1000")
-            + bytes / GIB as f64 * price(transfer, "prices.transfer_per_gb");
-        let money = if sample.is_member() { money } else { money.max(0.0) };
-        if let Some(field) = sample.0.pointer_mut("/savings/money") {
-            *field = json!(money);
+        let (get, transfer) =
+            (price(get, "prices.get_per_1000"), price(transfer, "prices.transfer_per_gb"));
+        reprice(&mut sample.0["savings"], get, transfer);
+        for table in sample.0["tables"].as_array_mut().into_iter().flatten() {
+            reprice(&mut table["savings"], get, transfer);
         }
     }
     Ok(sample)
@@ -104,30 +100,9 @@ async fn priced_sample(
 impl Summary {
     fn of(samples: &[&Sample]) -> Summary {
         let traffic = samples.iter().map(|it| it.traffic()).fold(Traffic::default(), Traffic::plus);
-        let savings = Savings::of(samples);
+        let mut savings = Savings::default();
+        samples.iter().for_each(|sample| savings.add(&sample.0["savings"]));
         Summary { traffic, hit_ratio: traffic.hit_ratio(), tiers: tiers(samples), savings }
-    }
-}
-
-impl Savings {
-    /// A member also fetches what its peers serve, so its negative balance counts against their savings.
-    fn of(samples: &[&Sample]) -> Savings {
-        let (mut balance, mut money) = ([0_i64; 2], BTreeMap::<String, f64>::new());
-        for sample in samples {
-            let Some(saved) = sample.0.get("savings") else { continue };
-            let amounts = match sample.is_member() {
-                true => [&saved["balance"][0], &saved["balance"][1]],
-                false => [&saved["requests"], &saved["bytes"]],
-            };
-            for (sum, amount) in balance.iter_mut().zip(amounts) {
-                *sum += amount.as_i64().unwrap_or(0);
-            }
-            *money.entry(text(&saved["currency"])).or_default() +=
-                saved["money"].as_f64().unwrap_or(0.0);
-        }
-        money.values_mut().for_each(|sum| *sum = sum.max(0.0));
-        let [requests, bytes] = balance.map(|sum| u64::try_from(sum).unwrap_or(0));
-        Savings { requests, bytes, money }
     }
 }
 
@@ -170,11 +145,12 @@ fn node_row((port, result): &Node) -> [String; 8] {
     ]
 }
 
-fn report(nodes: &[Node], total: &Summary) -> String {
+fn report(nodes: &[Node], total: &Summary, balances: &Balances) -> String {
     let heads = ["NODE", "STATE", "VERSION", "UPTIME", "SHARDS", "I/O", "REQUESTS", "HIT RATIO"];
     let mut parts = vec![table(heads, nodes.iter().map(node_row))];
     if nodes.iter().any(|(_, result)| result.is_ok()) {
         parts.extend([tiers_text(&total.tiers), totals_text(total)]);
+        parts.extend(balances.paragraphs());
     }
     let streams = nodes.iter().filter_map(|(_, result)| Some(&result.as_ref().ok()?.0["wal"]));
     parts.extend(crate::wal::status::summary_text(streams));
@@ -193,10 +169,6 @@ fn totals_text(Summary { traffic, hit_ratio, savings, .. }: &Summary) -> String 
     let amount = |requests: f64, bytes: f64| {
         format!("{}, {}", counted(requests as u64, "request"), size_text(bytes as u64))
     };
-    let money = savings
-        .money
-        .iter()
-        .map(|(currency, sum)| format!(", {sum:.0$} {currency}", if *sum < 1.0 { 4 } else { 2 }));
     let peers = (traffic.peer_bytes > 0.0)
         .then(|| format!("; {} from peers", size_text(traffic.peer_bytes as u64)));
     let lines = [
@@ -213,10 +185,7 @@ fn totals_text(Summary { traffic, hit_ratio, savings, .. }: &Summary) -> String 
             "Hit ratio",
             format!("{} (by bytes{})", percent_text(*hit_ratio), peers.unwrap_or_default()),
         ),
-        (
-            "Saved",
-            amount(savings.requests as f64, savings.bytes as f64) + &money.collect::<String>(),
-        ),
+        ("Saved", savings.text()),
     ];
     lines.map(|(label, value)| Style::Bold.paint(&format!("{label:11}")) + &value).join("\n")
 }
@@ -292,6 +261,7 @@ mod tests {
         assert_eq!((requests, bytes, money["USD"]), (2, 200, 2.0));
         let alone = Summary::of(&[&owner]);
         assert!(!totals_text(&alone).contains("peers"));
-        assert_eq!((alone.savings.bytes, alone.savings.money["USD"]), (0, 0.0));
+        assert_eq!((alone.savings.bytes, alone.savings.money["USD"]), (-100, -1.0));
+        assert!(totals_text(&alone).ends_with("-1 request, -100 B, -1.00 USD"));
     }
 }

@@ -10,6 +10,7 @@ mod label;
 mod peer;
 mod savings;
 mod shard;
+mod tables;
 
 use std::sync::{Arc, OnceLock};
 
@@ -20,9 +21,11 @@ pub use label::{
     DiskCount, Failure, FillEnd, JournalCount, Operation, OriginEvent, PeerCount, PeerOutcome,
     PeerRefusal, PurgeKind, Resource, StatusClass, Tier, WriteAllocation,
 };
+use nilas_service::balance::TableBalance;
 pub use nilas_service::settings::Prices;
 pub use peer::PeerCells;
 pub use shard::{ShardCells, ShardCounters};
+use tables::TableCounters;
 
 /// The reading side of every shard's counters. Clones read the same cells.
 #[derive(Clone)]
@@ -30,14 +33,28 @@ pub struct Metrics {
     shards: Arc<[Arc<ShardCells>]>,
     device: Arc<DeviceCells>,
     devices: Arc<OnceLock<Vec<DeviceStatus>>>,
+    pub(crate) tables: Arc<TableCounters>,
 }
 
 impl Metrics {
     /// Counters for `shard_count` shards: the reading side, and one writing side a shard in order.
     pub fn new(shard_count: usize) -> (Metrics, Vec<ShardCounters>) {
         let cells: Vec<Arc<ShardCells>> = (0..shard_count).map(|_| Arc::default()).collect();
-        let writers = cells.iter().cloned().map(ShardCounters::writing).collect();
-        (Metrics { shards: cells.into(), device: Arc::default(), devices: Arc::default() }, writers)
+        let tables = Arc::new(TableCounters::new(shard_count));
+        let writer = |(shard, cells)| ShardCounters::writing(shard, cells, Arc::clone(&tables));
+        let writers = cells.iter().cloned().enumerate().map(writer).collect();
+        let (device, devices) = Default::default();
+        (Metrics { shards: cells.into(), device, devices, tables }, writers)
+    }
+
+    /// How many tables are counted, including those of which no byte was read.
+    pub fn counted_tables(&self) -> usize {
+        self.tables.count()
+    }
+
+    /// What clients took from each table that is counted and what was fetched for it, in the order of their locations.
+    pub fn table_balances(&self) -> Vec<TableBalance> {
+        self.tables.balances()
     }
 
     /// Names the configured devices, once, before they are watched.

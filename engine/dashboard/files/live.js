@@ -3,6 +3,7 @@
 import { showBlock } from "./block.js";
 import { Chart } from "./chart.js";
 import { showCluster } from "./cluster.js";
+import { moneyText } from "./savings.js";
 import { NONE, bar, byId, bytes, clock, compact, count, counted, duration, element, empty, microseconds, pair, percent, show, table, totals, wrapped } from "./view.js";
 import { showWal } from "./wal.js";
 
@@ -46,18 +47,17 @@ export function showLive(live) {
   show("slow", table(headings, live.slow.map(slowRow), "No slow requests."));
 }
 
-function figures({ savings, sent_bytes: sent, origin_requests }) {
+function figures({ savings, sent_bytes: sent, origin_requests, cluster }) {
   const last = history.at(-1) ?? { requests: 0, cache_bytes: 0, origin_bytes: 0 };
   const cached = sent.data + sent.metadata + sent.disk + sent.peer;
   const [hit, missed] = ["cache_bytes", "origin_bytes"].map((field) => history.slice(-60).reduce((sum, point) => sum + point[field], 0));
-  const money = savings.money.toLocaleString("en", { minimumFractionDigits: 2, maximumFractionDigits: savings.money < 1 ? 4 : 2 });
   return [
     ["Requests", `${compact(last.requests)}/s`, `${bytes(last.cache_bytes + last.origin_bytes)}/s`],
     ["GET p99", microseconds(last.p99_us), `median ${microseconds(last.p50_us)}`],
     ["Byte hit ratio", percent(cached / (cached + sent.origin)), `last minute ${percent(hit / (hit + missed))}`],
     ["Requests saved", compact(savings.requests), `${compact(origin_requests)} sent to the origin`],
-    ["Transfer saved", bytes(savings.bytes), "net of warming"],
-    ["Cost saved", `${money} ${savings.currency}`, "since start"],
+    ["Transfer saved", bytes(savings.bytes), cluster ? "this member's share" : "net of warming"],
+    ["Cost saved", moneyText(savings), "since start"],
   ].map(([name, value, note]) =>
     element("div", { class: "card" }, element("dt", {}, name), element("dd", { class: "figure" }, value), element("dd", { class: "note" }, note)),
   );

@@ -3,6 +3,7 @@
 import "./header.js";
 import { liveQuery, showLive } from "./live.js";
 import { showQuery } from "./query.js";
+import { showSavings } from "./savings.js";
 import { showHeat, showOverview } from "./tables.js";
 import { byId, counted, show, table, wrapped } from "./view.js";
 
@@ -18,6 +19,7 @@ const feeds = {
   live: { intervalMs: 2000, load: loadLive },
   overview: { intervalMs: 20_000, load: loadOverview },
   heat: { intervalMs: 30_000, load: loadHeat },
+  savings: { intervalMs: 30_000, load: async () => showSavings(await get("savings")) },
   config: { intervalMs: 60_000, load: loadConfig },
   query: { intervalMs: 5000, load: loadQuery },
 };

@@ -48,7 +48,7 @@ export const percent = (share) => (Number.isFinite(share) ? `${Math.floor(share 
 
 const scaled = (units) => (value) => {
   if (value == null) return NONE;
-  const [size, unit] = units.findLast(([size]) => value >= size) ?? units[0];
+  const [size, unit] = units.findLast(([size]) => Math.abs(value) >= size) ?? units[0];
   return `${Number((value / size).toPrecision(3))} ${unit}`;
 };
 export const bytes = scaled(["B", "KiB", "MiB", "GiB", "TiB", "PiB"].map((unit, power) => [1024 ** power, unit]));

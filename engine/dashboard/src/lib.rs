@@ -26,6 +26,7 @@ const FILES: &[(&str, &str)] = files![
     "live.js",
     "main.js",
     "query.js",
+    "savings.js",
     "session.js",
     "sql/catalog.js",
     "sql/editor.js",

@@ -3,6 +3,7 @@
 
 mod error_code;
 mod pulled;
+mod tally;
 
 pub(super) use error_code::is_throttling_code;
 pub use error_code::is_token_error;

@@ -3,6 +3,7 @@
 
 pub mod access;
 pub mod admin;
+pub mod balance;
 pub mod exposition;
 pub mod memory;
 pub mod settings;

@@ -19,11 +19,11 @@ use super::listener::Backlogged;
 use super::pacer::{Lane, cpu_time};
 use super::{
     AdminState, NodeView, Phase, block, catalog, cluster, heat, hint, live, overview, purge, query,
-    record, tables, trace, write_back,
+    record, savings, tables, trace, write_back,
 };
 use crate::admin::metrics::{
     CONTENT_TYPE, NodeFacts, block_text, cluster_text, monitoring_text, named_logs_text,
-    prometheus_text, scans_text, stats_json, tables_text, write_back_text,
+    prometheus_text, savings_text, scans_text, stats_json, tables_text, write_back_text,
 };
 
 /// The age up to which scrapes that queue behind each other share a page.
@@ -34,6 +34,7 @@ pub(super) fn routes(state: Arc<AdminState>) -> Router {
     let guarded = Router::new()
         .route("/metrics", get(metrics))
         .route("/admin/stats", get(stats))
+        .route("/admin/savings", get(savings::tables))
         .route("/admin/top", get(live::top))
         .route("/admin/slow", get(live::slow))
         .route("/admin/live", get(live::poll))
@@ -84,7 +85,8 @@ pub(super) fn lane(
             Lane::Bulk
         }
         "/metrics" => Lane::Scrape,
-        "/admin/tables" | "/admin/catalogs" | "/admin/heat" | "/admin/overview" => Lane::Report,
+        "/admin/tables" | "/admin/catalogs" | "/admin/heat" | "/admin/overview"
+        | "/admin/savings" => Lane::Report,
         _ if path.starts_with("/admin/") => Lane::Api,
         _ => Lane::Bulk,
     }
@@ -168,6 +170,7 @@ fn metrics_text(state: &AdminState, node: &NodeView) -> String {
     };
     let mut text =
         prometheus_text(&node.metrics, origin.as_ref(), &node.catalogs.snapshots(), facts);
+    text.push_str(&savings_text(&node.metrics));
     text.push_str(&scans_text(&node.tables));
     text.push_str(&tables_text(&node.tables));
     text.extend(node.blocks.as_ref().map(|it| block_text(it.counters())));
@@ -185,6 +188,7 @@ async fn stats(State(state): State<Arc<AdminState>>) -> Response {
     let origin = origin_snapshot(&state);
     let mut page = stats_json(&node.metrics, origin.as_ref());
     page["savings"] = json!(state.prices.savings(&node.metrics, origin.as_ref()));
+    page["counted_tables"] = json!(node.metrics.counted_tables());
     page["audit"] = node.audit.counts().map_or(json!(null), |counts| {
         json!({"written": counts.written, "dropped": counts.dropped, "failed": counts.failed})
     });
@@ -227,7 +231,7 @@ async fn unknown(uri: http::Uri) -> Response {
                  /admin/tables/file /admin/tables/warm /admin/heat /admin/heat/publish \
                  /admin/block /admin/block/create /admin/block/grow /admin/block/delete \
                  /admin/block/snapshot /admin/block/rollback \
-                 /admin/top /admin/slow /admin/trace /admin/purge /admin/catalog/events /admin/catalog/refresh \
+                 /admin/savings /admin/top /admin/slow /admin/trace /admin/purge /admin/catalog/events /admin/catalog/refresh \
                  /admin/cluster /admin/cluster/locate /admin/cluster/drain /admin/write-back \
                  /admin/write-back/enable /admin/write-back/flush /admin/write-back/drain \
                  /admin/write-back/discard /admin/write-back/accept-loss /admin/query \

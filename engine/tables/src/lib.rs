@@ -298,6 +298,15 @@ impl Tables {
         }
     }
 
+    /// The folder of each table that was read, as `s3://BUCKET/PATH`.
+    pub fn locations(&self) -> Vec<(String, TableId)> {
+        let locate = |(id, state): (TableId, Arc<nilas_iceberg::state::TableState>)| {
+            let (bucket, folder) = self.places.folder(&state.metadata().location)?;
+            Some((format!("s3://{bucket}/{folder}").trim_end_matches('/').to_owned(), id))
+        };
+        self.shelf.states().into_iter().filter_map(locate).collect()
+    }
+
     /// All that must be purged so that nothing of a table is at hand. `None` where too many of its files
     /// lie elsewhere than in its folders.
     pub fn purges(&self, id: &TableId) -> Option<Vec<Purge>> {

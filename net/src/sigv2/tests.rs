@@ -94,7 +94,12 @@ fn a_changed_link_is_refused() {
         (LISTING, "prefix=p&", "", Denied),
         // These have the string to sign of the original.
         (PART, "2&uploadId=u", "2%26uploadId%3Du", Denied),
-        (PUT, "c&x-amz-acl=private&x-amz-tagging=a%3Db", "c%0Ax-amz-tagging:a%3Db&x-amz-acl=private", Denied),
+        (
+            PUT,
+            "c&x-amz-acl=private&x-amz-tagging=a%3Db",
+            "c%0Ax-amz-tagging:a%3Db&x-amz-acl=private",
+            Denied,
+        ),
     ] {
         assert!(link.contains(from), "{from}");
         assert_eq!(send(&link.replace(from, to), "").unwrap_err().code, code, "{to}");

@@ -38,6 +38,14 @@ const steps = {
     assert(!(await page.content()).includes(token));
   },
 
+  async "shows a loss with its sign, in total and by table"() {
+    const savings = { requests: -1500, bytes: -31 << 20, money: -2.5, currency: "USD" };
+    await sees("#savings tbody tr", /lake\.db\..*USD/);
+    await page.route("**/admin/live?*", async (route) => route.fulfill({ json: { ...(await (await route.fetch()).json()), savings } }), { times: 2 });
+    await sees("#figures", /Requests saved-1\.5K.*Transfer saved-31 MiB.*Cost saved-2\.50 USD/);
+    await sees("#figures", /Requests saved[1-9]/);
+  },
+
   async "shows in its header that a member is dead"() {
     const member = (name, state) => ({ name, state, address: "127.0.0.1:9002", share: 0.5, is_self: name === "a", agrees: true });
     const traffic = { requests: { served: 0, refused: 0, miss: 0 }, refusals: {}, received_bytes: 0, sent_bytes: 0, replica_bytes: 0, p50_us: 1, p99_us: 1 };

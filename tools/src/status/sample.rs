@@ -35,6 +35,15 @@ impl Sample {
         }
     }
 
+    /// The same with the `tables` of `/admin/savings`, which earlier releases do not have.
+    pub(crate) async fn take_with_tables(port: AdminPort) -> Result<Sample, Failure> {
+        let mut sample = Sample::take(port.clone()).await?;
+        if sample.0["counted_tables"].as_u64().is_some_and(|count| count > 0) {
+            sample.0["tables"] = port.page("/admin/savings").await?["tables"].take();
+        }
+        Ok(sample)
+    }
+
     /// The node's phase, or what is wrong with it.
     pub(crate) fn state(&self) -> &str {
         let write_back = &self.0["write_back"];
@@ -53,10 +62,6 @@ impl Sample {
 
     pub(crate) fn is_healthy(&self) -> bool {
         matches!(self.state(), "ready" | "recovering")
-    }
-
-    pub(crate) fn is_member(&self) -> bool {
-        self.0["cluster"].is_object()
     }
 
     pub(crate) fn start_time_s(&self) -> u64 {

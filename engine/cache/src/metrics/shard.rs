@@ -4,6 +4,8 @@
 use std::marker::PhantomData;
 use std::sync::Arc;
 
+use nilas_origin::OriginRequest;
+
 use super::cell::Cell;
 use super::device::ShardDeviceCells;
 use super::histogram::Histogram;
@@ -12,6 +14,8 @@ use super::label::{
     StatusClass, Tier, WriteAllocation,
 };
 use super::peer::PeerCells;
+use super::tables::{TableCounters, TableFetch};
+use crate::object::identity::NameRef;
 
 /// One shard's numbers, for reading. Aligned so that no two shards share a cache line.
 #[derive(Default)]
@@ -83,12 +87,29 @@ pub struct ShardCells {
 /// is one writer; share it inside the shard by reference or `Rc`.
 pub struct ShardCounters {
     cells: Arc<ShardCells>,
+    shard: usize,
+    tables: Arc<TableCounters>,
     one_thread: PhantomData<std::cell::Cell<()>>,
 }
 
 impl ShardCounters {
-    pub(super) fn writing(cells: Arc<ShardCells>) -> ShardCounters {
-        ShardCounters { cells, one_thread: PhantomData }
+    pub(super) fn writing(
+        shard: usize,
+        cells: Arc<ShardCells>,
+        tables: Arc<TableCounters>,
+    ) -> ShardCounters {
+        ShardCounters { cells, shard, tables, one_thread: PhantomData }
+    }
+
+    /// A client has read `bytes` of an object, which count for its table if it has one.
+    #[inline]
+    pub(crate) fn table_read(&self, name: NameRef<'_>, bytes: u64) {
+        self.tables.served(self.shard, name, bytes);
+    }
+
+    /// What counts the response to an origin request for its table, if it reads one.
+    pub(crate) fn table_fetch(&self, request: &OriginRequest) -> Option<TableFetch> {
+        self.tables.fetch(request)
     }
 
     /// The same numbers, for reading.

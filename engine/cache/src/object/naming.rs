@@ -60,6 +60,22 @@ pub fn table_roots(key: &str) -> impl Iterator<Item = &str> {
         .filter(|root| root.is_empty() || root.ends_with('/'))
 }
 
+/// The root, with its slash, of the table that a key looks like a file of: the parent of the innermost `data/` or
+/// `metadata/` above it.
+#[inline]
+pub(crate) fn table_root(key: &str) -> Option<&str> {
+    let mut folder = key.as_bytes();
+    loop {
+        folder = &folder[..memchr::memrchr(b'/', folder)?];
+        if let [before @ .., b'd', b'a', b't', b'a'] = folder {
+            let root = if let [root @ .., b'm', b'e', b't', b'a'] = before { root } else { before };
+            if matches!(root, [] | [.., b'/']) {
+                return Some(&key[..root.len()]);
+            }
+        }
+    }
+}
+
 /// The prefix whose listing tells whether `root` is a table's.
 pub fn metadata_prefix(root: &str) -> String {
     format!("{root}metadata/")

@@ -29,6 +29,8 @@ pub struct Notes {
     tier: Cell<Option<Tier>>,
     /// How long it took.
     latency_ns: Cell<u64>,
+    /// The bytes of its body that the client took.
+    taken_bytes: Cell<u64>,
     /// The code of an error of the node's own.
     code: Cell<&'static str>,
     /// The access key in a request's body.
@@ -45,6 +47,16 @@ impl Notes {
         self.status.set(status);
         self.tier.set(Some(tier));
         self.latency_ns.set(latency_ns);
+    }
+
+    /// The client took further bytes of the response's body.
+    pub(crate) fn took(&self, bytes: u64) {
+        self.taken_bytes.set(self.taken_bytes.get() + bytes);
+    }
+
+    /// The sum of those.
+    pub(crate) fn taken_bytes(&self) -> u64 {
+        self.taken_bytes.get()
     }
 
     /// How long the answer took; zero while there is none.

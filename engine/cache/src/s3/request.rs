@@ -88,6 +88,13 @@ impl<'a> Request<'a> {
         self.notes.answered(status, tier, latency.as_nanos() as u64);
         let operation = metrics_operation(self.classified.operation);
         shard.counters.request(operation, status, tier, latency.as_nanos() as u64);
+        if matches!(operation, Operation::GetObject | Operation::HeadObject)
+            && !matches!(tier, Tier::Node)
+            && let Some(name) = self.name()
+        {
+            let bytes = if status < 300 { self.notes.taken_bytes() } else { 0 };
+            shard.counters.table_read(name, bytes);
+        }
     }
 }
 

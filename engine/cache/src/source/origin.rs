@@ -245,11 +245,15 @@ impl OriginSource {
         let is_read = request.is_read();
         let mut under_way = self.admit(prefix, is_read && request.key.is_some(), is_own)?;
         let method = request.method.clone();
+        let table = self.counters.table_fetch(&request);
         let mut answer = if is_read {
             self.first_byte(request, place, &mut under_way.was_queued).await
         } else {
             self.port.ask_placed(request, place, || ()).await
         };
+        if let (Some(table), Ok(answer)) = (table, &mut answer) {
+            table.count(answer);
+        }
         if let Ok(answer @ OriginAnswer { status: 400.., .. }) = &mut answer {
             let _ = self.reactor.timeout(ERROR_CODE_TIME_MAX, answer.read_error_code()).await;
             if matches!(answer.status, 429 | 503) {

@@ -75,11 +75,12 @@ impl Live {
     }
 }
 
-/// Drains the queues and extends the history until the node stops.
+/// Drains the queues and extends the history, also that of the tables' counters, until the node stops.
 pub(crate) async fn follow(telemetry: Telemetry, metrics: Metrics, clock: Clock) {
     let mut before = Reading::take(&metrics, &clock);
     loop {
         tokio::time::sleep(INTERVAL).await;
+        metrics.tables.tick(clock.wall());
         let reading = Reading::take(&metrics, &clock);
         let history = &mut telemetry.live().recent().history;
         if history.len() == POINTS_MAX {

@@ -22,19 +22,19 @@ pub struct Prices {
     pub currency: String,
 }
 
-/// Net savings since the start; each is zero while the node has fetched more than it has served.
+/// Net savings. Each is negative while the node has fetched more than it has served.
 #[derive(Serialize)]
 pub struct Savings<'a> {
-    requests: u64,
-    bytes: u64,
-    /// The same two with their signs, which the money is computed from.
+    requests: i64,
+    bytes: i64,
+    /// The same two again, where earlier releases had their signs.
     balance: [i64; 2],
     money: f64,
     currency: &'a str,
 }
 
 impl Prices {
-    /// The savings at these prices.
+    /// The savings since the start, at these prices.
     pub fn savings(
         &self,
         served: &dyn ServedReads,
@@ -42,17 +42,19 @@ impl Prices {
     ) -> Savings<'_> {
         let fetches = |operation| origin.map_or(0, |origin| origin.of(operation).requests);
         let fetches = fetches(OriginOperation::GetObject) + fetches(OriginOperation::HeadObject);
-        let requests = served.served_reads() - fetches as f64;
-        let bytes =
-            served.served_bytes() as f64 - origin.map_or(0, OriginSnapshot::bytes_received) as f64;
-        let money = requests / 1000.0 * self.get_per_1000
-            + bytes / f64::from(1 << 30) * self.transfer_per_gb;
-        Savings {
-            requests: requests as u64,
-            bytes: bytes as u64,
-            balance: [requests as i64, bytes as i64],
-            money: if money > 0.0 { money } else { 0.0 },
-            currency: &self.currency,
-        }
+        let fetched_bytes = origin.map_or(0, OriginSnapshot::bytes_received);
+        self.of_balance(
+            served.served_reads() as i64 - fetches.cast_signed(),
+            served.served_bytes().cast_signed() - fetched_bytes.cast_signed(),
+        )
+    }
+
+    /// What so many saved requests and bytes are worth.
+    pub fn of_balance(&self, requests: i64, bytes: i64) -> Savings<'_> {
+        let money = requests as f64 / 1000.0 * self.get_per_1000
+            + bytes as f64 / f64::from(1 << 30) * self.transfer_per_gb;
+        // A loss at a price of zero is -0.0, which the addition turns into 0.0.
+        let money = money + 0.0;
+        Savings { requests, bytes, balance: [requests, bytes], money, currency: &self.currency }
     }
 }

@@ -124,7 +124,9 @@ async fn passed_on(
             }
         };
         let is_last = piece.is_none();
-        shard.counters.sent(Tier::Origin, piece.as_ref().map_or(0, |piece| piece.len() as u64));
+        let bytes = piece.as_ref().map_or(0, |piece| piece.len() as u64);
+        shard.counters.sent(Tier::Origin, bytes);
+        request.notes.took(bytes);
         put_retold(&mut parts, framing, piece, retelling.as_mut());
         client.keep_ahead(Scarce::Buffers);
         if let Err(error) = client.send(std::mem::replace(&mut parts, client.parts())).await {

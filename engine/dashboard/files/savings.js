@@ -1,0 +1,25 @@
+// Signed savings, and the panel of tables that /admin/savings feeds.
+
+import { bytes, compact, element, show, table, wrapped } from "./view.js";
+
+// Rows at each end: the largest losses, and the largest savings.
+const ROWS_MAX = 4;
+
+export const moneyText = ({ money, currency }) =>
+  `${money.toLocaleString("en", { minimumFractionDigits: 2, maximumFractionDigits: Math.abs(money) < 1 ? 4 : 2 })} ${currency}`;
+
+const signed = (amount, text) => element("span", { class: amount < 0 ? "red" : "" }, text);
+
+export function showSavings({ tables }) {
+  const rows = tables.filter((_, index) => index < ROWS_MAX || index >= tables.length - ROWS_MAX).map((row) => [
+    wrapped(row.table ?? row.location),
+    bytes(row.served_bytes),
+    bytes(row.origin_bytes),
+    bytes(row.warming_bytes),
+    signed(row.savings.bytes, bytes(row.savings.bytes)),
+    signed(row.savings.requests, compact(row.savings.requests)),
+    signed(row.savings.money, moneyText(row.savings)),
+  ]);
+  const headings = ["Table", "Served", "Fetched", "Of which warming", "Transfer saved", "Requests saved", "Cost saved"];
+  show("savings", table(headings, rows, "No table has been read."));
+}

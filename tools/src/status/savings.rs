@@ -1,0 +1,56 @@
+//! Signed savings, summed over nodes and priced. A loss is negative.
+
+use std::collections::BTreeMap;
+
+use nilas_base::GIB;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::admin::text;
+use crate::output::{escape, signed_size_text};
+
+#[derive(Default, Serialize)]
+pub(super) struct Savings {
+    pub(super) requests: i64,
+    pub(super) bytes: i64,
+    /// By currency: nodes may differ.
+    pub(super) money: BTreeMap<String, f64>,
+}
+
+/// Of a node's `savings`. Earlier releases have the sign only in `balance`.
+fn requests_and_bytes(saved: &Value) -> [i64; 2] {
+    [0, 1].map(|index: usize| saved["balance"][index].as_i64().unwrap_or(0))
+}
+
+/// Replaces the money in a node's `savings`.
+pub(super) fn reprice(saved: &mut Value, get_per_1000: f64, transfer_per_gb: f64) {
+    let [requests, bytes] = requests_and_bytes(saved).map(|amount| amount as f64);
+    if let Some(money) = saved.get_mut("money") {
+        *money = json!(requests / 1000.0 * get_per_1000 + bytes / GIB as f64 * transfer_per_gb);
+    }
+}
+
+impl Savings {
+    /// Adds a node's `savings`, if it has any.
+    pub(super) fn add(&mut self, saved: &Value) {
+        let Some(money) = saved["money"].as_f64() else { return };
+        let [requests, bytes] = requests_and_bytes(saved);
+        self.requests += requests;
+        self.bytes += bytes;
+        *self.money.entry(text(&saved["currency"])).or_default() += money;
+    }
+
+    pub(super) fn text(&self) -> String {
+        let plural = if self.requests.abs() == 1 { "" } else { "s" };
+        let (bytes, money) = (signed_size_text(self.bytes), self.money_text());
+        let separator = if money.is_empty() { "" } else { ", " };
+        format!("{} request{plural}, {bytes}{separator}{money}", self.requests)
+    }
+
+    pub(super) fn money_text(&self) -> String {
+        let amounts = self.money.iter().map(|(currency, sum)| {
+            format!("{sum:.0$} {1}", if sum.abs() < 1.0 { 4 } else { 2 }, escape(currency))
+        });
+        amounts.collect::<Vec<_>>().join(", ")
+    }
+}
