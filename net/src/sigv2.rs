@@ -257,7 +257,7 @@ impl<'a> SignedParts<'a> {
 
     fn request_head(&self, sent: &RequestHead<'_>) -> Vec<u8> {
         let mut text = format!("{} {}", sent.method().name(), sent.path_raw()).into_bytes();
-        self.write_query(&mut text, |value, text| percent::encode_query(value, text));
+        self.write_query(&mut text, percent::encode_query);
         text.extend_from_slice(match sent.version() {
             Version::Http10 => b" HTTP/1.0\r\n",
             Version::Http11 => b" HTTP/1.1\r\n",

@@ -36,7 +36,9 @@ def client(node, holder=None, style="path"):
     keys = {"aws_access_key_id": holder.access_key, "aws_secret_access_key": holder.secret_key}
     keys["aws_session_token"] = getattr(holder, "token", None)
     url = f"http://s3.test:{node.endpoint.port}" if style == "virtual" else node.endpoint.url
-    return boto3.client("s3", endpoint_url=url, region_name=REGION, config=botocore.config.Config(s3={"addressing_style": style}), **keys)
+    return boto3.client(
+        "s3", endpoint_url=url, region_name=REGION, config=botocore.config.Config(s3={"addressing_style": style}), **keys
+    )
 
 
 def link(s3, operation, key, seconds=600, **parameters):
@@ -67,7 +69,9 @@ def test_links_write_and_read_awkward_keys(server, origin, style):
         assert send("GET", link(s3, "get_object", key, seconds=30 * 86400))[:2] == (200, "content")
         assert send("HEAD", link(s3, "head_object", key))[2]["content-length"] == "7"
     fetched = server.stats()["origin"]["received_bytes"]
-    url = link(s3, "get_object", key, ResponseContentType="text/csv", ResponseContentDisposition='attachment; filename="R&D 1+1.csv"')
+    url = link(
+        s3, "get_object", key, ResponseContentType="text/csv", ResponseContentDisposition='attachment; filename="R&D 1+1.csv"'
+    )
     status, body, headers = send("GET", url, headers={"Range": "bytes=1-3"})
     assert (status, body, headers["content-type"]) == (206, "ont", "text/csv")
     assert headers["content-disposition"] == 'attachment; filename="R&D 1+1.csv"'
@@ -84,7 +88,10 @@ def test_an_upload_gets_what_was_signed_and_nothing_else(server, origin):
     for headers in {}, {"Content-Type": "text/csv", "Connection": "x-amz-meta-owner"}:
         assert send("PUT", url, b"content", headers)[0] == 200
         stored = origin.boto3().head_object(Bucket=BUCKET, Key=key)
-        assert (stored["ContentType"], {name.lower(): value for name, value in stored["Metadata"].items()}) == ("text/csv", {"owner": "a b"})
+        assert (stored["ContentType"], {name.lower(): value for name, value in stored["Metadata"].items()}) == (
+            "text/csv",
+            {"owner": "a b"},
+        )
 
 
 def test_parts_and_forms_upload(server):
@@ -93,14 +100,21 @@ def test_parts_and_forms_upload(server):
     part = link(s3, "upload_part", key, UploadId=upload, PartNumber=1)
     merged = re.sub(r"\?.*&AWS", "?partNumber=" + urllib.parse.quote(f"1&uploadId={upload}") + "&AWS", part)
     assert send("PUT", merged, b"whole")[:2] == (403, "AccessDenied")
-    parts = f"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{send('PUT', part, b'part')[2]['etag']}</ETag></Part>"
-    assert send("POST", link(s3, "complete_multipart_upload", key, UploadId=upload), parts + "</CompleteMultipartUpload>")[0] == 200
+    parts = (
+        f"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{send('PUT', part, b'part')[2]['etag']}</ETag></Part>"
+    )
+    assert (
+        send("POST", link(s3, "complete_multipart_upload", key, UploadId=upload), parts + "</CompleteMultipartUpload>")[0] == 200
+    )
     assert send("GET", link(s3, "get_object", key))[1] == "part"
 
     form = s3.generate_presigned_post(BUCKET, key)
     assert "AWSAccessKeyId" in form["fields"]
     for changes, status in ({"key": "other"}, 403), ({"acl": "public-read"}, 403), ({"signature": "AAAA"}, 403), ({}, 204):
-        assert requests.post(form["url"], form["fields"] | changes, files={"file": b"form"}, timeout=SECONDS_MAX).status_code == status
+        assert (
+            requests.post(form["url"], form["fields"] | changes, files={"file": b"form"}, timeout=SECONDS_MAX).status_code
+            == status
+        )
     assert send("GET", link(s3, "get_object", key))[1] == "form"
 
 

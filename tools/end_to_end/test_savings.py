@@ -59,7 +59,11 @@ def test_a_loss_is_shown_and_only_its_table_is_named(tmp_path):
         look_up(node.wire, store(tmp_path, 'db/"ids"/data/f', FILE_BYTES).replace('"', "%22"))
         until("all is counted", lambda: status(node)[1]['db/"ids"']["served_requests"] == LOOKUPS, SECONDS_MAX)
         total, tables = status(node)
-        assert [(name, row["is_losing"]) for name, row in tables.items()] == [('db/"ids"', True), ("db/once", False), ("db/hot", False)]
+        assert [(name, row["is_losing"]) for name, row in tables.items()] == [
+            ('db/"ids"', True),
+            ("db/once", False),
+            ("db/hot", False),
+        ]
         assert [tables[name]["savings"]["bytes"] for name in ("db/once", "db/hot")] == [0, 2 * MIB]
         ids = tables['db/"ids"']
         assert ids["served_bytes"] == 100 * LOOKUPS and ids["savings"]["bytes"] < -20 * MIB
@@ -73,7 +77,10 @@ def test_a_loss_is_shown_and_only_its_table_is_named(tmp_path):
         text = nilas("status", admin(node), f"--token={TOKEN}", "--transfer-per-gb=2048").stdout
         assert re.search(rf"^Saved .* -[\d.]+ MiB, {2 * total['bytes'] / MIB:.2f} USD$", text, re.MULTILINE), text
         assert re.search(r"/db/hot +3 MiB +1 MiB +0 B +2 MiB +2 +4.00 USD", text), text
-        assert re.fullmatch(r'warning: The cache loses on \S+/db/"ids": .* 400 requests.*raise cache.data_bytes.*', doctor(tmp_path / "nilas.toml"))
+        assert re.fullmatch(
+            r'warning: The cache loses on \S+/db/"ids": .* 400 requests.*raise cache.data_bytes.*',
+            doctor(tmp_path / "nilas.toml"),
+        )
 
 
 def test_warming_is_a_negative_balance_under_the_catalogs_name_but_no_alarm(origin, tmp_path):
@@ -108,4 +115,6 @@ def test_a_cluster_is_judged_only_by_the_sum_of_its_members(tmp_path):
         assert re.match("skipped: .*--members the admin ports of a", doctor(config))
         members = ",".join(f"http://127.0.0.1:{node.admin_port}" for node in (reader, owner))
         fetched = f"{tables['ids']['origin_bytes'] / MIB:.1f}".removesuffix(".0")
-        assert re.fullmatch(rf"warning: The cache loses on \S+/ids: .* sent {fetched} MiB.*", doctor(config, f"--members={members}"))
+        assert re.fullmatch(
+            rf"warning: The cache loses on \S+/ids: .* sent {fetched} MiB.*", doctor(config, f"--members={members}")
+        )

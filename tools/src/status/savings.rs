@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::admin::text;
-use crate::output::{escape, signed_size_text};
+use crate::output::signed_size_text;
 
 #[derive(Default, Serialize)]
 pub(super) struct Savings {
@@ -49,7 +49,7 @@ impl Savings {
 
     pub(super) fn money_text(&self) -> String {
         let amounts = self.money.iter().map(|(currency, sum)| {
-            format!("{sum:.0$} {1}", if sum.abs() < 1.0 { 4 } else { 2 }, escape(currency))
+            format!("{sum:.0$} {currency}", if sum.abs() < 1.0 { 4 } else { 2 })
         });
         amounts.collect::<Vec<_>>().join(", ")
     }
