@@ -85,8 +85,7 @@ pub(super) fn lane(
             Lane::Bulk
         }
         "/metrics" => Lane::Scrape,
-        "/admin/tables" | "/admin/catalogs" | "/admin/heat" | "/admin/overview"
-        | "/admin/savings" => Lane::Report,
+        "/admin/tables" | "/admin/catalogs" | "/admin/heat" | "/admin/overview" => Lane::Report,
         _ if path.starts_with("/admin/") => Lane::Api,
         _ => Lane::Bulk,
     }

@@ -43,7 +43,7 @@ PAGES = [
 ]
 PURGES = [{"bucket": BUCKET, "key": "k"}, {"bucket": BUCKET, "prefix": "p/"}, {"bucket": BUCKET}, {"table": heat.TABLE}]
 # Labels whose values depend on the deployment or the build.
-OPEN_LABELS = {"shard", "catalog", "version", "commit", "device"}
+OPEN_LABELS = {"shard", "catalog", "version", "commit", "device", "table"}
 JSON_TYPES = {dict: "object", list: "array", str: "string", bool: "boolean", int: "number", float: "number"}
 
 
