@@ -83,6 +83,20 @@ def test_a_loss_is_shown_and_only_its_table_is_named(tmp_path):
         )
 
 
+def test_an_unfinished_download_counts_as_far_as_the_client_took_it(tmp_path):
+    def table():
+        return status(node)[1]["t"]
+
+    with MonitoredNode(tmp_path) as node:
+        store(tmp_path, "t/data/f", 200 * MIB)
+        body = node.endpoint.boto3().get_object(Bucket=OBJECT_BUCKET, Key="t/data/f")["Body"]
+        assert len(body.read(40 * MIB)) == 40 * MIB
+        assert table()["served_requests"] == 0 and 20 * MIB < table()["served_bytes"] <= 40 * MIB
+        body.close()
+        until("the response has ended", lambda: table()["served_requests"] == 1, SECONDS_MAX)
+        assert table()["served_bytes"] == sum(node.stats()["clients"]["sent_bytes"].values()) < table()["origin_bytes"]
+
+
 def test_warming_is_a_negative_balance_under_the_catalogs_name_but_no_alarm(origin, tmp_path):
     table = Table(origin, f"s3://{OBJECT_BUCKET}/{uuid.uuid4()}")
     table.commit([table.data("f.parquet", [(1, "a")])])

@@ -101,10 +101,10 @@ impl ShardCounters {
         ShardCounters { cells, shard, tables, one_thread: PhantomData }
     }
 
-    /// A client has read `bytes` of an object, which count for its table if it has one.
+    /// Clients' reads of an object, which count for its table if it has one.
     #[inline]
-    pub(crate) fn table_read(&self, name: NameRef<'_>, bytes: u64) {
-        self.tables.served(self.shard, name, bytes);
+    pub(crate) fn table_read(&self, name: NameRef<'_>, requests: u64, bytes: u64) {
+        self.tables.served(self.shard, name, requests, bytes);
     }
 
     /// What counts the response to an origin request for its table, if it reads one.

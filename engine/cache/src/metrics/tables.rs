@@ -90,12 +90,12 @@ impl TableCounters {
         self.ids.iter().filter(|id| id.load(Relaxed) != FREE).count()
     }
 
-    /// Counts a client's read. Only the thread of `shard` may call this.
+    /// Counts clients' reads. Only the thread of `shard` may call this.
     #[inline]
-    pub(super) fn served(&self, shard: usize, name: NameRef<'_>, bytes: u64) {
+    pub(super) fn served(&self, shard: usize, name: NameRef<'_>, requests: u64, bytes: u64) {
         if let Some((index, _)) = self.slot_of(name) {
             let served = &self.served[shard * TABLES_MAX + index];
-            served.requests.add(1);
+            served.requests.add(requests);
             served.bytes.add(bytes);
         }
     }

@@ -29,7 +29,7 @@ pub struct Notes {
     tier: Cell<Option<Tier>>,
     /// How long it took.
     latency_ns: Cell<u64>,
-    /// The bytes of its body that the client took.
+    /// The bytes of its body that the client took, and that do not count for its table yet.
     taken_bytes: Cell<u64>,
     /// The code of an error of the node's own.
     code: Cell<&'static str>,

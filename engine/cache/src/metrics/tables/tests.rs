@@ -28,7 +28,7 @@ fn files_count_for_the_innermost_table_on_all_shards() {
         (0, &long, 16),
         (0, "missing/data/f.parquet", 0),
     ] {
-        tables.served(shard, name(key), bytes);
+        tables.served(shard, name(key), 1, bytes);
     }
     let expected = [("s3://lake", 4), ("s3://lake/data/db/t", 3), ("s3://lake/é", 8)];
     assert_eq!(served_bytes(&tables), expected.map(|(at, bytes)| (at.to_owned(), bytes)));
@@ -58,7 +58,7 @@ fn hours_move_back_and_the_total_stays() {
     for hour in 1..=9 {
         for second in 0..2 {
             tables.tick(UnixMillis(hour * 3_600_000 + second * 1000));
-            tables.served(0, name("t/data/f"), hour);
+            tables.served(0, name("t/data/f"), 1, hour);
         }
     }
     let table = &tables.balances()[0];
@@ -70,12 +70,12 @@ fn hours_move_back_and_the_total_stays() {
 fn busy_tables_get_and_keep_their_slots_among_many_others() {
     let tables = TableCounters::new(1);
     for second in 0..40 {
-        tables.served(0, name("old/data/f"), 1000);
+        tables.served(0, name("old/data/f"), 1, 1000);
         if second >= 30 {
-            tables.served(0, name("new/data/f"), 1000);
+            tables.served(0, name("new/data/f"), 1, 1000);
         }
         for table in 0..100 {
-            tables.served(0, name(&format!("{second}-{table}/data/f")), 7);
+            tables.served(0, name(&format!("{second}-{table}/data/f")), 1, 7);
         }
         tables.tick(UnixMillis(second * 1000));
     }

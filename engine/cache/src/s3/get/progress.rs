@@ -63,20 +63,24 @@ impl ServedBytes {
         ServedBytes { tier, uncounted_bytes: 0 }
     }
 
-    /// Adds bytes that are about to be sent.
+    /// Adds bytes that are about to be sent. Returns how many earlier ones now count as served.
     #[inline]
-    pub(super) fn add(&mut self, counters: &ShardCounters, tier: Tier, bytes: u64) {
+    pub(super) fn add(&mut self, counters: &ShardCounters, tier: Tier, bytes: u64) -> u64 {
+        let mut served_bytes = 0;
         if tier != self.tier || self.uncounted_bytes > UNCOUNTED_BYTES_MAX {
             let kept_bytes = if tier == self.tier { UNCOUNTED_BYTES_MAX } else { 0 };
-            self.settle(counters, kept_bytes);
+            served_bytes = self.settle(counters, kept_bytes);
             *self = ServedBytes { tier, uncounted_bytes: kept_bytes };
         }
         self.uncounted_bytes += bytes;
+        served_bytes
     }
 
-    /// Counts all but the last `untaken_bytes`.
+    /// Counts all but the last `untaken_bytes`, and returns their number.
     #[inline]
-    pub(super) fn settle(&self, counters: &ShardCounters, untaken_bytes: u64) {
-        counters.sent(self.tier, self.uncounted_bytes.saturating_sub(untaken_bytes));
+    pub(super) fn settle(&self, counters: &ShardCounters, untaken_bytes: u64) -> u64 {
+        let served_bytes = self.uncounted_bytes.saturating_sub(untaken_bytes);
+        counters.sent(self.tier, served_bytes);
+        served_bytes
     }
 }

@@ -121,7 +121,7 @@ impl<'a> Stream<'a> {
         let mut piece = match self.first_piece(client, first).await {
             Ok(leases) => leases,
             Err(served) => {
-                self.abandon(client);
+                self.abandon(client, request);
                 return served;
             }
         };
@@ -136,7 +136,7 @@ impl<'a> Stream<'a> {
             }
             piece.drain(..).for_each(|lease| parts.push_lease(lease));
             if self.rest.is_empty() {
-                self.finish(self.rest.end);
+                self.finish(request, self.rest.end);
                 let sent = client.send(parts).await;
                 return self.end(request, shape, sent.map_err(|error| error.failure()));
             }
@@ -158,7 +158,7 @@ impl<'a> Stream<'a> {
                 }
                 Ok(((), Piece::ClientLost(error))) | Err(error) => error.failure(),
             };
-            self.abandon(client);
+            self.abandon(client, request);
             return self.end(request, shape, Err(cut_by));
         }
     }
@@ -170,15 +170,15 @@ impl<'a> Stream<'a> {
 
     /// Ends a response before its last byte.
     #[cold]
-    fn abandon(&mut self, client: &Client) {
+    fn abandon(&mut self, client: &Client, request: &Request<'_>) {
         self.withdraw_ahead();
-        self.finish(self.meter.measure(client, self.sent()).taken_end);
+        self.finish(request, self.meter.measure(client, self.sent()).taken_end);
     }
 
     /// Reports what the client has taken, to the counters and to all who learn from reads.
-    fn finish(&mut self, taken_end: u64) {
+    fn finish(&mut self, request: &Request<'_>, taken_end: u64) {
         let shard = self.shard;
-        self.served.settle(&shard.counters, self.rest.start - taken_end);
+        request.notes.took(self.served.settle(&shard.counters, self.rest.start - taken_end));
         let mut wanted = ByteRange::new(self.start, taken_end);
         if let Some(open_ended) = &mut self.open_ended {
             wanted.end = open_ended.finish(prefetch::history(shard, self.signer), taken_end);
@@ -307,12 +307,16 @@ impl<'a> Stream<'a> {
         let bytes: u64 = leases.iter().map(|lease| lease.len() as u64).sum();
         self.rest.start += bytes;
         let tier = class.tier();
-        if matches!(self.tier, Tier::Disk | Tier::Peer | Tier::Origin) {
+        let served_bytes = if matches!(self.tier, Tier::Disk | Tier::Peer | Tier::Origin) {
             self.shard.counters.miss(tier);
-            self.served.add(&self.shard.counters, self.tier, bytes);
+            self.served.add(&self.shard.counters, self.tier, bytes)
         } else {
             self.shard.counters.hit(tier, 0);
-            self.served.add(&self.shard.counters, tier, bytes);
+            self.served.add(&self.shard.counters, tier, bytes)
+        };
+        // Not only at the end, or a long download would look like a loss while it lasts.
+        if served_bytes > 0 {
+            self.shard.counters.table_read(self.mapping.name.as_ref().as_ref(), 0, served_bytes);
         }
     }
 
