@@ -129,7 +129,6 @@ impl Link {
             .ok_or_else(|| denied("Expires must be a number of seconds since 1970."))?;
         let mut path = Vec::new();
         if target.is_virtual_host {
-            // A slash is escaped too, so that the host cannot supply a part of the signed key.
             path.push(b'/');
             percent::encode_query(bucket.as_bytes(), &mut path);
         }

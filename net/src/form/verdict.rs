@@ -3,10 +3,12 @@
 
 use nilas_base::UnixMillis;
 
-use super::{Condition, FormHead, LengthRange, Policy, PolicyError};
+use super::{Condition, FormHead, FormProof, LengthRange, Policy, PolicyError};
 
 /// Fields that no condition needs to cover.
-const UNCOVERED: [&str; 5] = ["awsaccesskeyid", "file", "policy", "signature", "x-amz-signature"];
+const UNCOVERED: [&str; 3] = ["file", "policy", "x-amz-signature"];
+/// Further ones in a form with Signature Version 2.
+const UNCOVERED_IN_VERSION_2: [&str; 2] = ["awsaccesskeyid", "signature"];
 /// What fields are called that nobody looks at.
 pub(super) const IGNORED_PREFIX: &str = "x-ignore-";
 
@@ -48,9 +50,12 @@ impl Policy {
     /// The bucket is a field of every form: its address names it.
     fn covers_all(&self, form: &FormHead) -> Result<(), PolicyError> {
         let names = form.fields.iter().map(|(name, _)| name.as_str());
+        let is_version_2 = matches!(FormProof::of(form), FormProof::V2 { .. });
         for name in names.chain(["bucket"]) {
             let name = name.to_ascii_lowercase();
-            let is_free = UNCOVERED.contains(&name.as_str()) || name.starts_with(IGNORED_PREFIX);
+            let is_free = UNCOVERED.contains(&name.as_str())
+                || name.starts_with(IGNORED_PREFIX)
+                || (is_version_2 && UNCOVERED_IN_VERSION_2.contains(&name.as_str()));
             if !is_free && !self.conditions.iter().any(|one| one.field() == Some(&name)) {
                 return Err(PolicyError::Uncovered(name));
             }

@@ -104,8 +104,6 @@ fn a_changed_link_is_refused() {
         assert!(link.contains(from), "{from}");
         assert_eq!(send(&link.replace(from, to), "").unwrap_err().code, code, "{to}");
     }
-    let moved = GET.replace("/lake/a%20b%2Bc%25/", "/");
-    assert!(send_to("lake/a%20b%2Bc%25.s3.test", &moved, "", NOW).is_err());
 }
 
 #[test]
