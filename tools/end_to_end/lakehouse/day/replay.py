@@ -96,8 +96,8 @@ class _Lake:
 
     def _entry(self, number: int) -> handmade.File:
         file = self._files[number]
-        rows = len(file.chunks) // len(FIELD_IDS) * plan.GROUP_ROWS
-        return handmade.File(f"s3:/{self.paths[number]}", file.length, rows, partition=str(file.partition))
+        # A trace has no row counts. With equal ones, a compaction adds no rows, or the node would take it for an overwrite.
+        return handmade.File(f"s3:/{self.paths[number]}", file.length, plan.GROUP_ROWS, partition=str(file.partition))
 
 
 class _Reader:
