@@ -57,9 +57,7 @@ pub use s3_api::described::{KEPT_HEADERS, METADATA_BYTES_MAX};
 pub use s3_relay::{AwsHost, DEFAULT_REGION, S3Variant, SendError, Sender};
 pub use s3_relay::{Connector, Endpoint, use_environment};
 pub use s3_relay::{S3Relay, s3_error_cure};
-pub use scheduler::{
-    Class, Feedback, Place, SchedulerMutation, ThrottledShare, Throttling, Ticket,
-};
+pub use scheduler::{Class, Feedback, Place, SchedulerMutation, Throttling, Ticket};
 pub use settings::{
     Addressing, BucketGroup, CloudService, CloudSettings, CredentialSource, LocalDirectorySettings,
     OriginSettings, S3Settings,

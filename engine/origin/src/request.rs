@@ -1,6 +1,7 @@
 //! What is asked of an origin. The path, the query and the headers are kept as the client sent
 //! them, so that a relay can pass on what it does not understand.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -47,6 +48,21 @@ impl OriginRequest {
     /// Whether it is a GET or HEAD without a body, and so can be sent again.
     pub fn is_read(&self) -> bool {
         matches!(self.method, Method::GET | Method::HEAD) && matches!(self.body, RequestBody::Empty)
+    }
+
+    /// The key, or the prefix that a listing asks for, up to and including its last slash.
+    pub fn folder(&self) -> Cow<'_, str> {
+        let path = match &self.key {
+            Some(key) => Cow::Borrowed(key.as_str()),
+            None => nilas_net::query::find(&self.query_raw, "prefix")
+                .and_then(|pair| pair.decoded().ok())
+                .unwrap_or_default(),
+        };
+        let length = path.rfind('/').map_or(0, |slash| slash + 1);
+        match path {
+            Cow::Borrowed(path) => Cow::Borrowed(&path[..length]),
+            Cow::Owned(path) => Cow::Owned(path[..length].to_owned()),
+        }
     }
 
     /// Fixes the date of the signature, which limits how late the origin accepts the request.

@@ -23,7 +23,7 @@ use self::queue::{Amount, Entry, Queue};
 use self::throttling::ThrottledFolders;
 pub use self::throttling::{Feedback, Throttling};
 pub use self::ticket::{Class, Ticket};
-use crate::{OriginError, PortLimits};
+use crate::{OriginError, OriginRequest, PortLimits};
 
 /// How often a waiting request checks its time limit.
 const TICK: Duration = Duration::from_secs(1);
@@ -63,13 +63,7 @@ enum Stage {
 pub struct Place {
     _slot: Slot,
     /// Boxed, because every response's body contains a place.
-    _write_share: Option<Box<Slot>>,
-}
-
-/// One read's part of the share of heavily throttled folders, until it is dropped.
-#[derive(Debug)]
-pub struct ThrottledShare {
-    _slot: Box<Slot>,
+    _share: Option<Box<Slot>>,
 }
 
 /// A request in one queue, waiting or admitted.
@@ -122,33 +116,47 @@ impl Scheduler {
         result
     }
 
-    /// A place, if nothing waits and the request fits.
-    pub(crate) fn try_admit(&self, class: Class, cost: Cost) -> Option<Place> {
+    /// A place, if nothing waits, the request fits and its folder is not heavily throttled.
+    pub(crate) fn try_admit(
+        &self,
+        request: &OriginRequest,
+        class: Class,
+        cost: Cost,
+        now: Monotonic,
+    ) -> Option<Place> {
         let share = match cost.is_write {
             true => Some(Box::new(self.try_pass(Stage::Writes, class, cost)?)),
+            false if self.is_heavily_throttled(request, now) => return None,
             false => None,
         };
-        Some(Place { _slot: self.try_pass(Stage::All, class, cost)?, _write_share: share })
+        Some(Place { _slot: self.try_pass(Stage::All, class, cost)?, _share: share })
     }
 
-    /// A part of the share of heavily throttled folders, if the read fits. The read still needs a place.
-    pub(crate) fn try_share_throttled(&self, cost: Cost) -> Option<ThrottledShare> {
-        let slot = self.try_pass(Stage::Throttled, Class::Demand, cost)?;
-        Some(ThrottledShare { _slot: Box::new(slot) })
-    }
-
-    /// Waits for a place. It is `Busy` if the lane is full, or after the class's time limit.
+    /// Waits for a place. It is `Busy` if the lane is full, after the class's time limit, or if the request is a read
+    /// of a heavily throttled folder and their share is full.
     pub(crate) async fn admit(
         &self,
         reactor: &Reactor,
+        request: &OriginRequest,
         class: Class,
         cost: Cost,
     ) -> Result<Place, OriginError> {
-        let share = match cost.is_write {
-            true => Some(Box::new(self.pass(reactor, Stage::Writes, class, cost).await?)),
-            false => None,
+        let share_if_throttled = || {
+            if !self.is_heavily_throttled(request, reactor.clock().now()) {
+                return Ok(None);
+            }
+            self.try_pass(Stage::Throttled, Class::Demand, cost).map(Some).ok_or(OriginError::Busy)
         };
-        Ok(Place { _slot: self.pass(reactor, Stage::All, class, cost).await?, _write_share: share })
+        let mut share = match cost.is_write {
+            true => Some(self.pass(reactor, Stage::Writes, class, cost).await?),
+            false => share_if_throttled()?,
+        };
+        let slot = self.pass(reactor, Stage::All, class, cost).await?;
+        // The throttling may have begun during the wait. Otherwise a burst would pass place by place, ahead of all others.
+        if share.is_none() {
+            share = share_if_throttled()?;
+        }
+        Ok(Place { _slot: slot, _share: share.map(Box::new) })
     }
 
     /// Waits for a place outside the shards, without a time limit.
@@ -157,7 +165,11 @@ impl Scheduler {
             true => Some(Box::new(self.pass_unsharded(Stage::Writes, cost).await?)),
             false => None,
         };
-        Ok(Place { _slot: self.pass_unsharded(Stage::All, cost).await?, _write_share: share })
+        Ok(Place { _slot: self.pass_unsharded(Stage::All, cost).await?, _share: share })
+    }
+
+    fn is_heavily_throttled(&self, request: &OriginRequest, now: Monotonic) -> bool {
+        self.throttling(&request.bucket, &request.folder(), now) == Throttling::Heavy
     }
 
     fn try_pass(&self, stage: Stage, class: Class, cost: Cost) -> Option<Slot> {

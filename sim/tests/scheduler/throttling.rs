@@ -91,6 +91,22 @@ fn throttled_folders_leave_places_to_a_healthy_one() {
 }
 
 #[test]
+fn a_burst_that_queued_before_the_first_refusal_fails_no_healthy_read() {
+    let stage = stage(&small_shape(), 4, 2, BLOCK_BYTES);
+    throttle(&stage, |request| request.path_raw.contains("hot").then_some(REFUSAL_TIME));
+    for key in HEALTHY..HEALTHY + CROWD {
+        let (reading, leniency) = (Rc::clone(&stage), Leniency { errors: true, cuts: false });
+        stage.reactor.spawn(async move {
+            drop(reading.read(key, first_block(&reading, key), Pace::FAST, leniency).await);
+        });
+    }
+    stage.world.run_for(PAUSE);
+    let time = timed_read(&stage, 0, BLOCK_BYTES);
+    settle(&stage);
+    assert!(time <= 4 * REFUSAL_TIME + ROUND_TRIP, "{time:?}");
+}
+
+#[test]
 fn throttled_folders_leave_memory_for_fills_to_a_healthy_one() {
     let budget = SmallBudget { data_bytes: 64 * BLOCK_BYTES, ..small_shape().budget };
     let stage = stage(&NodeShape { budget, shards: 1, ..small_shape() }, 512, 2, BLOCK_BYTES);

@@ -119,16 +119,15 @@ impl OriginSource {
             return self.once(request, place, prefix, is_own).await;
         }
         self.health.deposit(prefix);
-        let (mut tries, mut share) = (0, None);
+        let mut tries = 0;
         loop {
-            // The share is held through the pauses too, because the read's memory is.
-            if share.is_none() && self.throttling(prefix) == Throttling::Heavy {
-                share = self.port.try_share_throttled(&request);
-                if share.is_none() {
-                    return Ok(throttled::slow_down(&request.method).await);
-                }
-            }
             let outcome = self.hedged(&request, prefix, is_own).await;
+            if matches!(outcome, Err(OriginError::Busy))
+                && Ticket::current().class() != Class::Speculative
+                && self.throttling(prefix) == Throttling::Heavy
+            {
+                return Ok(throttled::slow_down(&request.method).await);
+            }
             tries += 1;
             let pause = self.pause_before_repeating(&request.method, prefix, &outcome, tries);
             let Some(pause) = pause else { return outcome };

@@ -27,15 +27,10 @@ impl Prefix {
 
     /// The folder of the request's key, or of the prefix that it lists.
     pub(super) fn of_request(request: &OriginRequest) -> Prefix {
-        if let Some(key) = &request.key {
-            return Prefix::of_object(NameRef { bucket: &request.bucket, key });
-        }
-        let listed = nilas_net::query::find(&request.query_raw, "prefix");
-        let listed = listed.and_then(|pair| pair.decoded().ok()).unwrap_or_default();
         Prefix {
             bucket: request.bucket.as_str().into(),
-            folder: folder_of(&listed).into(),
-            key: None,
+            folder: request.folder().into(),
+            key: request.key.as_deref().map(Into::into),
         }
     }
 

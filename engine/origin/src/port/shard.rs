@@ -8,9 +8,7 @@ use nilas_shards::Reactor;
 use super::{Dequeued, OriginPort, refuse_unchecked_key};
 use crate::observed::observe;
 use crate::s3_relay::ShardPool;
-use crate::scheduler::{
-    Class, Cost, Feedback, Place, ThrottledShare, Throttling, Ticket, Transport,
-};
+use crate::scheduler::{Class, Cost, Feedback, Place, Throttling, Ticket, Transport};
 use crate::{Origin, OriginError, OriginRequest, OriginResult, S3Relay};
 
 /// Sends one shard's requests to one origin.
@@ -58,16 +56,11 @@ impl ShardPort {
         self.port.scheduler.throttling(bucket, folder, self.reactor.clock().now())
     }
 
-    /// Counts a read against the share of heavily throttled folders, unless that share is full.
-    pub fn try_share_throttled(&self, request: &OriginRequest) -> Option<ThrottledShare> {
-        self.port.scheduler.try_share_throttled(self.cost(request))
-    }
-
     /// Waits for a place in the class of the current [`Ticket`]. Returns `None` as soon as that is [`Class::Demand`]:
     /// a client's request waits in [`ShardPort::ask_placed`] instead, within the caller's time limit.
     ///
     /// # Errors
-    /// `Busy` if the request is withdrawn, has waited too long, or finds its lane full.
+    /// `Busy` if the request is withdrawn, has waited too long, or finds its lane or its share full.
     pub async fn defer(&self, request: &OriginRequest) -> Result<Option<Place>, OriginError> {
         let ticket = Ticket::current();
         loop {
@@ -87,15 +80,12 @@ impl ShardPort {
     }
 
     async fn admit(&self, request: &OriginRequest, class: Class) -> Result<Place, OriginError> {
-        let (scheduler, cost) = (&self.port.scheduler, self.cost(request));
-        match scheduler.try_admit(class, cost) {
+        let transport = self.relay_for(request).map_or(Transport::Control, |_| Transport::Shard);
+        let (scheduler, cost) = (&self.port.scheduler, Cost::of(request, transport));
+        match scheduler.try_admit(request, class, cost, self.reactor.clock().now()) {
             Some(place) => Ok(place),
-            None => Box::pin(scheduler.admit(&self.reactor, class, cost)).await,
+            None => Box::pin(scheduler.admit(&self.reactor, request, class, cost)).await,
         }
-    }
-
-    fn cost(&self, request: &OriginRequest) -> Cost {
-        Cost::of(request, self.relay_for(request).map_or(Transport::Control, |_| Transport::Shard))
     }
 
     /// The S3 client with which the shard itself sends a request, if it does.
