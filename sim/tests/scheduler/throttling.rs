@@ -152,7 +152,8 @@ fn a_response_that_has_begun_outlasts_brief_throttling_and_is_cut_by_a_long_one(
         assert_eq!(stage.world.block_on(read).unwrap().is_whole, is_whole);
         settle(&stage);
         let requests = stage.origin.count.borrow().requests;
-        assert!(requests <= 1 + 3 + 5 * 3, "{requests} requests");
+        // After the first block: three tries for each of two blocks that are read ahead, and for five reads.
+        assert!(requests <= 1 + 3 * (2 + 5), "{requests} requests");
     }
 }
 

@@ -141,9 +141,9 @@ class Run(contextlib.ExitStack):
         return statistics.median(rates[measured] / rates[reference] for rates in rounds)
 
 
-def light(run: Run, clients: int, read_bytes: int) -> float:
-    """Reads per second through the node, divided by a direct client's, while 15 % of requests are refused."""
-    pieces = run.origin.add_table("events", 0.15, read_bytes)
+def light(run: Run, clients: int, read_bytes: int, refused_share: float = 0.15) -> float:
+    """Reads per second through the node, divided by a direct client's, while a share of the requests is refused."""
+    pieces = run.origin.add_table("events", refused_share, read_bytes)
     return run.ratio(lambda: run.rate(run.node.endpoint, clients, pieces), lambda: run.rate(run.origin.endpoint, clients, pieces))
 
 
@@ -186,6 +186,8 @@ def main() -> None:
     with Run(arguments, {}) as run:
         report.add("light-8mib/reads-vs-direct", light(run, 4, 8 * MIB))
         report.add("light-8mib/cut", run.counts["cut"], 0)
+    with Run(arguments, {}) as run:
+        report.add("unthrottled-8mib/reads-vs-direct", light(run, 4, 8 * MIB, refused_share=0))
     with Run(arguments, {}) as run:
         neighbours(run, report, "two-tables", 2)
     with Run(arguments, {"origin.in_flight_requests_max": 32}) as run:

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use nilas_net::head::{BodyLength, Method};
 use nilas_net::operation::{Kind, Operation, overrides};
+use nilas_net::{Code, S3Error};
 use nilas_origin::{BodySender, OriginError, OriginRequest, OriginResult, RequestBody, Signer};
 use tokio::sync::Notify;
 
@@ -50,6 +51,10 @@ pub async fn relay(shard: &Rc<Shard>, client: &mut Client, request: &Request<'_>
     // HTTP allows omitting the 100 if there is no body, but botocore then misreads the connection's next response.
     if upload.is_none() && request.head.expect_continue() && client.send_continue().await.is_err() {
         return refused(shard, client, request, UploadError::Body(BodyError::Gone)).await;
+    }
+    if upload.is_none() && would_wait_in_vain(shard, request) {
+        let error = S3Error::new(Code::SlowDown);
+        return answer::fail(shard, client, request, &error, request.next(shard)).await;
     }
     let admitted = match admit(shard, client, request, &mut upload).await {
         Ok(admitted) => admitted,
@@ -125,20 +130,16 @@ async fn admit<'a>(
         return Ok(Admitted { touched, rewrite, memory });
     }
     let bytes = body_bytes(request) + touched::memory_bytes(request, upload.as_ref());
-    let memory = match is_heavily_throttled_read(shard, request) {
-        true => shard.buffers.try_admit(bytes).ok_or(buffers::NoBuffers)?,
-        false => buffers::reserve(shard, bytes).await?,
-    };
+    let memory = buffers::reserve(shard, bytes).await?;
     let touched = touched::touched(shard, client, request, upload).await?;
     Ok(Admitted { touched, rewrite: None, memory })
 }
 
-/// Whether the origin would probably throttle the request, which therefore must not queue for buffers.
-fn is_heavily_throttled_read(shard: &Shard, request: &Request<'_>) -> bool {
+/// Whether a read would have to queue for buffers, and the origin would then probably throttle it.
+fn would_wait_in_vain(shard: &Shard, request: &Request<'_>) -> bool {
     matches!(request.head.method(), Method::Get | Method::Head)
-        && request
-            .name()
-            .is_some_and(|name| shard.origin.of(name.bucket).is_heavily_throttled(name))
+        && shard.buffers.try_admit(body_bytes(request)).is_none()
+        && request.name().is_some_and(|it| shard.origin.of(it.bucket).is_heavily_throttled(it))
 }
 
 /// What the request's and its answer's bodies may hold on their way, one after the other.
