@@ -182,6 +182,22 @@ def test_what_was_fetched_for_a_followed_scan_survives_another_scan(policy, lake
     assert [sum(middle in part for part in lake.origin.requested[path]) for middle in middles] == [1, 1]
 
 
+def test_a_full_device_takes_new_partitions_at_once_but_little_of_a_scan(lake):
+    lake.start("device", {"cache.data_bytes": "24MiB"})
+    lake.fill()
+    body = os.urandom(4 * MIB)
+    for day in range(4):
+        # Memory alone could not keep it from one read to the next.
+        partition = lake.add(body, 5)
+        fetched = [lake.read(partition, body) for _ in range(3)]
+        # The first one earns the trial of the next.
+        assert fetched == [20 * MIB, 0, 0] or day == 0, day
+    before = metric(lake.node, "nilas_disk_admitted_bytes_total")
+    lake.scan(3 * CACHE_MIB)
+    assert metric(lake.node, "nilas_disk_admitted_bytes_total") - before < CACHE_MIB * MIB * 2 // 3
+    assert lake.read(partition, body) == 0
+
+
 def test_warming_writes_what_is_only_in_memory_to_a_full_device(lake):
     body = os.urandom(4 * MIB)
     first = lake.commit("first", body)

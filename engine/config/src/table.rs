@@ -450,8 +450,9 @@ const NODE_KEYS: &[Key] = &[
         "Disk space for the versions, headers and checksums of immutable objects, across all shards. Each device has a \
          copy."),
     key("disk", "admission", Kind::Choice(AdmissionKind::NAMES), Some(AreaPolicies::DEFAULT.admission.name()),
-        "Which data is written once the device is full. second-touch: only data that was recently fetched from the \
-         origin before. Table metadata, footers and protected data, such as warmed files, are always written."),
+        "Which data is written once the device is full. second-touch: data that was recently fetched from the origin \
+         before, and a limited amount of new data on trial. Table metadata, footers and protected data, such as warmed \
+         files, are always written."),
     key("disk", "carry_over", Kind::Choice(CarryOverKind::NAMES), Some(AreaPolicies::DEFAULT.carry_over.name()),
         "Which data is retained when the oldest segment is reclaimed. never: none. touched: data read since it was \
          written. frequent: data read more than once recently."),

@@ -16,6 +16,7 @@ mod repair;
 mod scan;
 mod segments;
 mod set;
+mod trial;
 mod turn;
 mod writer;
 
@@ -172,6 +173,8 @@ struct Area {
     carry_over: RefCell<Box<dyn CarryOver>>,
     /// The table of the set that the area belongs to.
     protections: OnceCell<Rc<RefCell<Protections>>>,
+    /// What may still be admitted on `trial`.
+    trial_bytes: Cell<u64>,
     /// What reclaim may carry over beyond its usual share of a segment.
     extra_carry_bytes: Cell<u64>,
     /// Reclaim needs all the room that is left, so other writes wait.
@@ -225,6 +228,7 @@ impl AreaStore {
             admission: RefCell::new(admission),
             carry_over: RefCell::new(carry_over),
             protections: OnceCell::new(),
+            trial_bytes: Cell::new(0),
             extra_carry_bytes: Cell::new(0),
             is_reserved_for_reclaim: Cell::new(false),
             headers: RefCell::new(Headers::new(header_bytes_max)),

@@ -9,9 +9,6 @@ use super::{Area, AreaSet, AreaStore};
 use crate::policy::protection::{ENTRY_BYTES_MAX, Protection, Protections};
 use crate::store::BlockId;
 
-/// The extra carry-over that an area can save up is one part in so many of it.
-const EXTRA_CARRY_DIVISOR: u64 = 2;
-
 impl AreaSet {
     /// Allows protection, with a table of at most this much memory.
     #[must_use]
@@ -76,14 +73,11 @@ fn remove_excess(table: &mut Protections) {
 }
 
 impl AreaStore {
-    /// Counts protected bytes as admitted. In a full area, each lets reclaim carry over one more byte of what clients
-    /// have read, so that data which nobody has read yet does not push that out.
+    /// Counts protected bytes as admitted; the policy is not asked.
     pub fn admit_protected(&self, bytes: ByteRange) {
         self.admit(bytes);
-        let area = &self.0;
-        if area.is_under_pressure() {
-            let bytes_max = area.usable_bytes() / EXTRA_CARRY_DIVISOR;
-            area.extra_carry_bytes.update(|extra| bytes_max.min(extra + bytes.len()));
+        if self.0.is_under_pressure() {
+            self.0.allow_extra_carry(bytes);
         }
     }
 }

@@ -17,6 +17,8 @@ const FREE_MIN: usize = 2;
 /// What is written to carry over, at most, for each segment that is emptied: one part of it in so many. With half of it
 /// the origin is asked more often, in replays: what comes anew then has to leave before it is read again.
 const CARRIED_DIVISOR: u64 = 5;
+/// The extra carry-over that an area can save up is one part in so many of it.
+const EXTRA_CARRY_DIVISOR: u64 = 2;
 
 /// A point in time in an area's log, to the precision of a segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,6 +63,13 @@ impl Area {
     /// The bytes of the segments that hold records when the area is full.
     pub(super) fn usable_bytes(&self) -> u64 {
         self.place.length.saturating_sub(FREE_MIN as u64 * u64::from(self.place.segment_bytes))
+    }
+
+    /// Notes bytes that have bypassed the admission policy. As many more bytes of what clients have read may be carried
+    /// over, so that unproven data does not push those out.
+    pub(super) fn allow_extra_carry(&self, bytes: ByteRange) {
+        let bytes_max = self.usable_bytes() / EXTRA_CARRY_DIVISOR;
+        self.extra_carry_bytes.update(|extra| bytes_max.min(extra + bytes.len()));
     }
 
     fn must_reclaim(&self) -> bool {

@@ -171,11 +171,15 @@ impl AreaSet {
     }
 
     /// As [`AreaStore::admits`] for area `number`, but by the policy of the hashed area, which has seen the block's
-    /// earlier fetches.
+    /// earlier fetches. What the policy declines may still be admitted on trial.
     pub fn admits(&self, number: usize, block: BlockId, bytes: ByteRange) -> bool {
         let policy = &self.get(self.hashed(block)).0.admission;
         let is_worth_it = policy.borrow_mut().admits(block, bytes);
-        self.get(number).admits_if(is_worth_it, bytes)
+        let area = self.get(number);
+        if is_worth_it {
+            area.0.earn_trial(bytes.len());
+        }
+        area.admits_if(is_worth_it || area.0.admits_on_trial(bytes), bytes)
     }
 
     /// Counts bytes towards the share of an area.
