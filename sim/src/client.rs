@@ -178,7 +178,7 @@ impl Connection {
         }
     }
 
-    async fn receive_head(&mut self) -> Option<Head> {
+    pub(crate) async fn receive_head(&mut self) -> Option<Head> {
         let end = loop {
             if let Some(at) = self.ahead.windows(4).position(|bytes| bytes == b"\r\n\r\n") {
                 break at + 4;
@@ -188,6 +188,14 @@ impl Connection {
         };
         let head: Vec<u8> = self.ahead.drain(..end).collect();
         Some(Head::parse(&String::from_utf8_lossy(&head)))
+    }
+
+    /// The next bytes of a body; `None` if the connection ends first. Those that came with the head can exceed `bytes_max`.
+    pub(crate) async fn receive_some(&mut self, bytes_max: usize) -> Option<Vec<u8>> {
+        if self.ahead.is_empty() {
+            self.receive(Pace { chunk_bytes: bytes_max, ..Pace::FAST }).await?;
+        }
+        Some(std::mem::take(&mut self.ahead))
     }
 
     /// Receives until `parse` accepts all that has arrived; `None` if the connection ends first.

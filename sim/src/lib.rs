@@ -3,6 +3,7 @@
 //! every answer is held against a model of which bytes each version has and who may see it when.
 //! Begin at `run` for one seed; at `judge` for what is right; at `scenario` for what can go wrong.
 //! `cluster` runs several nodes together, and `write_back` gives them stores, block devices and WAL streams.
+//! `never_worse` checks that a node costs its clients little more than no cache.
 //! `front` puts any origin behind HTTP.
 
 pub mod batch;
@@ -17,6 +18,7 @@ pub mod history;
 pub mod judge;
 pub mod key;
 pub mod mistake;
+pub mod never_worse;
 pub mod node;
 pub mod origin;
 mod reader;

@@ -216,7 +216,7 @@ impl SimulatedOrigin {
 }
 
 /// Throttling: the one 5xx response here that proves that a write never takes effect.
-fn slow_down() -> OriginAnswer {
+pub(crate) fn slow_down() -> OriginAnswer {
     const XML: &[u8] = b"<Error><Code>SlowDown</Code></Error>";
     let body = nilas_engine::origin::AnswerBody::whole(XML.into());
     OriginAnswer { status: 503, headers: HeaderMap::new(), body, length: Some(XML.len() as u64) }
@@ -233,6 +233,6 @@ fn asker(request: &OriginRequest) -> Asker {
     }
 }
 
-fn header<'a>(request: &'a OriginRequest, name: &str) -> Option<&'a str> {
+pub(crate) fn header<'a>(request: &'a OriginRequest, name: &str) -> Option<&'a str> {
     request.headers.get(name)?.to_str().ok()
 }

@@ -217,7 +217,7 @@ fn draw_write_allocate(rng: &Rng) -> WriteAllocate {
 }
 
 /// From a stream of its own, too.
-fn draw_policies(rng: &Rng) -> (EvictionKind, AreaPolicies) {
+pub(crate) fn draw_policies(rng: &Rng) -> (EvictionKind, AreaPolicies) {
     let mut rng = Rng::from_seed(!rng.clone().next_u64());
     let eviction = EvictionKind::ALL[rng.below(EvictionKind::ALL.len() as u64) as usize];
     let admission = AdmissionKind::ALL[rng.below(AdmissionKind::ALL.len() as u64) as usize];

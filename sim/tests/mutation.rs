@@ -7,6 +7,7 @@ use nilas_shards::mutation::{DiskMutation, JournalMutation, ReshardMutation};
 use nilas_sim::batch::{Batch, one, one_resharding, play};
 use nilas_sim::flood::Flood;
 use nilas_sim::mistake::{Mistake, plant};
+use nilas_sim::never_worse::{self, Fault};
 use nilas_sim::scenario::DeviceShare;
 
 /// A mistake, the first seed that showed it, and words of what is seen.
@@ -71,6 +72,21 @@ fn each_planted_bug_in_a_change_of_shards_is_found() {
         let mut seeds = (first_seed..=first_seed + SEEDS_MORE_MAX).step_by(2);
         let seed = seeds.find(|seed| !violations(*seed, Some(mutation)).is_empty());
         let seed = seed.unwrap_or_else(|| panic!("{mutation:?} is not found"));
+        assert_eq!(violations(seed, None), Vec::<String>::new(), "seed {seed}");
+    }
+}
+
+#[test]
+fn each_check_of_never_worse_finds_its_planted_fault() {
+    for (fault, first_seed, words) in [
+        (Fault::ReadAheadIgnoresClient, 1, "but may fetch"),
+        (Fault::ThrottlingByBucket, 1, "although the origin serves its prefix"),
+    ] {
+        let violations =
+            |seed, planted| never_worse::run(seed, DeviceShare::Half, planted, false).0.violations;
+        let is_found = |seed| violations(seed, Some(fault)).iter().any(|it| it.contains(words));
+        let seed = (first_seed..first_seed + 50).find(|seed| is_found(*seed));
+        let seed = seed.unwrap_or_else(|| panic!("{fault:?} is not found"));
         assert_eq!(violations(seed, None), Vec::<String>::new(), "seed {seed}");
     }
 }

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use nilas_shards::DiskCondition;
 use nilas_sim::batch::{one, one_resharding};
-use nilas_sim::device::dead;
+use nilas_sim::device::{DeviceCounts, dead};
 use nilas_sim::flood::Flood;
 use nilas_sim::key::{Key, Nature};
+use nilas_sim::never_worse;
 use nilas_sim::scenario::{DeviceShare, SmallDevice};
 use nilas_sim::stage::{FAIR, Stage, small_shape};
 
@@ -112,4 +113,23 @@ fn one_seed_gives_one_run_and_another_seed_another() {
     };
     assert_eq!(run(7), run(7));
     assert_ne!(run(7).0, run(8).0);
+}
+
+#[test]
+fn the_workloads_of_never_worse_repeat_and_cover_what_the_promise_names() {
+    let run = |seed| {
+        let (outcome, coverage) = never_worse::run(seed, DeviceShare::Half, None, false);
+        assert_eq!(outcome.violations, Vec::<String>::new(), "--never-worse, seed {seed}");
+        (outcome.trace_hash, outcome.device, coverage)
+    };
+    let runs: Vec<_> = (1..=6).map(run).collect();
+    assert_eq!(run(1), runs[0]);
+    let (mut device, mut covered) = (DeviceCounts::default(), never_worse::Coverage::default());
+    for (_, counts, coverage) in &runs {
+        device.add(counts);
+        covered.add(coverage);
+    }
+    let never_worse::Coverage { aborted, paused, disconnected, throttled, writes, .. } = covered;
+    assert!(![aborted, paused, disconnected, throttled, writes].contains(&0), "{covered}");
+    assert!(device.hits > 0 && device.reclaimed > 0, "{device:?}");
 }

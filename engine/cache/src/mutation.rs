@@ -119,9 +119,29 @@ impl Mutation {
     }
 }
 
+/// A bug in read-ahead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReadAheadMutation {
+    /// An open-ended response is read ahead as if its client wanted all of it.
+    IgnoresClient,
+}
+
+impl ReadAheadMutation {
+    /// Plants a bug on this thread, or none.
+    pub fn plant(mutation: Option<ReadAheadMutation>) {
+        READ_AHEAD.set(mutation);
+    }
+
+    pub(crate) fn is_planted(self) -> bool {
+        ENABLED && READ_AHEAD.get() == Some(self)
+    }
+}
+
 thread_local! {
     // A simulated node lives on one thread, so runs on several threads do not disturb each other.
     static CHOSEN: Cell<Option<Mutation>> = const { Cell::new(None) };
+    static READ_AHEAD: Cell<Option<ReadAheadMutation>> = const { Cell::new(None) };
 }
 
 /// Chooses for the calling thread.

@@ -14,6 +14,8 @@ use nilas_sim::batch::{Batch, Tally, one, one_resharding, play_until};
 use nilas_sim::cluster::{self, MEMBERS_MAX, Size, traffic};
 use nilas_sim::device::DeviceCounts;
 use nilas_sim::mistake::Mistake;
+use nilas_sim::never_worse::{self, Fault};
+use nilas_sim::run::Outcome;
 use nilas_sim::scenario::DeviceShare;
 use nilas_sim::write_back::{self, Coverage, block, wal};
 
@@ -65,6 +67,9 @@ struct Arguments {
     /// Runs one to six nodes with a WAL stream from a model of Postgres.
     #[arg(long, conflicts_with_all = ["devices", "cluster", "write_back", "block"])]
     wal: bool,
+    /// Checks that a node with a full cache is never worse than no cache, for query engines and throttled prefixes.
+    #[arg(long, conflicts_with_all = ["reshard", "cluster", "write_back", "block", "wal"])]
+    never_worse: bool,
 }
 
 impl Arguments {
@@ -131,6 +136,9 @@ impl Devices {
 fn main() -> ExitCode {
     // The alias takes arguments with and without a leading `--`.
     let arguments = Arguments::parse_from(std::env::args().filter(|argument| argument != "--"));
+    if arguments.never_worse {
+        return run_never_worse(&arguments);
+    }
     let planted = arguments.mutation.as_deref();
     let (mistake, loss) = (planted.and_then(Mistake::named), planted.and_then(Loss::named));
     let wal_mutation = planted.and_then(WalMutation::named);
@@ -177,9 +185,7 @@ fn main() -> ExitCode {
         false => one(seed, devices, mistake, arguments.journal),
     };
     if arguments.journal {
-        let outcome = run_seed(arguments.first_seed);
-        outcome.journal.iter().chain(&outcome.violations).for_each(|line| println!("{line}"));
-        return ExitCode::SUCCESS;
+        return print_journal(&run_seed(arguments.first_seed));
     }
     let batch = arguments.batch(mistake);
     let code = report(&play_until(&batch, planted.is_some(), run_seed), &arguments);
@@ -192,6 +198,34 @@ fn main() -> ExitCode {
         println!("{}", wal_coverage.lock().expect("adding does not panic"));
     }
     code
+}
+
+fn run_never_worse(arguments: &Arguments) -> ExitCode {
+    let planted = arguments.mutation.as_deref();
+    let fault = Fault::ALL.iter().find(|it| planted == Some(it.1)).map(|it| it.0);
+    if let Some(name) = planted.filter(|_| fault.is_none()) {
+        let known: Vec<&str> = Fault::ALL.iter().map(|known| known.1).collect();
+        println!("--never-worse has no mutation called {name}; there are {}", known.join(", "));
+        return ExitCode::FAILURE;
+    }
+    let coverage = Mutex::new(never_worse::Coverage::default());
+    let run_seed = |seed| {
+        let (outcome, covered) =
+            never_worse::run(seed, arguments.devices.share(), fault, arguments.journal);
+        coverage.lock().expect("adding does not panic").add(&covered);
+        outcome
+    };
+    if arguments.journal {
+        return print_journal(&run_seed(arguments.first_seed));
+    }
+    let code = report(&play_until(&arguments.batch(None), planted.is_some(), run_seed), arguments);
+    println!("{}", coverage.lock().expect("adding does not panic"));
+    code
+}
+
+fn print_journal(outcome: &Outcome) -> ExitCode {
+    outcome.journal.iter().chain(&outcome.violations).for_each(|line| println!("{line}"));
+    ExitCode::SUCCESS
 }
 
 fn refuse_mutation(name: &str) -> ExitCode {
@@ -227,7 +261,8 @@ fn report(tally: &Tally, arguments: &Arguments) -> ExitCode {
             println!("seed {}: {violation}", first.seed);
         }
         let planted = mutation.map_or(String::new(), |name| format!(" --mutation {name}"));
-        let flags = arguments.flags() + if arguments.reshard { " --reshard" } else { "" };
+        let mut flags = arguments.flags() + if arguments.reshard { " --reshard" } else { "" };
+        flags += if arguments.never_worse { " --never-worse" } else { "" };
         println!("repeat: cargo sim -- --seeds 1 --first-seed {}{flags}{planted}", first.seed);
     }
     let Tally { seeds, answers, wrong_seeds, seconds, .. } = tally;

@@ -19,6 +19,8 @@ pub enum SchedulerMutation {
     NeverWithdrawn,
     /// Read-ahead is queued as if a client waited for it.
     SpeculationAsDemand,
+    /// Throttling in one folder counts for its whole bucket.
+    ThrottlingByBucket,
 }
 
 impl SchedulerMutation {

@@ -7,6 +7,8 @@ use std::time::Duration;
 use nilas_base::Monotonic;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::SchedulerMutation;
+
 /// By how many a folder's refusals must exceed its successes. If 15 % of reads are refused, that happens a thousandth
 /// of the time; if more than half are, most of the time.
 const HEAVY_EXCESS_MIN: u8 = 4;
@@ -106,6 +108,7 @@ impl ThrottledFolders {
 }
 
 fn hash(bucket: &str, folder: &str) -> u64 {
+    let folder = if SchedulerMutation::ThrottlingByBucket.is_planted() { "" } else { folder };
     xxh3_64_with_seed(folder.as_bytes(), xxh3_64(bucket.as_bytes()))
 }
 

@@ -7,6 +7,7 @@
 use nilas_base::ByteRange;
 
 use super::BLOCKS_AHEAD_MAX;
+use crate::mutation::ReadAheadMutation;
 
 /// Beyond a column chunk's end, the window starts again at one part in so many of a block.
 const PROBE_DIVISOR: u64 = 16;
@@ -85,6 +86,9 @@ impl Window {
 
     /// The end of what may be fetched once the client has taken the bytes before `taken_end`.
     pub(super) fn limit(&self, taken_end: u64) -> u64 {
+        if ReadAheadMutation::IgnoresClient.is_planted() {
+            return self.bytes.end;
+        }
         let size = taken_end.saturating_sub(self.grows_from).clamp(self.size_min, self.size_max());
         // The limit moves in steps of about the window's size, since each step is an origin request.
         let step = self.block_bytes.min(1 << size.ilog2());
