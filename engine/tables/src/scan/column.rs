@@ -19,6 +19,8 @@ const WINDOW_CHUNKS_MAX: usize = 16;
 const EXTRA_CHUNKS_MAX: usize = 240;
 /// The cursors of a column share so many full windows.
 const CURSOR_WINDOWS: usize = 8;
+/// A scan is long once it has read so many full windows.
+const LONG_SCAN_WINDOWS: usize = 8;
 /// Beyond its least size, a window ends at so many bytes.
 const WINDOW_BYTES_MAX: u64 = 16 * MIB;
 /// How long after a cold read the window is refilled, as credit is earned and further files are opened.
@@ -164,7 +166,12 @@ impl Column {
 
     /// Whether a chunk may be fetched although nobody is known to scan the column.
     pub(super) fn allows_guess(&self) -> bool {
-        self.unread.len() < WINDOW_CHUNKS_MIN
+        self.unread.is_empty()
+    }
+
+    /// Whether the scan has used so many prefetches that a wasted window would hardly count.
+    pub(super) fn is_long_scan(&self) -> bool {
+        self.hits >= LONG_SCAN_WINDOWS * WINDOW_CHUNKS_MAX
     }
 
     pub(super) fn expire(&mut self, now: Monotonic) {

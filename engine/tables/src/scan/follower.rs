@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 
 use super::dataset::{Dataset, Fetch, Load, LoadedFooter};
 use super::file::Access;
-use super::order::folder_of;
+use super::order::{Listed, folder_of};
 use super::{Name, RETENTION, load};
 use crate::Tables;
 use crate::read::blocking;
@@ -61,7 +61,7 @@ struct Followed {
 
 enum Loaded {
     Footer(Name, Result<LoadedFooter, Skipped>),
-    Files(Name, Result<Vec<Name>, Skipped>),
+    Files(Name, Result<Vec<Listed>, Skipped>),
 }
 
 /// What the tasks share.

@@ -7,9 +7,23 @@ use super::{Name, RETENTION};
 
 const NAMES_MAX: usize = 2048;
 
+/// A file in a list.
+#[derive(Clone)]
+pub(super) struct Listed {
+    pub(super) name: Name,
+    /// Whether a large partition ends just before it. So does a query that filters by partition.
+    pub(super) follows_large_partition: bool,
+}
+
+impl From<Name> for Listed {
+    fn from(name: Name) -> Listed {
+        Listed { name, follows_large_partition: false }
+    }
+}
+
 /// What follows a file.
 pub(super) enum Next<'a> {
-    File(&'a Name),
+    File(&'a Listed),
     End,
     /// It can be asked for.
     Unknown,
@@ -20,7 +34,7 @@ pub(super) enum Next<'a> {
 #[derive(Default)]
 pub(super) struct FileOrder {
     /// `None` for the last file.
-    successors: HashMap<Name, Option<Name>>,
+    successors: HashMap<Name, Option<Listed>>,
     is_unavailable: bool,
     first_listed_at: Option<Monotonic>,
     pub(super) is_loading: bool,
@@ -37,7 +51,7 @@ impl FileOrder {
     }
 
     /// Takes the next files after `name`. None means that it is the last.
-    pub(super) fn extend(&mut self, name: Name, next: Result<Vec<Name>, Skipped>, now: Monotonic) {
+    pub(super) fn extend(&mut self, name: Name, next: Result<Vec<Listed>, Skipped>, now: Monotonic) {
         self.is_loading = false;
         self.first_listed_at.get_or_insert(now);
         if self.successors.len() > NAMES_MAX {
@@ -46,8 +60,8 @@ impl FileOrder {
         match next {
             Ok(next) if next.is_empty() => drop(self.successors.insert(name, None)),
             Ok(next) => {
-                let previous = std::iter::once(name).chain(next.clone());
-                self.successors.extend(previous.zip(next.into_iter().map(Some)));
+                let previous = std::iter::once(name).chain(next.iter().map(|it| it.name.clone()));
+                self.successors.extend(previous.zip(next.iter().cloned().map(Some)));
             }
             Err(skipped) => self.is_unavailable = skipped == Skipped::Failed,
         }

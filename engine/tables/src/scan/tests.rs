@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 use super::dataset::{Dataset, Load, LoadedFooter};
 use super::file::Access;
-use super::order::folder_of;
+use super::order::{Listed, folder_of};
 use super::*;
 
 const FILES: u64 = 8;
@@ -27,6 +27,8 @@ struct Model {
     page_bytes: u64,
     can_list: bool,
     files: u64,
+    /// The files in each large partition.
+    partition_files: u64,
     row_groups: u64,
     /// By how much requests exceed their chunks, as a peer's do.
     margin_bytes: u64,
@@ -51,6 +53,7 @@ impl Model {
             page_bytes,
             can_list: true,
             files: FILES,
+            partition_files: u64::MAX,
             row_groups: ROW_GROUPS,
             margin_bytes: 0,
             now: Monotonic(0),
@@ -155,8 +158,11 @@ impl Model {
                 match load {
                     Load::Footer(name) => self.dataset.note_footer(&name, Ok(self.footer())),
                     Load::FilesAfter(last) => {
-                        let next =
-                            (0..self.files).map(name).filter(|it| it.key > last.key).collect();
+                        let listed = (0..self.files).map(|file| Listed {
+                            name: name(file),
+                            follows_large_partition: file % self.partition_files == 0,
+                        });
+                        let next = listed.filter(|it| it.name.key > last.key).collect();
                         let next = if self.can_list { Ok(next) } else { Err(Skipped::Failed) };
                         self.dataset.order.extend(last, next, self.now);
                     }
@@ -217,6 +223,19 @@ fn prefetch_stops_when_row_groups_are_pruned() {
 }
 
 #[test]
+fn only_a_long_scan_is_followed_beyond_a_large_partition() {
+    let mut model = Model { files: 80, partition_files: 2, ..Model::with_credit(LARGE) };
+    let mut scan = |partitions: std::ops::Range<u64>| {
+        let groups = partitions.start * 2 * ROW_GROUPS..partitions.end * 2 * ROW_GROUPS;
+        (model.scan(groups, &[1]), model.unread_chunks())
+    };
+    assert_eq!(scan(0..1), (2, 0));
+    assert_eq!(scan(1..4), (3, 0), "one wait in each partition");
+    scan(4..20);
+    assert_eq!(scan(20..40), (0, 0));
+}
+
+#[test]
 fn a_prefetch_that_is_evicted_before_its_read_is_not_refunded() {
     let mut model = Model::new(LARGE);
     for row_group in 0..FILES * ROW_GROUPS {
@@ -268,11 +287,11 @@ fn without_a_listing_the_previous_scan_gives_the_order() {
 }
 
 #[test]
-fn small_chunks_beside_a_miss_are_guessed_until_two_go_unread() {
+fn small_chunks_beside_a_miss_are_guessed_until_one_goes_unread() {
     let mut model = Model::with_credit(SMALL);
     assert_eq!(model.scan(0..1, &[3, 0, 5]), 1);
     model.scan((4..FILES * ROW_GROUPS).step_by(4), &[3, 0, 5]);
-    assert!(model.unread_chunks() <= 3 * COLUMNS, "{}", model.unread_chunks());
+    assert!(model.unread_chunks() <= 2 * COLUMNS, "{}", model.unread_chunks());
 }
 
 #[test]

@@ -107,15 +107,15 @@ impl Dataset {
     }
 
     fn fill_windows(&self, now: Monotonic, plan: &mut Plan) {
-        let mut routes: HashMap<(Name, usize), Route<'_>> = HashMap::default();
+        let mut routes: HashMap<(Name, usize, bool), Route<'_>> = HashMap::default();
         for (number, column) in self.columns.iter().enumerate() {
             let Some(Wanted { after, count, unread }) = column.wanted(now) else { continue };
             let (readers, window) = (column.cursors.readers(now), count + unread);
             // The route has to lead past the files that the other readers have taken.
             let files_max = (readers + 2 * window - 1).next_multiple_of(LOOK_AHEAD_MAX);
             let route = routes
-                .entry((after.name, files_max))
-                .or_insert_with_key(|(name, _)| self.route(name, files_max));
+                .entry((after.name, files_max, column.is_long_scan()))
+                .or_insert_with_key(|(name, _, is_long)| self.route(name, files_max, *is_long));
             // With several readers, the cursors have the current files, and are more urgent.
             let (skipped, chunks_max, mut offset) = match readers {
                 1 => (0, LOOK_AHEAD_MAX, after.range.end),
@@ -151,7 +151,8 @@ impl Dataset {
 
     /// Files that were opened after this one come first: many engines read footers ahead, and only of files that they
     /// have not pruned. Then come those that are listed after it, or without a list, those of the previous scan.
-    fn route(&self, from: &Name, files_max: usize) -> Route<'_> {
+    /// Only a long scan is expected to go on after a large partition.
+    fn route(&self, from: &Name, files_max: usize, is_long_scan: bool) -> Route<'_> {
         let mut route = Route { files: Vec::new(), unlisted: None };
         let Some((mut name, &first)) = self.file_numbers.get_key_value(from) else { return route };
         let mut last = first;
@@ -161,8 +162,9 @@ impl Dataset {
         }
         for _ in 0..files_max {
             match self.order.after(name) {
+                Next::File(next) if next.follows_large_partition && !is_long_scan => {}
                 Next::File(next) => {
-                    name = next;
+                    name = &next.name;
                     let number = self.file_numbers.get(name);
                     if number.is_none_or(|it| !(first..=last).contains(it)) {
                         route.files.push((name, number.map(|it| &self.files[it])));
