@@ -160,6 +160,10 @@ impl Column {
         (WINDOW_CHUNKS_MIN + self.hits / readers).min(share.max(WINDOW_CHUNKS_MIN))
     }
 
+    pub(super) fn unread_bytes(&self) -> u64 {
+        self.unread.iter().map(|it| it.position.range.len()).sum()
+    }
+
     fn unread_in_window(&self) -> usize {
         self.unread.iter().filter(|it| !it.is_for_cursor).count()
     }

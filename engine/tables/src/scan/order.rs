@@ -51,7 +51,12 @@ impl FileOrder {
     }
 
     /// Takes the next files after `name`. None means that it is the last.
-    pub(super) fn extend(&mut self, name: Name, next: Result<Vec<Listed>, Skipped>, now: Monotonic) {
+    pub(super) fn extend(
+        &mut self,
+        name: Name,
+        next: Result<Vec<Listed>, Skipped>,
+        now: Monotonic,
+    ) {
         self.is_loading = false;
         self.first_listed_at.get_or_insert(now);
         if self.successors.len() > NAMES_MAX {

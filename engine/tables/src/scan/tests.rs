@@ -236,6 +236,16 @@ fn only_a_long_scan_is_followed_beyond_a_large_partition() {
 }
 
 #[test]
+fn the_windows_of_a_wide_scan_take_at_most_an_eighth_of_the_memory() {
+    let credit = Arc::new(Credit::new(8 * 10 * PAGES * LARGE));
+    let dataset = Dataset::new(Arc::clone(&credit));
+    let mut model = Model { credit, dataset, ..Model::new(LARGE) };
+    model.scan(0..20, &[0, 1, 2, 3, 4, 5]);
+    assert_eq!(model.scan(20..30, &[0, 1, 2, 3, 4, 5]), 0);
+    assert!((1..=10).contains(&model.unread_chunks()), "{}", model.unread_chunks());
+}
+
+#[test]
 fn a_prefetch_that_is_evicted_before_its_read_is_not_refunded() {
     let mut model = Model::new(LARGE);
     for row_group in 0..FILES * ROW_GROUPS {

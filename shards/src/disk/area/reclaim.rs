@@ -138,7 +138,7 @@ impl Area {
         }
         self.is_reserved_for_reclaim.set(true);
         for (block, run) in &runs {
-            self.carry(*block, run.range()).await;
+            self.carry(*block, run.range(), run.uses).await;
         }
         // A record can be found only once it is written, and the old ones are about to be forgotten.
         AreaStore(Rc::clone(self)).flush().await;
@@ -174,7 +174,7 @@ impl Area {
             let bytes = range.len() + PAGE_BYTES as u64;
             if bytes <= bytes_left && is_still_there {
                 bytes_left -= bytes;
-                self.carry(block, range).await;
+                self.carry(block, range, run.uses).await;
             }
         }
         let extra_bytes = (bytes_max - bytes_left).saturating_sub(usual_bytes);
@@ -210,7 +210,8 @@ impl Area {
     }
 
     /// Writes bytes of a block anew, as one record. Whatever fails on the way, they are only kept no more.
-    async fn carry(self: &Rc<Self>, block: BlockId, range: ByteRange) {
+    /// Each round of the log costs one of their `uses`, so hot data outlasts a scan during which nobody reads it.
+    async fn carry(self: &Rc<Self>, block: BlockId, range: ByteRange, uses: u8) {
         let mut pieces = Vec::new();
         let mut header = None;
         let mut at = range.start;
@@ -236,7 +237,7 @@ impl Area {
             first_byte,
             pieces: &slices,
             leases: Vec::new(),
-            is_carry_over: true,
+            carried_uses: Some(uses.saturating_sub(1)),
         };
         loop {
             match self.append(&mut offer) {

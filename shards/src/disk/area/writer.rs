@@ -82,7 +82,8 @@ pub(super) struct Offer<'a> {
     pub(super) leases: Vec<Lease>,
     /// The rest, which is copied.
     pub(super) pieces: &'a [&'a [u8]],
-    pub(super) is_carry_over: bool,
+    /// For a record that is carried over, the reads that it keeps.
+    pub(super) carried_uses: Option<u8>,
 }
 
 impl Offer<'_> {
@@ -172,7 +173,7 @@ impl AreaStore {
         first_byte: u32,
         (leases, pieces): (Vec<Lease>, &[&[u8]]),
     ) -> Offered {
-        let mut offer = Offer { block, identity, first_byte, leases, pieces, is_carry_over: false };
+        let mut offer = Offer { block, identity, first_byte, leases, pieces, carried_uses: None };
         let bytes = offer.data_bytes();
         assert!((1..=RECORD_DATA_BYTES_MAX as usize).contains(&bytes), "{bytes} bytes to keep");
         let start = u64::from(first_byte);
@@ -222,15 +223,15 @@ impl Area {
         if !self.may_append(offer) {
             return Offered::Refused;
         }
-        if !self.is_recovered.get() || (self.is_reserved_for_reclaim.get() && !offer.is_carry_over)
-        {
+        let is_carry_over = offer.carried_uses.is_some();
+        if !self.is_recovered.get() || (self.is_reserved_for_reclaim.get() && !is_carry_over) {
             return Offered::Busy;
         }
         if !self.index_has_room() {
             self.reclaim_soon();
             return if self.is_making_room() { Offered::Busy } else { Offered::Refused };
         }
-        if !self.open_room(pages, offer.is_carry_over) || !self.buffer_room(pages) {
+        if !self.open_room(pages, is_carry_over) || !self.buffer_room(pages) {
             return if self.is_making_room() { Offered::Busy } else { Offered::Refused };
         }
         self.put(offer);
@@ -360,7 +361,8 @@ impl Area {
         open.entries.push(SummaryEntry { block, page, first_byte, data_bytes, header_pages });
         open.next_page += pages;
         let header_pages = header_pages as u16;
-        let run = Run { place, first_byte, data_bytes, header_pages, uses: 0 };
+        let uses = offer.carried_uses.unwrap_or(0);
+        let run = Run { place, first_byte, data_bytes, header_pages, uses };
         debug_assert_eq!(run.pages(), pages, "a run knows its pages");
         gathering.records.push(Gathered { run, header: Rc::new(header) });
         writer.unindexed += 1;

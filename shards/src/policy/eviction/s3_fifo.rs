@@ -57,7 +57,8 @@ impl S3Fifo {
             if !may_leave(id) {
                 self.small.push(&mut self.nodes, place);
             } else if node.facts.frequency >= PROMOTION_FREQUENCY {
-                node.facts = Facts { frequency: 0, in_main: true };
+                // The paper starts again at zero. Then the scan that promotes a hot block would also evict it.
+                node.facts = Facts { frequency: node.facts.frequency - 1, in_main: true };
                 self.main.push(&mut self.nodes, place);
             } else {
                 self.nodes.forget(place);

@@ -1,6 +1,6 @@
 """Repeats a trace on a real node, without engines, and counts the bytes that the node requests from the origin.
 
-The origin has no latency. Its files hold zeros, and a footer with the recorded layout. Reads come one after another.
+The origin's files hold zeros, and a footer with the recorded layout. Reads come one after another.
 """
 
 import contextlib
@@ -24,12 +24,15 @@ from .trace import Kind, Read, Step, Trace
 FIELD_IDS = range(2, 3 + len(plan.COLUMNS))
 # Fixed, so that the counts do not depend on how the kernel tunes it.
 RECEIVE_BUFFER_BYTES = 256 << 10
+# As on the real day. An origin without latency outruns the device, which then misses writes.
+DEVICE_LATENCY_SECONDS = 0.03
 
 
 def measure(trace: Trace, side: str, eviction: str | None) -> list[Cost]:
     with tempfile.TemporaryDirectory(prefix="nilas-day-") as name, contextlib.ExitStack() as stack:
         origin, catalog, folder = Origin(), stack.enter_context(ScriptedCatalog()), pathlib.Path(name)
         stack.callback(origin.stop)
+        origin.latency_seconds = DEVICE_LATENCY_SECONDS if side == sides.DEVICE else 0
         lake = _Lake(trace, origin, catalog)
         for step in trace.steps:
             if step.kind == Kind.LOAD:

@@ -15,6 +15,7 @@ const BALANCE_BYTES_MAX: u64 = 256 << 20;
 pub struct Credit {
     balance: AtomicU64,
     balance_max: u64,
+    unread_bytes_max: u64,
     spent: AtomicU64,
     refunded: AtomicU64,
 }
@@ -22,8 +23,9 @@ pub struct Credit {
 impl Credit {
     /// An empty account for a node with so much memory for data.
     pub fn new(data_bytes: u64) -> Credit {
-        let balance_max = (data_bytes / MEMORY_DIVISOR).min(BALANCE_BYTES_MAX);
-        Credit { balance_max, ..Credit::default() }
+        let unread_bytes_max = data_bytes / MEMORY_DIVISOR;
+        let balance_max = unread_bytes_max.min(BALANCE_BYTES_MAX);
+        Credit { balance_max, unread_bytes_max, ..Credit::default() }
     }
 
     /// Counts bytes from the origin that a client has asked for.
@@ -55,6 +57,11 @@ impl Credit {
     /// What may be spent now.
     pub fn balance_bytes(&self) -> u64 {
         self.balance.load(Relaxed)
+    }
+
+    /// How far the node may be ahead of one table's readers. More would not be protected from eviction.
+    pub fn unread_bytes_max(&self) -> u64 {
+        self.unread_bytes_max
     }
 
     /// All that has been prefetched.

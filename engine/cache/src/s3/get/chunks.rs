@@ -55,6 +55,10 @@ impl Chunks {
         Some(Chunks { column, ranges, run: history.run(column) })
     }
 
+    pub(super) fn first_end(&self) -> u64 {
+        self.end_of(1)
+    }
+
     /// Where the read probably ends.
     pub(super) fn expected_end(&self) -> u64 {
         self.end_of(self.run.map_or(1, |run| run.last))

@@ -143,19 +143,31 @@ impl OpenEnded {
             Some(history) => Chunks::load(shard, (mapping, signer), sent.start, history).await,
             None => None,
         };
-        let began_warm = sent.len() >= shard.geometry.block_bytes / 2
-            && !matches!(tier, Tier::Origin | Tier::Peer);
-        match &chunks {
-            Some(chunks) => self.window.set_boundary(Boundary::Chunks(chunks.expected_end())),
-            None if began_warm => self.window.set_boundary(Boundary::Cached(sent.end)),
-            None => {}
+        // Cached bytes show where an earlier client stopped, if they are enough to be worth a request.
+        let enough_end =
+            chunks.as_ref().map_or(sent.start + shard.geometry.block_bytes / 2, Chunks::first_end);
+        let began_warm = sent.end >= enough_end && !matches!(tier, Tier::Origin | Tier::Peer);
+        match chunks.as_ref().map(Chunks::expected_end) {
+            Some(end) if !began_warm || end <= sent.end => {
+                self.window.set_boundary(Boundary::Chunks(end));
+            }
+            _ if began_warm => self.window.set_boundary(Boundary::Cached(sent.end)),
+            _ => {}
         }
-        let head_start_blocks = history
-            .filter(|_| sent.end < self.window.expected_end())
-            .map_or(0, |history| history.withdraw(self.window.head_start_wanted()));
-        self.window.add_head_start(head_start_blocks);
-        let cold = Cold { start: sent.end, chunks, head_start_blocks, has_outstayed: false };
+        let cold = Cold { start: sent.end, chunks, head_start_blocks: 0, has_outstayed: false };
         self.cold = Some(Box::new(cold));
+        self.take_head_start(response);
+    }
+
+    fn take_head_start(&mut self, response: Response<'_>) {
+        let history = prefetch::history(response.shard, response.signer);
+        if let (Some(cold), Some(history)) = (&mut self.cold, history)
+            && response.sent.end < self.window.expected_end()
+        {
+            let blocks = history.withdraw(self.window.head_start_wanted());
+            self.window.add_head_start(blocks);
+            cold.head_start_blocks += blocks;
+        }
     }
 
     /// Moves the limit beyond the next byte, which is not cached.
@@ -181,7 +193,7 @@ impl OpenEnded {
             if progress.acknowledged_end + self.window.probe_bytes() < sent.end {
                 client.check_stall(idle)?;
             } else if idle >= self.hold(progress, sent.end) {
-                self.pass_boundary(sent.end);
+                self.pass_boundary(response);
                 return Ok(());
             }
             let interval = (idle / POLL_DIVISOR).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
@@ -198,10 +210,19 @@ impl OpenEnded {
         if is_surprise || has_unread { LONG_HOLD } else { SHORT_HOLD }
     }
 
-    fn pass_boundary(&mut self, next: u64) {
+    fn pass_boundary(&mut self, response: Response<'_>) {
+        let next = response.sent.end;
         if let Some(cold) = self.cold.as_mut().filter(|_| next >= self.window.expected_end()) {
-            cold.has_outstayed = true;
-            self.window.pass_boundary();
+            match cold.chunks.as_ref().map(Chunks::expected_end).filter(|end| next < *end) {
+                Some(end) => {
+                    self.window.set_boundary(Boundary::Chunks(end));
+                    self.take_head_start(response);
+                }
+                None => {
+                    cold.has_outstayed = true;
+                    self.window.pass_boundary();
+                }
+            }
         }
         self.limit = self.window.limit(next);
     }

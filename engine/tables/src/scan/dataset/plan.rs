@@ -6,7 +6,7 @@ use std::sync::Arc;
 use nilas_base::{ByteRange, HashMap, MIB, Monotonic};
 
 use super::Dataset;
-use crate::scan::column::Wanted;
+use crate::scan::column::{Column, Wanted};
 use crate::scan::file::{Chunk, File, FooterState};
 use crate::scan::order::Next;
 use crate::scan::{Name, SCAN_PAUSE_MAX};
@@ -71,11 +71,28 @@ impl Dataset {
         }
         self.advance_cursors(now, &mut plan);
         self.fill_windows(now, &mut plan);
+        let planned = plan.fetches.len();
         for (name, row_group) in std::mem::take(&mut self.waits) {
-            self.guess(&name, row_group, now, &mut plan);
+            // A second guess waits until the first has proved right.
+            if plan.fetches.len() == planned {
+                self.guess(&name, row_group, now, &mut plan);
+            }
         }
+        let fetches = self.within_memory(merged(plan.fetches));
         let loads = plan.loads.into_iter().filter(|load| self.begin(load, now)).take(loads_max);
-        (merged(plan.fetches), loads.collect())
+        (fetches, loads.collect())
+    }
+
+    /// Drops the last fetches if the windows together are too large for the node's memory. A scan's end wastes them all.
+    fn within_memory(&self, mut fetches: Vec<Fetch>) -> Vec<Fetch> {
+        if !fetches.is_empty() {
+            let mut unread_bytes: u64 = self.columns.iter().map(Column::unread_bytes).sum();
+            fetches.retain(|fetch| {
+                unread_bytes += fetch.range.len();
+                unread_bytes <= self.credit.unread_bytes_max()
+            });
+        }
+        fetches
     }
 
     fn advance_cursors(&mut self, now: Monotonic, plan: &mut Plan) {
