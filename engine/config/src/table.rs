@@ -454,8 +454,8 @@ const NODE_KEYS: &[Key] = &[
          before, and a limited amount of new data on trial. Table metadata, footers and protected data, such as warmed \
          files, are always written."),
     key("disk", "carry_over", Kind::Choice(CarryOverKind::NAMES), Some(AreaPolicies::DEFAULT.carry_over.name()),
-        "Which data is retained when the oldest segment is reclaimed. never: none. touched: data read since it was \
-         written. frequent: data read more than once recently."),
+        "Which data is retained when the oldest segment is reclaimed. never: none. touched: data that was read, once \
+         for each of up to three reads. frequent: data read more than once recently."),
 
     key("cluster", "listen", Kind::Address, None,
         "Address on which the node accepts connections from other members. Setting it and cluster.secret_file makes \

@@ -14,7 +14,7 @@ pub trait CarryOver {
     /// A record of the block was read.
     fn touch(&mut self, block: BlockId);
 
-    /// What a record of the block is worth, which was read `uses` times since it was written, counted up to three.
+    /// What a record of the block is worth, which has `uses` reads: up to three, less one for each carry-over.
     /// Nothing: it goes. Else those that are worth most for their bytes are carried over first, as far as there is room.
     fn worth(&self, block: BlockId, uses: u8) -> u8;
 
@@ -60,7 +60,7 @@ impl CarryOver for Never {
     }
 }
 
-/// What was read since it was written, by how often: a clock of a few rounds.
+/// What was read, by how often: a clock of a few rounds.
 pub struct Touched;
 
 impl CarryOver for Touched {

@@ -80,6 +80,18 @@ fn warming_displaces_older_warming_and_uploads_stop_at_their_share() {
 }
 
 #[test]
+fn a_block_that_was_read_often_outlasts_several_rounds_of_the_log() {
+    let mut full = Full::new(CarryOverKind::Touched, Ceilings::WIDE);
+    full.life.keep_all(0..1);
+    (0..3).for_each(|_| assert_eq!(full.life.hits(0..1), 1));
+    full.life.keep_all(100..250);
+    assert_eq!(full.held(0..1), 1);
+    full.life.keep_all(300..420);
+    assert_eq!(full.held(0..1), 0);
+    full.end();
+}
+
+#[test]
 fn warming_a_whole_area_does_not_push_out_what_clients_have_read() {
     let mut full = Full::new(CarryOverKind::Touched, Ceilings::WIDE);
     full.life.keep_all(0..15);

@@ -43,7 +43,7 @@ pub struct Run {
     pub data_bytes: u32,
     /// Pages of its header.
     pub header_pages: u16,
-    /// How often it was read since it was written, up to a few.
+    /// How often it was read, up to a few, less one for each time that it was carried over.
     pub uses: u8,
 }
 

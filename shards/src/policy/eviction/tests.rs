@@ -234,6 +234,17 @@ fn a_hot_set_survives_a_scan_but_under_the_two_that_a_scan_flushes() {
     }
 }
 
+#[test]
+fn the_default_prefers_hot_blocks_to_those_that_a_scan_reads_twice() {
+    let mut cache = Cache::new(EvictionKind::DEFAULT, 100);
+    (10_000..10_120).for_each(|number| cache.read(number));
+    (0..5).for_each(|_| (0..25).for_each(|number| cache.read(number)));
+    for number in 1000..1130 {
+        (0..2).for_each(|_| _ = cache.access(id(number), 1));
+    }
+    assert!((0..25).all(|number| cache.holds(number)));
+}
+
 /// SIEVE and W-TinyLFU pass on the first days, and then keep the old partitions for good.
 #[test]
 fn the_default_fetches_each_new_partition_once_however_many_came_before() {

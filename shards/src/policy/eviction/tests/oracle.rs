@@ -160,7 +160,7 @@ impl S3Fifo {
             if !may_leave(block.id) {
                 self.small.push(block);
             } else if block.reads >= 1 {
-                self.main.push(Block { reads: 0, ..block });
+                self.main.push(Block { reads: block.reads - 1, ..block });
             } else {
                 self.take_ghost(block.id);
                 self.ghosts.push((block.id, true));
