@@ -174,7 +174,7 @@ struct Area {
     /// The table of the set that the area belongs to.
     protections: OnceCell<Rc<RefCell<Protections>>>,
     /// What may still be admitted on `trial`.
-    trial_bytes: Cell<u64>,
+    trial_bytes: Cell<i64>,
     /// What reclaim may carry over beyond its usual share of a segment.
     extra_carry_bytes: Cell<u64>,
     /// Reclaim needs all the room that is left, so other writes wait.

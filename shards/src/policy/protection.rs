@@ -14,7 +14,7 @@ const LOADED_DIVISOR: u64 = 2;
 /// Written blocks alone take less, because many are never read.
 const WRITTEN_DIVISOR: u64 = 4;
 /// Blocks that were read ahead have a share of their own, so that a scan cannot displace the others.
-const AHEAD_DIVISOR: u64 = 8;
+const AHEAD_DIVISOR: u64 = 4;
 /// What an entry takes at most in a hash table that has just grown, and in its queue.
 pub(crate) const ENTRY_BYTES_MAX: u64 = 256;
 /// What an entry takes in a queue whose nodes are half full.

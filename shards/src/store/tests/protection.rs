@@ -68,12 +68,12 @@ impl Full {
 #[test]
 fn unread_blocks_of_every_kind_survive_a_scan() {
     for (policy, mut full) in Full::each() {
-        for (first, kind) in [0, 5, 10].into_iter().zip(KINDS) {
-            full.load(first..first + 5, kind);
+        for (first, kind) in [0, 8, 16].into_iter().zip(KINDS) {
+            full.load(first..first + 8, kind);
         }
         full.scan(1);
         full.scan(3);
-        assert_eq!(full.held(0..15), 15, "{policy}");
+        assert_eq!(full.held(0..24), 24, "{policy}");
     }
 }
 
@@ -106,12 +106,12 @@ fn unread_blocks_leave_when_their_time_is_up() {
         for (policy, mut full) in Full::each() {
             let start = Monotonic(7);
             full.store.expire_protections(start);
-            full.load(0..5, kind);
+            full.load(0..8, kind);
             full.store.expire_protections(Monotonic(start.0 - 1).after(kind.duration()));
-            assert_eq!(full.protected().len(), 5, "{policy}");
+            assert_eq!(full.protected().len(), 8, "{policy}");
             full.store.expire_protections(start.after(kind.duration()));
             (0..3).for_each(|_| full.scan(6));
-            assert_eq!(full.held(0..5), 0, "{policy}, {kind:?}");
+            assert_eq!(full.held(0..8), 0, "{policy}, {kind:?}");
         }
     }
 }
@@ -123,7 +123,7 @@ fn the_newest_blocks_of_a_kind_take_its_share_and_no_more() {
         assert_eq!(full.protected(), Vec::from_iter(80..100), "{policy}");
         full.load(100..200, Protection::Written);
         full.load(200..300, Protection::Ahead);
-        let expected = (295..300).chain(190..200).chain(90..100);
+        let expected = (290..300).chain(190..200).chain(90..100);
         assert_eq!(full.protected(), Vec::from_iter(expected), "{policy}");
     }
 }

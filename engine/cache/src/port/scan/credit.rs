@@ -59,7 +59,7 @@ impl Credit {
         self.balance.load(Relaxed)
     }
 
-    /// How far the node may be ahead of one table's readers. More would not be protected from eviction.
+    /// How far the node may be ahead of one table's readers. It is half of what can be protected from eviction.
     pub fn unread_bytes_max(&self) -> u64 {
         self.unread_bytes_max
     }
