@@ -11,6 +11,8 @@ use crate::mutation::ReadAheadMutation;
 
 /// Beyond a column chunk's end, the window starts again at one part in so many of a block.
 const PROBE_DIVISOR: u64 = 16;
+/// The window also covers what is sent but not yet taken. Otherwise a download would have fewer requests in flight.
+const BLOCKS_IN_SOCKETS: u64 = 4;
 
 /// The read-ahead window of one response. All positions are offsets in the object.
 #[derive(Clone, Copy, Debug)]
@@ -81,7 +83,7 @@ impl Window {
     }
 
     pub(super) fn size_max(&self) -> u64 {
-        u64::from(BLOCKS_AHEAD_MAX) * self.block_bytes
+        (u64::from(BLOCKS_AHEAD_MAX) + BLOCKS_IN_SOCKETS) * self.block_bytes
     }
 
     /// The end of what may be fetched once the client has taken the bytes before `taken_end`.
@@ -116,7 +118,7 @@ mod tests {
             taken in 0..100 * BLOCK,
         ) {
             let ahead = window(start).limit(start + taken).checked_sub(start + taken);
-            prop_assert!(ahead.is_some_and(|ahead| ahead > 0 && ahead <= taken.clamp(BLOCK, 16 * BLOCK)));
+            prop_assert!(ahead.is_some_and(|ahead| ahead > 0 && ahead <= taken.clamp(BLOCK, 20 * BLOCK)));
         }
 
         #[test]
@@ -138,6 +140,6 @@ mod tests {
         window.set_boundary(Boundary::Cached(20 * BLOCK));
         assert_eq!(window.limit(20 * BLOCK), 20 * BLOCK);
         window.pass_boundary();
-        assert_eq!(window.limit(20 * BLOCK), 36 * BLOCK);
+        assert_eq!(window.limit(20 * BLOCK), 40 * BLOCK);
     }
 }
