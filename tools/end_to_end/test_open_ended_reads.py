@@ -139,3 +139,18 @@ def test_a_connection_that_times_out_in_a_response_is_reset(start, is_warm):
         assert hang_ups.poll(30_000)
         with pytest.raises(ConnectionResetError):
             response.read()
+
+
+def test_a_slow_reader_whose_bytes_are_evicted_gets_them_in_smaller_requests(start):
+    lake, step = start(noise(), {"cache.data_bytes": "8MiB", "cache.eviction": "fifo", "cache.prefetch": False}, 1), MIB // 4
+    steps, flushed_bytes = 80, 8 * MIB
+
+    def job():
+        with open_stream(lake.node, lake.paths[0], "bytes=4-") as response:
+            for number in range(steps):
+                assert response.read(step) == noise()[4 + number * step :][:step]
+                offset = number % 7 * flushed_bytes
+                with open_stream(lake.node, lake.paths[1], f"bytes={offset}-{offset + flushed_bytes - 1}") as flush:
+                    assert len(flush.read()) == flushed_bytes
+
+    assert lake.cost(job) - steps * flushed_bytes <= 2 * steps * step

@@ -79,7 +79,7 @@ def test_a_loss_is_shown_and_only_its_table_is_named(tmp_path):
         assert re.search(r"/db/hot +3 MiB +1 MiB +0 B +2 MiB +2 +4.00 USD", text), text
         assert re.fullmatch(
             r'warning: The cache loses on \S+/db/"ids": .* 400 requests.*raise cache.data_bytes.*',
-            doctor(tmp_path / "nilas.toml"),
+            doctor(tmp_path / "nilas.toml", admin(node).replace("--admin", "--members")),
         )
 
 

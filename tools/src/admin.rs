@@ -93,7 +93,7 @@ impl NodesArguments {
         let (token, mut ports) = (self.access.token.read()?, Vec::<AdminPort>::new());
         for url in &self.admin {
             let port = AdminPort::new(url, token.as_deref(), self.access.ca_bundle.as_deref())?;
-            if ports.iter().all(|other| other.endpoint != port.endpoint) {
+            if ports.iter().all(|other| !other.is_same(&port)) {
                 ports.push(port.with_timeout(self.timeout));
             }
         }
@@ -154,6 +154,10 @@ pub(crate) struct AdminPort {
 }
 
 impl AdminPort {
+    pub(crate) fn is_same(&self, other: &AdminPort) -> bool {
+        self.endpoint == other.endpoint
+    }
+
     pub(crate) fn new(
         url: &str,
         token: Option<&str>,

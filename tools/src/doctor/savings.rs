@@ -22,7 +22,11 @@ pub(super) async fn check(
         Err(reason) if is_alone => return vec![Check::skipped(NAME, reason)],
         node => Vec::from_iter(node),
     };
-    ports.extend(members);
+    for member in members {
+        if !ports.iter().any(|port| port.is_same(&member)) {
+            ports.push(member);
+        }
+    }
     let results = ask_all(&ports, Sample::take_with_tables).await;
     if let Some(failure) = results.iter().find_map(|result| result.as_ref().err()) {
         if is_alone {

@@ -144,10 +144,13 @@ pub(super) fn job(job: &Value) -> String {
             size_text(number(&job["estimated_bytes"])),
         ));
     } else {
+        // `files` lacks those that were left out from the start.
+        let ended: u64 =
+            ["files_done", "left_out", "failed"].map(|it| number(&job[it])).iter().sum();
         lines.push(format!(
-            "{table}: {} of {}, {} cached, {} of them fetched now",
+            "{table}: {} of {}, {} cached, {} fetched now",
             number(&job["files_done"]),
-            counted(number(&job["files"]), "file"),
+            counted(ended.max(number(&job["files"])), "file"),
             size_text(number(&job["bytes_done"])),
             size_text(number(&job["origin_bytes"])),
         ));
@@ -243,8 +246,6 @@ mod tests {
             "failures": ["s3://x: gone"], "ended_at": null});
         assert!(job(&told).starts_with("job 7: lake.a.t, 3 files, about 2 KiB\n1 file left out"));
         told["ended_at"] = json!("2026-01-01T00:00:00Z");
-        assert!(
-            job(&told).starts_with("lake.a.t: 2 of 3 files, 1 KiB cached, 0 B of them fetched now")
-        );
+        assert!(job(&told).starts_with("lake.a.t: 2 of 4 files, 1 KiB cached, 0 B fetched now"));
     }
 }

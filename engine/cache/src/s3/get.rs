@@ -3,6 +3,7 @@
 //! HEAD is the same story without its bytes. What cannot be proven here is relayed.
 
 mod chunks;
+mod eviction;
 mod head;
 mod open_ended;
 mod progress;

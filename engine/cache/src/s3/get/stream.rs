@@ -10,6 +10,7 @@ use nilas_base::{ByteRange, ShardId};
 use nilas_origin::{OriginError, Signer};
 use nilas_shards::store::{Leases, ReadKind, take_send};
 
+use super::eviction::EvictionWatch;
 use super::head::{self, Shape};
 use super::open_ended::{self, OpenEnded, Response};
 use super::progress::{ProgressMeter, ServedBytes};
@@ -39,6 +40,7 @@ pub(super) struct Stream<'a> {
     /// What is still to be looked up.
     rest: ByteRange,
     open_ended: Option<OpenEnded>,
+    evictions: EvictionWatch,
     meter: ProgressMeter,
     served: ServedBytes,
     /// The start of `rest`, if it is leased already: from the home with the mapping, or as the remainder of a batch.
@@ -99,6 +101,7 @@ impl<'a> Stream<'a> {
             start: bytes.start,
             rest: bytes,
             open_ended: is_open_ended.then(|| OpenEnded::new(shard, bytes)),
+            evictions: EvictionWatch::default(),
             meter: ProgressMeter::new(client),
             served: ServedBytes::new(tier),
             leased: first,
@@ -242,6 +245,8 @@ impl<'a> Stream<'a> {
                 Err(error) => return Piece::ClientLost(error),
             }
         }
+        let block_bytes = self.shard.geometry.block_bytes;
+        wanted.end = wanted.end.min(self.evictions.limit(wanted.start, block_bytes));
         let mut want = fill::block_want(self.shard, &self.mapping, self.signer, wanted)
             .expect("the rest is not empty");
         let overhang = self.begin_ahead(&want, wanted);
@@ -259,12 +264,16 @@ impl<'a> Stream<'a> {
             self.take(client, self.shard.id, &leases);
             return Piece::Bytes(leases);
         }
+        let asked = ByteRange::new(wanted.start, wanted.start + want.range.len());
         want.range.end += overhang;
-        let ReadCall { answer, waited, is_from_disk, is_from_peer, .. } =
+        let ReadCall { answer, joined, waited, is_from_disk, is_from_peer, .. } =
             self.shard.read(owner, want, self.kind).await;
         match answer {
             ReadAnswer::Bytes(leases) => {
                 self.is_just_received = waited && !is_from_disk;
+                if self.is_just_received {
+                    self.evictions.note_wait(asked, !joined);
+                }
                 if waited && self.tier != Tier::Origin {
                     self.tier = match (is_from_disk, is_from_peer) {
                         (true, _) => Tier::Disk,
