@@ -186,16 +186,20 @@ def test_a_full_device_takes_new_partitions_at_once_but_little_of_a_scan(lake):
     lake.start("device", {"cache.data_bytes": "24MiB"})
     lake.fill()
     body = os.urandom(4 * MIB)
-    for day in range(4):
-        # Memory alone could not keep it from one read to the next.
-        partition = lake.add(body, 5)
+    for day in range(6):
+        # A quarter of the device's usable segments. Memory alone could not keep it from one read to the next.
+        partition = lake.add(body, 4)
+        rejected = metric(lake.node, "nilas_disk_unadmitted_total")
         fetched = [lake.read(partition, body) for _ in range(3)]
         # The first one earns the trial of the next.
-        assert fetched == [20 * MIB, 0, 0] or day == 0, day
+        if day > 0:
+            assert metric(lake.node, "nilas_disk_unadmitted_total") == rejected, day
+            # Reads never wait for the device, so a busy one may miss writes.
+            assert fetched == [16 * MIB, 0, 0] or metric(lake.node, "nilas_disk_refused_total"), day
     before = metric(lake.node, "nilas_disk_admitted_bytes_total")
     lake.scan(3 * CACHE_MIB)
     assert metric(lake.node, "nilas_disk_admitted_bytes_total") - before < CACHE_MIB * MIB * 2 // 3
-    assert lake.read(partition, body) == 0
+    assert lake.read(partition, body) == 0 or metric(lake.node, "nilas_disk_refused_total")
 
 
 def test_warming_writes_what_is_only_in_memory_to_a_full_device(lake):

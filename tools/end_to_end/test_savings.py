@@ -13,6 +13,7 @@ from lakehouse.handmade import Table
 from lakehouse.monitoring import SECONDS_MAX, TOKEN, MonitoredNode
 from lakehouse.scripted_catalog import ScriptedCatalog
 from lakehouse.seaweed import OBJECT_BUCKET
+from lakehouse.stream_reader import open_stream
 from lakehouse.version import MIB
 from lakehouse.wire import Question, Wire
 
@@ -88,11 +89,9 @@ def test_an_unfinished_download_counts_as_far_as_the_client_took_it(tmp_path):
         return status(node)[1]["t"]
 
     with MonitoredNode(tmp_path) as node:
-        store(tmp_path, "t/data/f", 200 * MIB)
-        body = node.endpoint.boto3().get_object(Bucket=OBJECT_BUCKET, Key="t/data/f")["Body"]
-        assert len(body.read(40 * MIB)) == 40 * MIB
-        assert table()["served_requests"] == 0 and 20 * MIB < table()["served_bytes"] <= 40 * MIB
-        body.close()
+        with open_stream(node, store(tmp_path, "t/data/f", 200 * MIB), None) as body:
+            assert len(body.read(40 * MIB)) == 40 * MIB
+            assert table()["served_requests"] == 0 and 20 * MIB < table()["served_bytes"] <= 40 * MIB
         until("the response has ended", lambda: table()["served_requests"] == 1, SECONDS_MAX)
         assert table()["served_bytes"] == sum(node.stats()["clients"]["sent_bytes"].values()) < table()["origin_bytes"]
 

@@ -169,7 +169,7 @@ impl Area {
         let _pin = self.pin(run.place.segment);
         if class == IoClass::Read {
             if run.uses == 0 {
-                self.note_first_read(run.data_bytes.into());
+                self.earn_trial(run.data_bytes.into());
             }
             self.index.borrow_mut().note_use(block, run.place);
             self.carry_over.borrow_mut().touch(block);

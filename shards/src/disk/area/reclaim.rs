@@ -18,7 +18,7 @@ const FREE_MIN: usize = 2;
 /// the origin is asked more often, in replays: what comes anew then has to leave before it is read again.
 const CARRIED_DIVISOR: u64 = 5;
 /// The extra carry-over that an area can save up is one part in so many of it.
-const EXTRA_CARRY_DIVISOR: u64 = 2;
+const EXTRA_CARRY_DIVISOR: u64 = 3;
 
 /// A point in time in an area's log, to the precision of a segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,11 +65,12 @@ impl Area {
         self.place.length.saturating_sub(FREE_MIN as u64 * u64::from(self.place.segment_bytes))
     }
 
-    /// Notes bytes that have bypassed the admission policy. As many more bytes of what clients have read may be carried
-    /// over, so that unproven data does not push those out.
+    /// Notes bytes that have bypassed the admission policy. Half as many more bytes of what clients have read may be
+    /// carried over, so that unproven data does not push those out. With more, old data could fill a whole round of the
+    /// log, and push out a new partition before its second read.
     pub(super) fn allow_extra_carry(&self, bytes: ByteRange) {
         let bytes_max = self.usable_bytes() / EXTRA_CARRY_DIVISOR;
-        self.extra_carry_bytes.update(|extra| bytes_max.min(extra + bytes.len()));
+        self.extra_carry_bytes.update(|extra| bytes_max.min(extra + bytes.len() / 2));
     }
 
     fn must_reclaim(&self) -> bool {

@@ -11,16 +11,13 @@ use super::Area;
 const ALLOWANCE_DIVISOR: i64 = 3;
 /// It is overdrawn by at most one part in so many, so that trials resume soon after a scan.
 const OVERDRAFT_DIVISOR: i64 = 12;
+/// What a byte that is wanted again earns. Trials go on for as long as half of them succeed.
+const EARNED_PER_BYTE: i64 = 2;
 
 impl Area {
-    /// Notes the first read of a record. It earns twice its size, so trials go on for as long as half of them succeed.
-    pub(super) fn note_first_read(&self, bytes: u64) {
-        self.change_allowance(2 * bytes.cast_signed());
-    }
-
-    /// Notes bytes that the policy has admitted. A trial would have saved their fetch.
-    pub(super) fn note_repeated_fetch(&self, bytes: ByteRange) {
-        self.change_allowance(bytes.len().cast_signed());
+    /// Notes bytes that were fetched for the second time, or read for the first time since they were written.
+    pub(super) fn earn_trial(&self, bytes: u64) {
+        self.change_allowance(EARNED_PER_BYTE * bytes.cast_signed());
     }
 
     /// Whether bytes that the policy has declined are admitted all the same.
