@@ -106,6 +106,10 @@ impl Case {
                 None => Request::of(object, length, start, start + bytes),
             };
             let Some(next) = next else { continue };
+            // The node splits an open-ended read by its client's pace, which a trace does not have.
+            if next.range.end == next.length && next.range.len() > self.block_bytes / 2 {
+                continue;
+            }
             if self.shards > 1 && ends.contains(&(next.object, next.range.start)) {
                 continue;
             }

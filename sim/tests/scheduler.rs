@@ -21,6 +21,8 @@ const BLOCK_BYTES: u64 = 16 << 10;
 /// The origin pauses twice before a response's head, and once before its body.
 const PAUSE: Duration = Duration::from_millis(50);
 const ROUND_TRIP: Duration = PAUSE.saturating_mul(3);
+/// A scan of 17 blocks ends before the object does, and so is read ahead at once.
+const LONG_OBJECT_BYTES: u64 = 18 * BLOCK_BYTES;
 
 fn stage(seed: u64, in_flight_max: usize, objects: usize, object_bytes: u64) -> Rc<Stage> {
     let shape = NodeShape { seed, shards: 1 + (seed % 3) as u16, ..small_shape() };
@@ -72,7 +74,7 @@ fn check<T: PartialOrd + std::fmt::Debug>(bug: SchedulerMutation, limit: T, meas
 #[test]
 fn a_small_read_does_not_wait_behind_read_ahead() {
     check(SchedulerMutation::SpeculationAsDemand, 2 * ROUND_TRIP, |seed| {
-        let stage = stage(seed, 12, 7, 17 * BLOCK_BYTES);
+        let stage = stage(seed, 12, 7, LONG_OBJECT_BYTES);
         (1..7).for_each(|key| start_scan(&stage, key, 17, Pace::FAST));
         stage.world.run_for(2 * ROUND_TRIP);
         let time = timed_read(&stage, 0, 100);
@@ -97,7 +99,7 @@ const HANGS_UP: Pace = Pace { stop_after_bytes: Some(1), ..Pace::FAST };
 #[test]
 fn queued_read_ahead_is_dropped_when_its_reader_hangs_up() {
     check(SchedulerMutation::NeverWithdrawn, 8, |seed| {
-        let stage = stage(seed, 2, 1, 17 * BLOCK_BYTES);
+        let stage = stage(seed, 2, 1, LONG_OBJECT_BYTES);
         start_scan(&stage, 0, 17, HANGS_UP);
         settle(&stage);
         stage.origin.count.borrow().requests
@@ -107,7 +109,7 @@ fn queued_read_ahead_is_dropped_when_its_reader_hangs_up() {
 #[test]
 fn a_reader_keeps_its_read_ahead_when_another_hangs_up() {
     let [alone, beside] = [0, 1].map(|others| {
-        let stage = stage(1, 4, 1, 17 * BLOCK_BYTES);
+        let stage = stage(1, 4, 1, LONG_OBJECT_BYTES);
         (0..others).for_each(|_| start_scan(&stage, 0, 17, HANGS_UP));
         let time = timed_read(&stage, 0, 17 * BLOCK_BYTES);
         settle(&stage);

@@ -2,14 +2,28 @@
 
 import { bytes, compact, element, show, table, wrapped } from "./view.js";
 
+/** @typedef {{bytes: number, requests: number, money: number, currency: string}} Savings */
+/**
+ * @typedef {object} Row
+ * @property {string | null} table
+ * @property {string} location
+ * @property {number} served_bytes
+ * @property {number} origin_bytes
+ * @property {number} warming_bytes
+ * @property {Savings} savings
+ */
+
 // Rows at each end: the largest losses, and the largest savings.
 const ROWS_MAX = 4;
 
+/** @param {Savings} savings */
 export const moneyText = ({ money, currency }) =>
   `${money.toLocaleString("en", { minimumFractionDigits: 2, maximumFractionDigits: Math.abs(money) < 1 ? 4 : 2 })} ${currency}`;
 
+/** @type {(amount: number, text: string) => HTMLElement} */
 const signed = (amount, text) => element("span", { class: amount < 0 ? "red" : "" }, text);
 
+/** @param {{tables: Row[]}} page */
 export function showSavings({ tables }) {
   const rows = tables.filter((_, index) => index < ROWS_MAX || index >= tables.length - ROWS_MAX).map((row) => [
     wrapped(row.table ?? row.location),

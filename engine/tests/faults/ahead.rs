@@ -72,6 +72,7 @@ fn a_large_object_comes_by_many_connections_at_once(ring: RingBody) {
         }
         Behaviour::well()
     });
-    let node = node_before(&origin, ring, &["--cache.data_bytes", "256MiB"]);
+    let node =
+        node_before(&origin, ring, &["--cache.data_bytes", "256MiB", "--cache.prefetch", "true"]);
     assert!(node.client().get(&target("object"), &[]).body == bytes);
 }

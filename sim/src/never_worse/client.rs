@@ -1,4 +1,5 @@
 //! A client that sends one request at a time, checks every byte of the response, and tells the judge how it ended.
+//! It can spell a range in every way that engines do, and abort or pause anywhere in the body.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
 //! A healthy origin that throttles by prefix, and takes long for writes. It tells the judge what it sends and refuses.
+//! It has no other faults, so every other failure that a client sees is the node's.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
 //! What a seed decides before its run: the node, the network, the throttled prefixes and the number of clients.
+//! Most seeds have tiny blocks, so that a cache fills quickly.
 
 use std::ops::Range;
 use std::time::Duration;

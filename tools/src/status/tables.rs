@@ -1,4 +1,5 @@
 //! The balance of each table, summed over nodes, for `nilas status` and `nilas doctor`.
+//! In a cluster one member fetches what another serves, so a table is judged only if every member was asked.
 
 use std::collections::{BTreeMap, BTreeSet};
 

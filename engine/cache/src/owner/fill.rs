@@ -191,12 +191,9 @@ fn attempt(
     call.waited = true;
     if is_short {
         shard.sources.fills.withdraw_all(call.want.class);
-        return match call.want.requester {
-            Requester::Local if is_in_vain(shard, &call.want) => {
-                refuse(delivered, ReadAnswer::Refused(503))
-            }
-            Requester::Local => Some((delivered, Lack::Fill)),
-            _ => refuse(delivered, ReadAnswer::Busy),
+        return match refusal_without_memory(shard, &call.want) {
+            Some(answer) => refuse(delivered, answer),
+            None => Some((delivered, Lack::Fill)),
         };
     }
     let id = call.want.id();
@@ -204,10 +201,14 @@ fn attempt(
     None
 }
 
-/// Whether the origin would probably throttle the fill for which a read lacks memory.
-fn is_in_vain(shard: &Shard, want: &BlockWant) -> bool {
+/// The answer to a read that may not wait for a fill's memory: a peer's, or one that the origin would probably throttle.
+fn refusal_without_memory(shard: &Shard, want: &BlockWant) -> Option<ReadAnswer> {
+    if want.requester != Requester::Local {
+        return Some(ReadAnswer::Busy);
+    }
     let name = want.mapping.name.as_ref().as_ref();
-    shard.origin.of(name.bucket).is_heavily_throttled(name) && disk::held_bytes(shard, want) == 0
+    let is_throttled = shard.origin.of(name.bucket).is_heavily_throttled(name);
+    (is_throttled && disk::held_bytes(shard, want) == 0).then_some(ReadAnswer::Refused(503))
 }
 
 fn refuse<T>(mut delivered: Delivered<Call>, answer: ReadAnswer) -> Option<T> {

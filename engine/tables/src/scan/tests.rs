@@ -301,7 +301,10 @@ fn small_chunks_beside_a_miss_are_guessed_until_one_goes_unread() {
     let mut model = Model::with_credit(SMALL);
     assert_eq!(model.scan(0..1, &[3, 0, 5]), 1);
     model.scan((4..FILES * ROW_GROUPS).step_by(4), &[3, 0, 5]);
-    assert!(model.unread_chunks() <= 2 * COLUMNS, "{}", model.unread_chunks());
+    let is_guessed =
+        |(_, offset): &&(Name, u64)| [1, 2, 4].contains(&(offset / SMALL / PAGES % COLUMNS));
+    assert_eq!(model.cached.iter().filter(is_guessed).count() as u64, 3 * PAGES);
+    assert!(model.unread_chunks() <= 3 * COLUMNS, "{}", model.unread_chunks());
 }
 
 #[test]

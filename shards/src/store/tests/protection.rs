@@ -131,7 +131,8 @@ fn the_newest_blocks_of_a_kind_take_its_share_and_no_more() {
 #[test]
 fn endless_warming_and_writing_leave_the_hot_set_under_the_default_policy() {
     let mut full = Full::new(EvictionKind::DEFAULT);
-    (0..3).for_each(|_| (0..12).for_each(|index| full.read(index, WHOLE)));
+    // As often as the older blocks.
+    (0..4).for_each(|_| (0..12).for_each(|index| full.read(index, WHOLE)));
     full.load(100..500, Protection::Warmed);
     full.load(500..900, Protection::Written);
     assert_eq!(full.held(0..12), 12);

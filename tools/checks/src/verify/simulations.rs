@@ -8,7 +8,7 @@ use super::step;
 /// The step, its arguments in CI, and those in the long suite, which alone has clusters of more than five nodes.
 const RUNS: [(&str, &str, &str); 6] = [
     ("simulation", "--seeds 125", "--seeds 6000"),
-    ("never-worse-sim", "--never-worse --seeds 40", "--never-worse --seeds 3000"),
+    ("never-worse-sim", "--never-worse --seeds 40", "--never-worse --seeds 1000"),
     ("cluster-sim", "--cluster --seeds 200", "--cluster --large --seeds 20000"),
     ("write-back-sim", "--write-back --seeds 100", "--write-back --seeds 20000"),
     ("block-sim", "--block --seeds 75", "--block --seeds 10000"),

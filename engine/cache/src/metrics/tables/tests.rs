@@ -1,3 +1,5 @@
+//! Tests of the counts for each table.
+
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use nilas_base::UnixMillis;
