@@ -199,11 +199,12 @@ impl<'a> Player<'a> {
     /// What the shard does that serves the connection: piece by piece, the next one looked up while one is sent.
     fn stream(&mut self, object: Object, first: Leases) {
         let mut rest = self.wanted;
-        let mut ahead = self.geometry.block_index(rest.start) + 1;
+        let mut ahead = 0;
         rest.start += bytes_of(&first);
         let mut sending = first;
         while !rest.is_empty() {
             let want = self.want(object, rest).expect("the rest is not empty");
+            ahead = ahead.max(want.index + 1);
             let beyond = ByteRange::new(rest.start + want.range.len(), rest.end);
             let may_share = ahead == want.index + 1 && rest.len() <= self.shape.block_bytes;
             let second = self.want(object, beyond).filter(|_| may_share);
