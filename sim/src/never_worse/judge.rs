@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use nilas_base::{Clock, MIB, Monotonic};
+use nilas_base::{ByteRange, Clock, MIB, Monotonic};
 
 use super::client::{Get, Spelling};
 use super::scenario::{PREFIXES, Scenario};
@@ -64,13 +64,14 @@ pub(super) struct Pending {
 pub(super) struct Judge {
     clock: Clock,
     block_bytes: u64,
+    sector_bytes: u64,
     window_bytes: u64,
     head_start_bytes: u64,
     pause_limit: Duration,
     /// Whether more clients write than the scheduler has places for.
     has_too_many_writers: bool,
     objects: BTreeMap<String, (Object, Balance)>,
-    /// The origin's last throttling response, for each prefix.
+    /// Until when the origin is known to refuse requests, for each prefix.
     refused_at: [Option<Monotonic>; PREFIXES.len()],
     pub coverage: Coverage,
     pub violations: Vec<String>,
@@ -82,6 +83,7 @@ impl Judge {
         Judge {
             clock,
             block_bytes: scenario.block_bytes(),
+            sector_bytes: scenario.shape.geometry.data_sector_bytes,
             window_bytes: scenario.network.window_bytes as u64,
             head_start_bytes: u64::from(scenario.prefetches)
                 * HEAD_START_BLOCKS
@@ -111,9 +113,9 @@ impl Judge {
         self.objects.get(key).map(|(object, _)| object.clone())
     }
 
-    /// The origin has refused a request.
-    pub fn refused(&mut self, prefix: usize) {
-        self.refused_at[prefix] = Some(self.clock.now());
+    /// The origin has refused a request, and will refuse all others of the prefix for `duration`.
+    pub fn refused(&mut self, prefix: usize, duration: Duration) {
+        self.refused_at[prefix] = Some(self.clock.now().after(duration));
     }
 
     /// The origin has sent bytes.
@@ -130,7 +132,8 @@ impl Judge {
         if range.end < object.length {
             taken_bytes += EXACT_RANGE_AHEAD_BLOCKS * self.block_bytes;
         }
-        let taken_bytes = taken_bytes.min(range.len());
+        let taken = ByteRange::new(range.start, range.start + taken_bytes.min(range.len()));
+        let taken_bytes = taken.rounded_out(self.sector_bytes).len();
         let mut allowed_bytes = TAKEN_MULTIPLE * taken_bytes + ALLOWANCE_BLOCKS * self.block_bytes;
         if matches!(spelling, Spelling::Suffix | Spelling::Absent | Spelling::AbsentWithChecksums) {
             allowed_bytes += FIRST_RESPONSE_BYTES.min(range.len());

@@ -77,7 +77,9 @@ impl Handler {
         let refuses =
             throttle.period.contains(&elapsed) && self.rng.chance(throttle.refused_percent, 100);
         if refuses {
-            self.scene.judge.borrow_mut().refused(throttle.prefix);
+            let refuses_all = throttle.refused_percent == 100;
+            let duration = if refuses_all { throttle.period.end - elapsed } else { Duration::ZERO };
+            self.scene.judge.borrow_mut().refused(throttle.prefix, duration);
         }
         refuses
     }
