@@ -6,6 +6,8 @@
 
 use nilas_base::ByteRange;
 
+use super::window::stepped_end;
+
 /// The smallest window is one part in so many of a block. That much is sent at once, so it cannot be evicted.
 const WINDOW_MIN_DIVISOR: u64 = 16;
 
@@ -32,8 +34,6 @@ impl EvictionWatch {
     pub(super) fn limit(&self, next: u64, block_bytes: u64) -> u64 {
         let Some(lost_at) = self.lost_at else { return u64::MAX };
         let size = ((next - lost_at) / 2).max(block_bytes / WINDOW_MIN_DIVISOR);
-        // The limit moves in steps of about the window's size, since each step is an origin request.
-        let step = block_bytes.min(1 << size.ilog2());
-        (next + size) / step * step
+        stepped_end(next, size, block_bytes)
     }
 }

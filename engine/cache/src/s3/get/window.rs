@@ -92,11 +92,16 @@ impl Window {
             return self.bytes.end;
         }
         let size = taken_end.saturating_sub(self.grows_from).clamp(self.size_min, self.size_max());
-        // The limit moves in steps of about the window's size, since each step is an origin request.
-        let step = self.block_bytes.min(1 << size.ilog2());
-        let earned_end = (taken_end + size) / step * step;
+        let earned_end = stepped_end(taken_end, size, self.block_bytes);
         earned_end.max(self.head_start_end).min(self.expected_end())
     }
+}
+
+/// The end of a window of `size` bytes from `start`. It moves in steps of about that size, since each step is an origin
+/// request.
+pub(super) fn stepped_end(start: u64, size: u64, block_bytes: u64) -> u64 {
+    let step = block_bytes.min(1 << size.ilog2());
+    (start + size) / step * step
 }
 
 #[cfg(test)]
