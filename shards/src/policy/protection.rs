@@ -1,6 +1,6 @@
 //! Protection: blocks that were cached before anybody read them. To an eviction or admission policy they look like
 //! blocks that nobody wants, so both tiers keep them regardless of their policy, within limits of time and space.
-//! This is the table of those blocks. It does no I/O and is told the time.
+//! This is the table of those blocks. It does no I/O, and its caller supplies the time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

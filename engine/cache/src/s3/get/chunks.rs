@@ -71,7 +71,7 @@ impl Chunks {
 
     /// Records a read that ended near `taken_end`, and returns the end of its last chunk.
     ///
-    /// Cached bytes also reach clients that do not read them. So a longer run than expected is believed only if the
+    /// Cached bytes also reach clients that do not read them. So a longer run than expected counts only if the
     /// client `has_outstayed` its boundary.
     pub(super) fn learn(
         &self,
