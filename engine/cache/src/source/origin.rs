@@ -211,17 +211,20 @@ impl OriginSource {
         self.counters.origin_event(OriginEvent::Hedge);
         let mut second = pin!(self.once(copy(request), None, prefix, is_own));
         // In a fixed order, so that a simulated run can be repeated.
-        tokio::select! {
+        let (answer, is_second) = tokio::select! {
             biased;
-            answer = first.as_mut() => if is_good(&answer) { answer } else { second.await },
-            answer = second.as_mut() => {
-                if !is_good(&answer) {
-                    return first.await;
-                }
+            answer = first.as_mut() => (answer, false),
+            answer = second.as_mut() => (answer, true),
+        };
+        if is_good(&answer) {
+            if is_second {
                 self.counters.origin_event(OriginEvent::HedgeWon);
-                answer
             }
+            return answer;
         }
+        // A response holds a place, and the other request may be waiting for one.
+        drop(answer);
+        if is_second { first.await } else { second.await }
     }
 
     fn hedge_delay(&self, request: &OriginRequest) -> Option<Duration> {
