@@ -370,12 +370,11 @@ impl Network {
             return;
         }
         let Some(mut writer) = stream.writer.take() else { return };
-        // What is sent to a closed end gets lost, and answered by a reset.
+        // What is sent to a closed end is never acknowledged. It gets lost, and answered by a reset.
         let window_bytes = self.condition.window_bytes;
-        let window =
-            self.stream(other).map_or(usize::MAX, |other| other.window_bytes(window_bytes));
-        let bytes = writer.take(window);
-        if let Some(stream) = self.stream(key) {
+        let window = self.stream(other).map(|other| other.window_bytes(window_bytes));
+        let bytes = writer.take(window.unwrap_or(usize::MAX));
+        if let Some(stream) = self.stream(key).filter(|_| window.is_some()) {
             stream.taken_bytes += bytes.len() as u64;
         }
         if !bytes.is_empty() && !self.is_instant(key) && self.breaks() {

@@ -89,7 +89,11 @@ impl OpenEnded {
         }
         // A download from memory is spared the system call. A reader that starts further in is likely to hang up.
         if self.cold.is_some() || tier == Tier::Disk || sent.start > 0 {
-            let limit = self.window_limit(meter.measure(client, sent));
+            let progress = meter.measure(client, sent);
+            if progress.is_reset {
+                return Err(SendError::Gone);
+            }
+            let limit = self.window_limit(progress);
             if self.cold.is_some() {
                 self.limit = self.limit.max(limit);
             } else if tier == Tier::Disk && limit > self.limit && !self.is_at_gap {
