@@ -175,8 +175,6 @@ struct Area {
     protections: OnceCell<Rc<RefCell<Protections>>>,
     /// What may still be admitted on `trial`.
     trial_bytes: Cell<i64>,
-    /// What reclaim may carry over beyond its usual share of a segment.
-    extra_carry_bytes: Cell<u64>,
     /// Reclaim needs all the room that is left, so other writes wait.
     is_reserved_for_reclaim: Cell<bool>,
     headers: RefCell<Headers>,
@@ -229,7 +227,6 @@ impl AreaStore {
             carry_over: RefCell::new(carry_over),
             protections: OnceCell::new(),
             trial_bytes: Cell::new(0),
-            extra_carry_bytes: Cell::new(0),
             is_reserved_for_reclaim: Cell::new(false),
             headers: RefCell::new(Headers::new(header_bytes_max)),
             segments: RefCell::new(Segments::new(place, share.clone())),

@@ -36,7 +36,7 @@ impl Full {
         let mut count = 0;
         for number in numbers {
             if self.set.protect(block(number), RANGE, 1 << 20, kind) {
-                self.set.get(0).admit_protected(RANGE);
+                self.set.get(0).admit(RANGE);
                 count += self.life.keep_all(number..number + 1);
             }
         }
@@ -64,7 +64,8 @@ fn protected_blocks_survive_three_times_the_area_until_their_time_is_up() {
         assert_eq!(full.held(0..24), 24, "{carry_over}");
         full.set.expire_protections(Monotonic(0).after(Protection::Written.duration()));
         full.life.keep_all(300..360);
-        assert_eq!((full.life.hits(0..14), full.held(14..24)), (14, 0), "{carry_over}");
+        // Block 14 shares its segment with warmed ones.
+        assert_eq!((full.life.hits(0..14), full.held(15..24)), (14, 0), "{carry_over}");
         full.end();
     }
 }
@@ -75,7 +76,8 @@ fn warming_displaces_older_warming_and_uploads_stop_at_their_share() {
     assert_eq!(full.load(0..40, Protection::Written), 13);
     assert_eq!(full.load(100..160, Protection::Warmed), 60);
     full.life.keep_all(200..280);
-    assert_eq!([0..40, 100..147, 147..160].map(|it| full.held(it)), [13, 0, 13]);
+    // Blocks 100 and 101 share their segment with uploads.
+    assert_eq!([0..40, 102..147, 147..160].map(|it| full.held(it)), [13, 0, 13]);
     full.end();
 }
 
@@ -98,6 +100,17 @@ fn warming_a_whole_area_does_not_push_out_what_clients_have_read() {
     assert_eq!(full.life.hits(0..15), 15);
     full.load(100..145, Protection::Warmed);
     assert_eq!(full.held(0..15), 15);
+    full.end();
+}
+
+#[test]
+fn segments_of_read_blocks_stay_without_a_copy_and_leave_room_for_new_ones() {
+    let mut full = Full::new(CarryOverKind::Touched, Ceilings::WIDE);
+    full.life.keep_all(0..45);
+    (0..3).for_each(|_| assert_eq!(full.life.hits(0..45), 45));
+    full.life.keep_all(100..115);
+    assert_eq!((full.held(100..115), full.life.usage().counts.carried_bytes), (15, 0));
+    assert!(full.held(0..45) >= 30);
     full.end();
 }
 

@@ -340,7 +340,7 @@ pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
         }
         areas.get(number).admit(run);
     } else if is_protected {
-        areas.get(number).admit_protected(run);
+        areas.get(number).admit(run);
     } else if !areas.admits(number, want.id(), run) {
         return note_unwritten(shard, disk, want, run);
     }

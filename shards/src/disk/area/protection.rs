@@ -1,11 +1,11 @@
 //! Protection on the cache device; `policy::protection` has the limits. The areas of a set share one table, because a
-//! block has no fixed area. Protected bytes bypass admission, and `reclaim` carries them over.
+//! block has no fixed area. Protected bytes bypass admission, and `reclaim` keeps them.
 //!
 //! Unlike in memory, a read does not end the protection: most first reads are served from memory, unseen by the device.
 
 use nilas_base::{ByteRange, Monotonic};
 
-use super::{Area, AreaSet, AreaStore};
+use super::{Area, AreaSet};
 use crate::policy::protection::{ENTRY_BYTES_MAX, Protection, Protections};
 use crate::store::BlockId;
 
@@ -69,16 +69,6 @@ impl AreaSet {
 fn remove_excess(table: &mut Protections) {
     while let Some(id) = table.excess() {
         table.remove(id);
-    }
-}
-
-impl AreaStore {
-    /// Counts protected bytes as admitted; the policy is not asked.
-    pub fn admit_protected(&self, bytes: ByteRange) {
-        self.admit(bytes);
-        if self.0.is_under_pressure() {
-            self.0.allow_extra_carry(bytes);
-        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Room: the oldest segment is emptied and becomes free. Protected records are carried over into the open segment. So are
 //! those that a policy of `carry_over` thinks worth it, merged with their neighbours in the block; the others are
-//! forgotten. It goes before room is needed, one segment at a time, behind whatever clients wait for.
+//! forgotten. A segment with much that is worth keeping goes to the end of the log as it is, without a write.
+//! Reclaim goes before room is needed, one segment at a time, behind whatever clients wait for.
 
 use std::rc::Rc;
 
@@ -14,11 +15,12 @@ use crate::store::BlockId;
 
 /// Segments are emptied until so many are free: one to open next, and one that is kept for carry-over.
 const FREE_MIN: usize = 2;
-/// What is written to carry over, at most, for each segment that is emptied: one part of it in so many. With half of it
-/// the origin is asked more often, in replays: what comes anew then has to leave before it is read again.
+/// What is written to carry over, at most, for each segment that is emptied: one part of it in so many.
 const CARRIED_DIVISOR: u64 = 5;
-/// The extra carry-over that an area can save up is one part in so many of it.
-const EXTRA_CARRY_DIVISOR: u64 = 3;
+/// A segment is requeued if one part in so many of it is worth keeping.
+const REQUEUED_DIVISOR: u64 = 3;
+/// Segments that are requeued in a row at most. Each costs a read of its summary, while new records wait.
+const REQUEUED_MAX: u32 = 64;
 
 /// A point in time in an area's log, to the precision of a segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,10 +52,15 @@ impl Area {
             // Protected records can fill one area of several, or its index. If a whole round of the log has made no
             // room, they leave like any others.
             let mut protected_segments = area.segments.borrow().count();
+            let mut requeued = 0;
             while area.must_reclaim() {
                 let Some(segment) = area.take_oldest() else { break };
-                area.empty(segment, protected_segments > 0).await;
-                protected_segments = protected_segments.saturating_sub(1);
+                if area.empty(segment, protected_segments > 0, requeued < REQUEUED_MAX).await {
+                    protected_segments = protected_segments.saturating_sub(1);
+                    requeued = 0;
+                } else {
+                    requeued += 1;
+                }
             }
             area.is_reclaiming.set(false);
             area.changed.raise();
@@ -63,14 +70,6 @@ impl Area {
     /// The bytes of the segments that hold records when the area is full.
     pub(super) fn usable_bytes(&self) -> u64 {
         self.place.length.saturating_sub(FREE_MIN as u64 * u64::from(self.place.segment_bytes))
-    }
-
-    /// Notes bytes that have bypassed the admission policy. Half as many more bytes of what clients have read may be
-    /// carried over, so that unproven data does not push those out. With more, old data could fill a whole round of the
-    /// log, and push out a new partition before its second read.
-    pub(super) fn allow_extra_carry(&self, bytes: ByteRange) {
-        let bytes_max = self.usable_bytes() / EXTRA_CARRY_DIVISOR;
-        self.extra_carry_bytes.update(|extra| bytes_max.min(extra + bytes.len() / 2));
     }
 
     fn must_reclaim(&self) -> bool {
@@ -94,7 +93,13 @@ impl Area {
         oldest
     }
 
-    async fn empty(self: &Rc<Self>, segment: u32, keeps_protected: bool) {
+    /// Returns false if the segment was requeued instead.
+    async fn empty(
+        self: &Rc<Self>,
+        segment: u32,
+        keeps_protected: bool,
+        may_requeue: bool,
+    ) -> bool {
         // What is being written to it can be found afterwards, and is to be forgotten too.
         while self.is_being_written(segment) {
             self.changed.next().await;
@@ -102,6 +107,9 @@ impl Area {
         // Inherited records are not carried over: other shards own their blocks.
         if !self.release_slot(segment) {
             let blocks = self.blocks_of(segment).await;
+            if may_requeue && keeps_protected && self.requeue(segment, &blocks) {
+                return false;
+            }
             let protected_bytes = match keeps_protected {
                 true => self.carry_protected(segment, &blocks).await,
                 false => 0,
@@ -116,6 +124,7 @@ impl Area {
         self.is_reserved_for_reclaim.set(false);
         self.count(|counts| counts.reclaimed += 1);
         self.changed.raise();
+        true
     }
 
     /// The blocks with records in a segment: by its summary, or by the index, which takes longer. Where writes were
@@ -127,6 +136,25 @@ impl Area {
             true => scanned.entries.into_iter().map(|entry| entry.block).collect(),
             false => self.index.borrow().blocks_in(segment).collect(),
         }
+    }
+
+    /// Keeps a segment for another round if much of it is worth keeping, and takes one use from each record. Copying a
+    /// series of such segments would keep new records waiting until memory evicts them.
+    fn requeue(&self, segment: u32, blocks: &HashSet<BlockId>) -> bool {
+        let runs = self.all_runs_in(segment, blocks);
+        let kept = runs.iter().filter(|(block, run)| {
+            self.worth(*block, *run) > 0 || self.is_protected(*block, run.range())
+        });
+        let kept_bytes: u64 = kept.map(|(_, run)| u64::from(run.pages()) * PAGE_BYTES as u64).sum();
+        if kept_bytes < u64::from(self.place.segment_bytes) / REQUEUED_DIVISOR {
+            return false;
+        }
+        let mut index = self.index.borrow_mut();
+        for (block, run) in runs {
+            index.age(block, run.place);
+        }
+        self.segments.borrow_mut().requeue(segment);
+        true
     }
 
     /// Returns the bytes that it has written. They are at most a segment, which the reserved one has room for.
@@ -159,13 +187,8 @@ impl Area {
         // What spares most questions to the origin for each byte that is written.
         hot.sort_unstable_by_key(|(worth, _, run)| (run.data_bytes / u32::from(*worth), run.place));
         let segment_bytes = u64::from(self.place.segment_bytes);
-        let usual_bytes = segment_bytes / CARRIED_DIVISOR;
-        let bytes_max = (usual_bytes + self.extra_carry_bytes.get())
-            .min(segment_bytes.saturating_sub(protected_bytes));
-        if bytes_max > usual_bytes && !hot.is_empty() {
-            self.is_reserved_for_reclaim.set(true);
-        }
-        let mut bytes_left = bytes_max;
+        let mut bytes_left =
+            (segment_bytes / CARRIED_DIVISOR).min(segment_bytes.saturating_sub(protected_bytes));
         for (_, block, run) in hot {
             // Carried already, as the neighbour of another.
             let is_still_there =
@@ -178,8 +201,6 @@ impl Area {
                 self.carry(block, range, run.uses).await;
             }
         }
-        let extra_bytes = (bytes_max - bytes_left).saturating_sub(usual_bytes);
-        self.extra_carry_bytes.update(|bytes| bytes - extra_bytes);
     }
 
     fn all_runs_in(&self, segment: u32, blocks: &HashSet<BlockId>) -> Vec<(BlockId, Run)> {

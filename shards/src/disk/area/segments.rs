@@ -11,6 +11,8 @@ use crate::disk::format::{
 
 /// Free segments that are left to what reclaim carries over.
 const RESERVED: usize = 1;
+/// One part in so many of the sealed segments, the last written, is never reclaimed. It is the newcomers' share in memory.
+const NEWEST_DIVISOR: u64 = 3;
 
 /// What a segment is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,8 +43,10 @@ pub(super) struct Segments {
     /// Operations in flight on each.
     pins: Vec<u32>,
     free: VecDeque<u32>,
-    /// The oldest first.
+    /// In the order in which they are reclaimed.
     sealed: VecDeque<u32>,
+    /// For each segment, `seals` after its own seal; 0 if that was before the start.
+    sealed_at: Vec<u64>,
     /// Segments sealed since the start.
     seals: u64,
     pub(super) open: Option<OpenSegment>,
@@ -68,6 +72,7 @@ impl Segments {
             pins: vec![0; count],
             free: VecDeque::new(),
             sealed: VecDeque::new(),
+            sealed_at: vec![0; count],
             seals: 0,
             open: None,
             next_generation: Generation(1),
@@ -172,6 +177,7 @@ impl Segments {
         let open = self.open.take()?;
         self.sealed.push_back(open.number);
         self.seals += 1;
+        self.sealed_at[open.number as usize] = self.seals;
         Some(open)
     }
 
@@ -182,12 +188,23 @@ impl Segments {
 
     /// Whether the segment that is emptied next was already sealed when [`Segments::seals`] had this value.
     pub(super) fn oldest_precedes(&self, seals: u64) -> bool {
-        self.sealed.len() as u64 > self.seals - seals
+        self.sealed.front().is_some_and(|&next| self.sealed_at[next as usize] <= seals)
     }
 
-    /// Takes the oldest sealed segment out of the line, to be emptied.
+    /// Takes the next sealed segment out of the line, to be emptied. Those that were written last go to the line's end
+    /// instead: requeued segments must not push out new records before their second read.
     pub(super) fn take_oldest(&mut self) -> Option<u32> {
+        let newest = self.sealed.len() as u64 / NEWEST_DIVISOR;
+        let is_old =
+            |&segment: &u32| self.sealed_at[segment as usize] <= self.seals.saturating_sub(newest);
+        let first_old = self.sealed.iter().position(is_old)?;
+        self.sealed.rotate_left(first_old);
         self.sealed.pop_front()
+    }
+
+    /// Puts the segment that was taken at the end of the line. A restart forgets that.
+    pub(super) fn requeue(&mut self, segment: u32) {
+        self.sealed.push_back(segment);
     }
 
     /// An emptied segment can be opened again. Nobody reads or writes it.
@@ -269,6 +286,20 @@ mod tests {
         let oldest = segments.take_oldest().expect("two are sealed");
         segments.release(oldest);
         assert_eq!(segments.free(), 1);
+    }
+
+    #[test]
+    fn requeued_segments_do_not_push_out_the_newest_third() {
+        let mut segments = segments(9);
+        (0..9).for_each(|segment| segments.found(segment, None));
+        segments.all_found();
+        while segments.open_next(true) {
+            segments.seal();
+        }
+        for expected in (0..6).cycle().take(20) {
+            assert_eq!(segments.take_oldest(), Some(expected));
+            segments.requeue(expected);
+        }
     }
 
     #[test]

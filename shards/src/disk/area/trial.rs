@@ -26,11 +26,7 @@ impl Area {
             return false;
         }
         self.change_allowance(-bytes.len().cast_signed());
-        let is_admitted = self.trial_bytes.get() >= 0;
-        if is_admitted {
-            self.allow_extra_carry(bytes);
-        }
-        is_admitted
+        self.trial_bytes.get() >= 0
     }
 
     fn change_allowance(&self, bytes: i64) {

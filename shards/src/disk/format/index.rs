@@ -211,13 +211,24 @@ impl DiskIndex {
 
     /// Counts a use of a record that a read was led to.
     pub fn note_use(&mut self, block: BlockId, place: Place) {
-        let runs = match self.blocks.get_mut(&block) {
-            Some(Runs::One(run)) => std::slice::from_mut(run),
-            Some(Runs::Several(runs)) => runs,
-            None => return,
+        if let Some(run) = self.run_mut(block, place) {
+            run.uses = (run.uses + 1).min(USES_MAX);
+        }
+    }
+
+    /// Takes one use from a record that stays for another round of the log.
+    pub(crate) fn age(&mut self, block: BlockId, place: Place) {
+        if let Some(run) = self.run_mut(block, place) {
+            run.uses = run.uses.saturating_sub(1);
+        }
+    }
+
+    fn run_mut(&mut self, block: BlockId, place: Place) -> Option<&mut Run> {
+        let runs = match self.blocks.get_mut(&block)? {
+            Runs::One(run) => std::slice::from_mut(run),
+            Runs::Several(runs) => runs,
         };
-        let used = runs.iter_mut().filter(|run| run.place == place);
-        used.for_each(|run| run.uses = (run.uses + 1).min(USES_MAX));
+        runs.iter_mut().find(|run| run.place == place)
     }
 
     /// Bytes of `wanted` before the first that a record holds.
