@@ -16,13 +16,37 @@ pub(crate) fn rsplit_once(text: &str, separator: u8) -> Option<(&str, &str)> {
 /// As `str::split`.
 #[inline]
 pub(crate) fn split(text: &str, separator: u8) -> impl Iterator<Item = &str> + Clone {
-    let mut rest = Some(text);
+    split_rest(Some(text), separator)
+}
+
+/// The same, but an empty text has no piece.
+#[inline]
+pub(crate) fn split_unless_empty(text: &str, separator: u8) -> impl Iterator<Item = &str> + Clone {
+    split_rest(Some(text).filter(|text| !text.is_empty()), separator)
+}
+
+#[inline]
+fn split_rest(mut rest: Option<&str>, separator: u8) -> impl Iterator<Item = &str> + Clone {
     std::iter::from_fn(move || {
         let text = rest.take()?;
         let Some((piece, after)) = split_once(text, separator) else { return Some(text) };
         rest = Some(after);
         Some(piece)
     })
+}
+
+/// As `Iterator::all`, but sixteen bytes at a time. `is_right` must not branch, or it is not vectorised.
+#[inline(always)]
+pub(crate) fn all(bytes: &[u8], is_right: impl Fn(u8) -> bool) -> bool {
+    #[inline(always)]
+    fn in_chunks<const N: usize>(bytes: &[u8], is_right: &impl Fn(u8) -> bool) -> Option<bool> {
+        let of = |chunk: &[u8; N]| chunk.iter().fold(true, |all, byte| all & is_right(*byte));
+        // The last chunk overlaps the others.
+        Some(of(bytes.last_chunk()?) && bytes.as_chunks().0.iter().all(of))
+    }
+    in_chunks::<16>(bytes, &is_right)
+        .or_else(|| in_chunks::<8>(bytes, &is_right))
+        .unwrap_or_else(|| bytes.iter().all(|byte| is_right(*byte)))
 }
 
 /// Whether two header names are equal; quickest where their case is too.
@@ -41,6 +65,12 @@ mod tests {
             assert_eq!(split_once(&text, b';'), text.split_once(';'));
             assert_eq!(rsplit_once(&text, b';'), text.rsplit_once(';'));
             assert!(split(&text, b';').eq(text.split(';')));
+        }
+
+        #[test]
+        fn one_wrong_byte_is_found_anywhere(length in 0..70_usize, wrong in 0..70_usize) {
+            let bytes: Vec<u8> = (0..length).map(|at| u8::from(at == wrong)).collect();
+            assert_eq!(all(&bytes, |byte| byte == 0), wrong >= length);
         }
     }
 }

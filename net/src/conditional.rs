@@ -5,7 +5,7 @@
 use nilas_base::UnixMillis;
 
 use crate::date::{UnixSeconds, parse_http_date};
-use crate::head::RequestHead;
+use crate::head::{Known, RequestHead};
 
 const EMPTY_TAG: &[u8] = b"\"\"";
 
@@ -45,6 +45,9 @@ impl<'a> Conditions<'a> {
     /// Collects the conditional headers.
     pub fn of(head: &RequestHead<'a>) -> Conditions<'a> {
         let mut conditions = Conditions::default();
+        if head.count(Known::Condition) == 0 {
+            return conditions;
+        }
         for (name, value) in head.fields() {
             // All their names begin so; most headers end here.
             if name.len() < 8 || !name[..3].eq_ignore_ascii_case(b"if-") {
@@ -68,6 +71,7 @@ impl<'a> Conditions<'a> {
     }
 
     /// Whether there is none.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         *self == Conditions::default()
     }

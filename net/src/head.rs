@@ -3,14 +3,17 @@
 //! so that no later room has to wonder. See `head/parse` for the steps and `head/error` for refusals.
 
 mod error;
+mod known;
 mod parse;
 #[cfg(test)]
 mod tests;
 
 pub use error::HeadError;
+pub(crate) use known::{Known, ORDERED_FIELDS_MAX};
 pub use parse::parse_head;
 
 use crate::ascii::same_name;
+use known::KnownFields;
 
 /// Bytes of the request line: a key of 1024 bytes, each escaped, and a presigned query with a long token.
 pub const REQUEST_LINE_BYTES_MAX: usize = 8 * 1024;
@@ -125,6 +128,7 @@ pub struct RequestHead<'a> {
     keep_alive: bool,
     expect_continue: bool,
     expects_otherwise: bool,
+    known: KnownFields,
     field_count: usize,
     fields: [FieldSpan; HEADERS_MAX],
 }
@@ -210,6 +214,31 @@ impl<'a> RequestHead<'a> {
         self.fields[..self.field_count].iter().map(move |field| field.read(bytes))
     }
 
+    /// The name and value at a position of [`RequestHead::fields`].
+    #[inline]
+    pub(crate) fn field(&self, position: usize) -> (&'a [u8], &'a [u8]) {
+        self.fields[position].read(self.bytes)
+    }
+
+    /// A number that a head of at most [`ORDERED_FIELDS_MAX`] fields shares only with those that have the same known
+    /// headers and families of headers in the same order.
+    #[inline]
+    pub(crate) fn order(&self) -> u128 {
+        self.known.order
+    }
+
+    /// How often a known header occurs.
+    #[inline]
+    pub(crate) fn count(&self, known: Known) -> usize {
+        self.known.count(known)
+    }
+
+    /// The value of a known header that occurs exactly once.
+    #[inline]
+    pub(crate) fn only(&self, known: Known) -> Option<&'a [u8]> {
+        self.known.only(known).map(|position| self.field(position).1)
+    }
+
     /// The first header of this name, compared without case.
     pub fn header(&self, name: &str) -> Option<&'a [u8]> {
         self.headers_named(name).next()
@@ -234,6 +263,7 @@ impl<'a> RequestHead<'a> {
 }
 
 impl FieldSpan {
+    #[inline]
     fn read(self, bytes: &[u8]) -> (&[u8], &[u8]) {
         let name = &bytes[usize::from(self.name_start)..][..usize::from(self.name_length)];
         let value = &bytes[usize::from(self.value_start)..][..usize::from(self.value_length)];

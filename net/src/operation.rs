@@ -2,7 +2,7 @@
 //! object's current version are served; whatever is unknown here is relayed, never refused.
 
 use crate::conditional::Conditions;
-use crate::head::{BodyLength, Method, RequestHead};
+use crate::head::{BodyLength, Known, Method, RequestHead};
 use crate::query::{self, Pair};
 use crate::terms::{EXPECTED_BUCKET_OWNER, REQUEST_PAYER, Terms};
 
@@ -257,8 +257,11 @@ fn plain_read_headers(head: &RequestHead<'_>) -> Option<ReadOptions> {
         return None;
     }
     // Of a browser's reads the answer depends on who embeds them, which only the origin knows.
-    if head.header("origin").is_some() {
+    if head.count(Known::Origin) > 0 {
         return None;
+    }
+    if head.count(Known::OtherAmz) == 0 {
+        return Some(options);
     }
     for (name, value) in head.fields() {
         if !name.get(..6).is_some_and(|prefix| prefix.eq_ignore_ascii_case(b"x-amz-")) {

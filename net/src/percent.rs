@@ -2,6 +2,7 @@
 //! Decoding is strict and done once; a `+` is a plus in a path and a space in a query.
 
 use crate::Sink;
+use crate::ascii::all;
 
 /// A `%` that is not followed by two hexadecimal digits; at this byte of the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,12 +23,21 @@ pub enum Plus {
 
 const HEX_UPPER: &[u8; 16] = b"0123456789ABCDEF";
 
+/// Whether RFC 3986 never escapes a byte. It does not branch.
+#[inline(always)]
+pub(crate) const fn is_unreserved(byte: u8) -> bool {
+    ((byte | 0x20).wrapping_sub(b'a') < 26)
+        | (byte.wrapping_sub(b'0') < 10)
+        | (byte.wrapping_sub(b'-') < 2)
+        | (byte == b'_')
+        | (byte == b'~')
+}
+
 const fn unreserved_table(with_slash: bool) -> [bool; 256] {
     let mut table = [false; 256];
     let mut byte = 0;
     while byte < 256 {
-        table[byte] = matches!(byte as u8,
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~');
+        table[byte] = is_unreserved(byte as u8);
         byte += 1;
     }
     table[b'/' as usize] = with_slash;
@@ -103,6 +113,16 @@ pub(crate) fn recode<S: Sink + ?Sized>(
         at += width;
     }
     Ok(())
+}
+
+/// Whether [`recode`] would leave a path as it is, as it does those of the SDKs.
+pub(crate) fn is_canonical_path(raw: &[u8]) -> bool {
+    let is_needed_escape = |at: usize| {
+        escaped_byte(raw, at).is_some_and(|byte| !UNRESERVED_IN_PATH[usize::from(byte)])
+            && !raw[at + 1..at + 3].iter().any(u8::is_ascii_lowercase)
+    };
+    all(raw, |byte| is_unreserved(byte) | (byte == b'/') | (byte == b'%'))
+        && memchr::memchr_iter(b'%', raw).all(is_needed_escape)
 }
 
 /// Appends the decoded text to `decoded`. What was there stays, also on an error.

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use crate::ascii::{split, split_once};
+use crate::ascii::{split_once, split_unless_empty};
 use crate::percent::{self, BadEscape, Plus};
 use crate::{Sink, sigv2};
 
@@ -31,8 +31,9 @@ const PRESIGN: [&str; 8] = [
 ];
 
 /// The pairs of a raw query, in order.
+#[inline]
 pub fn pairs(query_raw: &str) -> impl Iterator<Item = Pair<'_>> + Clone {
-    split(query_raw, b'&').filter(|piece| !piece.is_empty()).map(Pair::of)
+    split_unless_empty(query_raw, b'&').filter(|piece| !piece.is_empty()).map(Pair::of)
 }
 
 /// The first pair of this (decoded) name.

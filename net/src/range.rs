@@ -3,7 +3,7 @@
 
 use nilas_base::ByteRange;
 
-use crate::head::RequestHead;
+use crate::head::{Known, RequestHead};
 
 /// What a request says about its range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,15 +57,15 @@ const DIGITS_MAX: usize = 19;
 impl RangeForm {
     /// The range of a request.
     pub fn of(head: &RequestHead<'_>) -> RangeForm {
-        let mut values = head.headers_named("range");
-        match (values.next(), values.next()) {
-            (None, _) => RangeForm::Absent,
-            (Some(value), None) => parse_range(value),
-            (Some(_), Some(_)) => RangeForm::Other,
+        match head.only(Known::Range) {
+            Some(value) => parse_range(value),
+            None if head.count(Known::Range) == 0 => RangeForm::Absent,
+            None => RangeForm::Other,
         }
     }
 
     /// Holds the range against an object of `length` bytes.
+    #[inline]
     pub fn resolve(self, length: u64) -> Resolved {
         let single = match self {
             RangeForm::Absent => return Resolved::Whole,

@@ -4,6 +4,7 @@
 use nilas_base::ByteRange;
 
 use crate::Sink;
+use crate::ascii::all;
 use crate::date::{UnixSeconds, http_date};
 use crate::query::Pair;
 use crate::sink::put_decimal;
@@ -19,7 +20,13 @@ pub struct ResponseHead<'s, S: Sink + ?Sized> {
 
 impl<'s, S: Sink + ?Sized> ResponseHead<'s, S> {
     /// Writes the status line.
+    #[inline]
     pub fn new(sink: &'s mut S, status: u16) -> Self {
+        // Most responses.
+        if status == 206 {
+            sink.put(b"HTTP/1.1 206 Partial Content\r\n");
+            return ResponseHead { sink };
+        }
         sink.put(b"HTTP/1.1 ");
         put_decimal(sink, u64::from(status));
         sink.put(b" ");
@@ -92,6 +99,7 @@ impl<'s, S: Sink + ?Sized> ResponseHead<'s, S> {
     }
 
     /// Writes header lines made beforehand, each with its line end.
+    #[inline]
     pub fn lines(self, lines: &[u8]) -> Self {
         self.sink.put(lines);
         self
@@ -103,7 +111,13 @@ impl<'s, S: Sink + ?Sized> ResponseHead<'s, S> {
     }
 }
 
+#[inline]
 fn put_value<S: Sink + ?Sized>(sink: &mut S, value: &[u8]) {
+    if all(value, |byte| byte >= b' ') { sink.put(value) } else { put_odd_value(sink, value) }
+}
+
+#[cold]
+fn put_odd_value<S: Sink + ?Sized>(sink: &mut S, value: &[u8]) {
     let mut rest = value;
     while let Some(at) = memchr::memchr3(b'\r', b'\n', 0, rest) {
         sink.put(&rest[..at]);

@@ -9,6 +9,7 @@ mod key;
 mod presigned;
 pub(crate) mod refusal;
 mod signer;
+mod template;
 #[cfg(test)]
 mod tests;
 mod verifier;

@@ -30,19 +30,9 @@ impl Sink for Counted {
 }
 
 /// Writes `number` in decimal.
+#[inline]
 pub(crate) fn put_decimal<S: Sink + ?Sized>(sink: &mut S, number: u64) {
-    let mut digits = [0u8; 20];
-    let mut start = digits.len();
-    let mut rest = number;
-    loop {
-        start -= 1;
-        digits[start] = b'0' + (rest % 10) as u8;
-        rest /= 10;
-        if rest == 0 {
-            break;
-        }
-    }
-    sink.put(&digits[start..]);
+    sink.put(itoa::Buffer::new().format(number).as_bytes());
 }
 
 /// Writes `number` in lower-case hexadecimal without leading zeros.

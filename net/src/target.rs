@@ -87,6 +87,9 @@ impl Addressing {
 
     /// The bucket that the host names, port or no port.
     fn bucket_of_host<'a>(&self, host: &'a str) -> Option<&'a str> {
+        if self.domains.is_empty() {
+            return None;
+        }
         let name = without_port(host);
         self.domains.iter().find_map(|domain| {
             let split = name.len().checked_sub(domain.len())?;

@@ -3,13 +3,15 @@
 
 use std::mem::MaybeUninit;
 
+use super::known::{Known, KnownFields};
 use super::{
     BodyLength, FieldSpan, HEAD_BYTES_MAX, HEADER_BYTES_MAX, HEADERS_MAX, HeadError,
     METHOD_BYTES_MAX, Method, Parsed, REQUEST_LINE_BYTES_MAX, RequestHead, USER_METADATA_BYTES_MAX,
     Version,
 };
-use crate::ascii::split_once;
+use crate::ascii::{all, split_once};
 use crate::hop::tokens;
+use crate::percent::is_unreserved;
 
 const USER_METADATA_PREFIX: &str = "x-amz-meta-";
 /// Digits of a Content-Length; any such number fits an u64.
@@ -26,9 +28,12 @@ pub fn parse_head(received: &[u8]) -> Result<Parsed<'_>, HeadError> {
         Err(error) => return Err(diagnose(error, window)),
     };
     let bytes = &window[..length];
-    refuse_bare_line_feeds(bytes)?;
     let method = request.method.ok_or(HeadError::BadRequestLine)?;
-    refuse_long_line(&bytes[offset(bytes, method.as_bytes())..])?;
+    let line_start = offset(bytes, method.as_bytes());
+    refuse_bare_line_feeds(bytes, line_start, request.headers)?;
+    if length > REQUEST_LINE_BYTES_MAX {
+        refuse_long_line(&bytes[line_start..])?;
+    }
     if method.len() > METHOD_BYTES_MAX {
         return Err(HeadError::MethodTooLong);
     }
@@ -47,10 +52,16 @@ pub fn parse_head(received: &[u8]) -> Result<Parsed<'_>, HeadError> {
         keep_alive: facts.keep_alive(version),
         expect_continue: facts.expect_continue,
         expects_otherwise: facts.expects_otherwise,
+        known: facts.known,
         field_count: request.headers.len(),
-        fields: spans(bytes, request.headers),
+        fields: [FieldSpan::default(); HEADERS_MAX],
     };
-    Ok(Parsed::Whole(head, length))
+    // Filled in place, because the spans are large to move.
+    let mut parsed = Ok(Parsed::Whole(head, length));
+    if let Ok(Parsed::Whole(head, _)) = &mut parsed {
+        fill_spans(&mut head.fields, bytes, request.headers);
+    }
+    parsed
 }
 
 fn partial(window: &[u8]) -> Result<Parsed<'_>, HeadError> {
@@ -65,9 +76,19 @@ fn refuse_long_line(from_line: &[u8]) -> Result<(), HeadError> {
     if length > REQUEST_LINE_BYTES_MAX { Err(HeadError::RequestLineTooLong) } else { Ok(()) }
 }
 
-fn refuse_bare_line_feeds(bytes: &[u8]) -> Result<(), HeadError> {
-    let bare = memchr::memchr_iter(b'\n', bytes).any(|at| at == 0 || bytes[at - 1] != b'\r');
-    if bare { Err(HeadError::BareLineFeed) } else { Ok(()) }
+/// The tokeniser ends a line at every line feed. So each one stands before the request line, before a header's name, or
+/// at the end of one of the last two lines.
+fn refuse_bare_line_feeds(
+    bytes: &[u8],
+    line_start: usize,
+    headers: &[httparse::Header<'_>],
+) -> Result<(), HeadError> {
+    let follows_crlf = |at: usize| bytes[..at].ends_with(b"\r\n");
+    let is_right = bytes.ends_with(b"\r\n\r\n")
+        && (2..=line_start).step_by(2).all(follows_crlf)
+        && line_start.is_multiple_of(2)
+        && headers.iter().all(|header| follows_crlf(offset(bytes, header.name.as_bytes())));
+    if is_right { Ok(()) } else { Err(HeadError::BareLineFeed) }
 }
 
 /// Says which of several faults made the tokeniser stop.
@@ -122,9 +143,8 @@ fn split_target(whole: &str) -> Result<TargetParts<'_>, HeadError> {
 /// A name or address and an optional port; no user, no path.
 fn is_host(text: &str) -> bool {
     !text.is_empty()
-        && text.bytes().all(|byte| {
-            byte.is_ascii_alphanumeric()
-                || matches!(byte, b'-' | b'.' | b'_' | b'~' | b':' | b'[' | b']')
+        && all(text.as_bytes(), |byte| {
+            is_unreserved(byte) | (byte == b':') | (byte == b'[') | (byte == b']')
         })
 }
 
@@ -132,9 +152,9 @@ fn offset(bytes: &[u8], part: &[u8]) -> usize {
     part.as_ptr().addr() - bytes.as_ptr().addr()
 }
 
-fn spans(bytes: &[u8], headers: &[httparse::Header<'_>]) -> [FieldSpan; HEADERS_MAX] {
-    let sixteen = |number: usize| u16::try_from(number).expect("a head is under 64 KiB");
-    let mut fields = [FieldSpan::default(); HEADERS_MAX];
+fn fill_spans(fields: &mut [FieldSpan], bytes: &[u8], headers: &[httparse::Header<'_>]) {
+    const { assert!(HEAD_BYTES_MAX <= u16::MAX as usize) };
+    let sixteen = |number: usize| number as u16;
     for (field, header) in fields.iter_mut().zip(headers) {
         *field = FieldSpan {
             name_start: sixteen(offset(bytes, header.name.as_bytes())),
@@ -148,7 +168,6 @@ fn spans(bytes: &[u8], headers: &[httparse::Header<'_>]) -> [FieldSpan; HEADERS_
             value_length: sixteen(header.value.len()),
         };
     }
-    fields
 }
 
 /// What the headers that concern this hop say, checked.
@@ -163,27 +182,23 @@ struct Facts<'a> {
     says_keep_alive: bool,
     header_bytes: usize,
     metadata_bytes: usize,
+    known: KnownFields,
 }
 
 impl<'a> Facts<'a> {
     fn gather(headers: &[httparse::Header<'a>], version: Version) -> Result<Facts<'a>, HeadError> {
         let mut facts = Facts::default();
-        for header in headers {
-            facts.note_size(header);
-            match header.name.len() {
-                4 if header.name.eq_ignore_ascii_case("host") => facts.note_host(header.value)?,
-                6 if header.name.eq_ignore_ascii_case("expect") => {
-                    facts.note_expect(header.value, version);
-                }
-                10 if header.name.eq_ignore_ascii_case("connection") => {
-                    facts.note_connection(header.value)
-                }
-                14 if header.name.eq_ignore_ascii_case("content-length") => {
-                    facts.note_content_length(header.value)?;
-                }
-                17 if header.name.eq_ignore_ascii_case("transfer-encoding") => {
-                    facts.note_transfer_encoding(header.value)?;
-                }
+        for (position, header) in headers.iter().enumerate() {
+            let known = Known::of(header.name.as_bytes());
+            facts.known.add(known, position);
+            facts.header_bytes += header.name.len() + header.value.len();
+            match known {
+                Known::Host => facts.note_host(header.value)?,
+                Known::Expect => facts.note_expect(header.value, version),
+                Known::Connection => facts.note_connection(header.value),
+                Known::ContentLength => facts.note_content_length(header.value)?,
+                Known::TransferEncoding => facts.note_transfer_encoding(header.value)?,
+                Known::OtherAmz => facts.note_metadata(header),
                 _ => {}
             }
         }
@@ -196,9 +211,8 @@ impl<'a> Facts<'a> {
         Ok(facts)
     }
 
-    fn note_size(&mut self, header: &httparse::Header<'_>) {
+    fn note_metadata(&mut self, header: &httparse::Header<'_>) {
         let size_bytes = header.name.len() + header.value.len();
-        self.header_bytes += size_bytes;
         let prefix = header.name.get(..USER_METADATA_PREFIX.len());
         if prefix.is_some_and(|prefix| prefix.eq_ignore_ascii_case(USER_METADATA_PREFIX)) {
             self.metadata_bytes += size_bytes - USER_METADATA_PREFIX.len();

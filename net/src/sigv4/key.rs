@@ -55,6 +55,7 @@ impl SigningKey {
     }
 
     /// Signs the text whose pieces these are.
+    #[inline]
     pub(super) fn sign(&self, pieces: &[&[u8]]) -> [u8; 32] {
         let mut mac = self.0.clone();
         for piece in pieces {
@@ -135,13 +136,16 @@ pub(super) fn unhex32(text: &[u8]) -> Option<[u8; 32]> {
     is_hex.then(|| std::array::from_fn(|at| nibble(2 * at) << 4 | nibble(2 * at + 1)))
 }
 
-/// Equality in a time that depends on the lengths only; by words, since `subtle` makes a call for each element.
+/// Equality in a time that depends on the lengths only. The differences are gathered first, since `subtle` makes a call
+/// for each element.
+#[inline]
 pub(super) fn same_secret(one: &[u8], other: &[u8]) -> bool {
     let ((words, rest), (other_words, other_rest)) = (one.as_chunks(), other.as_chunks());
-    let same = words.iter().zip(other_words).fold(rest.ct_eq(other_rest), |same, (one, other)| {
-        same & u64::from_ne_bytes(*one).ct_eq(&u64::from_ne_bytes(*other))
+    let of_words = words.iter().zip(other_words).fold(0, |differences, (one, other)| {
+        differences | (u64::from_ne_bytes(*one) ^ u64::from_ne_bytes(*other))
     });
-    one.len() == other.len() && same.into()
+    let of_rest = rest.iter().zip(other_rest).fold(0, |all, (one, other)| all | (one ^ other));
+    one.len() == other.len() && (of_words | u64::from(of_rest)).ct_eq(&0).into()
 }
 
 /// Signing keys by credential text (access key and scope).

@@ -7,7 +7,7 @@ use nilas_base::HashMap;
 
 use super::key::same_secret;
 use crate::date::UnixSeconds;
-use crate::head::RequestHead;
+use crate::head::{Known, RequestHead};
 
 /// A URL replaces the one in its slot.
 const SLOTS: usize = 256;
@@ -35,14 +35,14 @@ pub(super) struct VerifiedUrl {
 
 impl VerifiedUrls {
     pub(super) fn find(&self, head: &RequestHead<'_>) -> Option<&VerifiedUrl> {
-        if self.slots.is_empty() || head.header("authorization").is_some() {
+        if self.slots.is_empty() || head.count(Known::Authorization) > 0 {
             return None;
         }
         let url = &self.slots[slot(head)];
         // The target contains the signature, which the time of a comparison must not reveal.
         let is_same = same_secret(url.target.as_bytes(), head.target().as_bytes())
             && url.method == head.method().name()
-            && only_host(head) == Some(&url.host);
+            && head.only(Known::Host) == Some(&url.host);
         is_same.then_some(url)
     }
 
@@ -53,7 +53,7 @@ impl VerifiedUrls {
         (access_key, secret): (&str, &str),
         lifetime: (UnixSeconds, u64),
     ) {
-        let Some(host) = only_host(head) else { return };
+        let Some(host) = head.only(Known::Host) else { return };
         if head.method().name().len() + head.target().len() + host.len() > URL_BYTES_MAX {
             return;
         }
@@ -70,9 +70,4 @@ impl VerifiedUrls {
 
 fn slot(head: &RequestHead<'_>) -> usize {
     HashMap::<(), ()>::default().hasher().hash_one(head.target()) as usize % SLOTS
-}
-
-fn only_host<'a>(head: &RequestHead<'a>) -> Option<&'a [u8]> {
-    let mut hosts = head.headers_named("host");
-    hosts.next().filter(|_| hosts.next().is_none())
 }

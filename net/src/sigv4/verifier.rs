@@ -8,12 +8,13 @@ use super::chain::ChunkChain;
 use super::claim::{self, Claim, SignedClaim};
 use super::key::{KeyCache, Scope, SigningKey, same_secret, unhex32};
 use super::presigned::VerifiedUrls;
+use super::template::Templates;
 use super::{
     Credential, Credentials, PayloadHash, Presented, SERVICE, SKEW_SECONDS_MAX, Verified, refusal,
 };
 use crate::ascii::{same_name, split};
 use crate::date::UnixSeconds;
-use crate::head::RequestHead;
+use crate::head::{Known, RequestHead};
 use crate::{Code, S3Error, query};
 
 /// Verifies requests; one a shard. Keeps signing keys and scratch memory.
@@ -23,6 +24,7 @@ pub struct Verifier {
     canonical: Canonical,
     decoded: claim::Decoded,
     urls: VerifiedUrls,
+    pub(super) templates: Templates,
 }
 
 impl std::fmt::Debug for Verifier {
@@ -45,7 +47,8 @@ impl Verifier {
         credentials: &C,
         now: UnixMillis,
     ) -> Result<Presented, S3Error> {
-        match self.recall(head, credentials, now) {
+        let verified = self.templates.verify(head, credentials, now);
+        match verified.or_else(|| self.recall(head, credentials, now)) {
             Some(verified) => Ok(Presented::V4(verified)),
             None => self.authenticate_for(SERVICE, None, head, credentials, now),
         }
@@ -89,7 +92,7 @@ impl Verifier {
         credentials: &C,
         now: UnixMillis,
     ) -> Result<Presented, S3Error> {
-        let Verifier { keys, canonical, decoded, urls } = self;
+        let Verifier { keys, canonical, decoded, urls, templates } = self;
         match claim::read(head, decoded, service)? {
             Claim::Anonymous => Ok(Presented::Anonymous),
             Claim::SigV2 => Ok(Presented::SigV2),
@@ -114,6 +117,12 @@ impl Verifier {
                     && service == SERVICE
                 {
                     urls.insert(head, (scope.access_key, credential.secret), (claim.time, seconds));
+                }
+                if claim.expires_seconds.is_none()
+                    && service == SERVICE
+                    && let Some(key) = keys.find(&claim.credential, credential.secret)
+                {
+                    templates.insert(head, &claim, (credential.secret, key), verified.payload);
                 }
                 Ok(Presented::V4(verified))
             }
@@ -202,6 +211,10 @@ fn check_time(
 
 /// Every `x-amz-*` header must be signed, lest someone in between adds one.
 fn refuse_unsigned_headers(head: &RequestHead<'_>, signed_headers: &str) -> Result<(), S3Error> {
+    let amz = [Known::AmzDate, Known::AmzContentSha256, Known::OtherAmz];
+    if amz.into_iter().all(|known| head.count(known) == 0) {
+        return Ok(());
+    }
     for (name, _) in head.fields() {
         let is_amz = name.get(..6).is_some_and(|prefix| prefix.eq_ignore_ascii_case(b"x-amz-"));
         let mut signed = split(signed_headers, b';');
