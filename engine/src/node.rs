@@ -136,6 +136,7 @@ impl Node {
         let (purges, purge_queue) = PurgePort::pair();
         let plan =
             Plan::new(config, origin.id(), clock.clone(), port).with_group_ports(group_ports);
+        let plan = plan.with_spare_memory(crate::startup::spare_memory_bytes(config));
         let (inner_reads, reads) = ReadPort::sharded(plan.geometry);
         let (authority, index_queue) = TableIndexPort::pair();
         let ports = TablesPorts { reads: inner_reads.clone(), authority };

@@ -106,7 +106,19 @@ pub(crate) fn check_memory(config: &Config) -> Result<(), Finding> {
     memory_finding(config).filter(|it| it.severity == Severity::Fatal).map_or(Ok(()), Err)
 }
 
+/// Half of the memory that would be left with all budgets in use.
+pub(crate) fn spare_memory_bytes(config: &Config) -> u64 {
+    let shards = config.server.shard_count;
+    memory::left_bytes(&config.cache, &config.limits, other_memory_bytes(config), shards) / 2
+}
+
 fn memory_finding(config: &Config) -> Option<Finding> {
+    let shards = config.server.shard_count;
+    memory::probe(&config.cache, &config.limits, other_memory_bytes(config), shards)
+}
+
+/// What the node needs beside the cache and its connections.
+fn other_memory_bytes(config: &Config) -> u64 {
     let tables = &config.tables;
     let tables_bytes = match config.catalogs.is_empty() {
         true => 0,
@@ -126,8 +138,7 @@ fn memory_finding(config: &Config) -> Option<Finding> {
     let block_bytes = config.block.as_ref().map(|it| it.dirty_bytes + nbd::MEMORY_BYTES_MAX);
     let other_bytes = other_bytes.saturating_add(block_bytes.unwrap_or(0));
     let wal_bytes = config.wal.len() as u64 * nilas_wal::STREAM_MEMORY_BYTES;
-    let other_bytes = other_bytes.saturating_add(wal_bytes);
-    memory::probe(&config.cache, &config.limits, other_bytes, shards)
+    other_bytes.saturating_add(wal_bytes)
 }
 
 fn few_pipes(config: &Config) -> Option<Finding> {

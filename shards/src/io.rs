@@ -6,4 +6,6 @@ pub(crate) mod endpoint;
 pub(crate) mod file;
 pub(crate) mod gather;
 pub(crate) mod parts;
+pub(crate) mod paths;
 pub(crate) mod received;
+pub(crate) mod zero_copy;

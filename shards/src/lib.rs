@@ -20,6 +20,7 @@ pub use io::gather::GatherList;
 pub use io::parts::{
     HEAD_BUFFER_BYTES, HeadBuffer, HeadFull, PARTS_MAX, POOLED_RESPONSES_MAX, Parts,
 };
+pub use io::paths::{IoPath, IoPaths, PathRequest, PathState};
 pub use io::received::Received;
 pub use policy::{admission, carry_over, eviction, protection};
 pub use ring::simulated::{
@@ -39,6 +40,7 @@ pub use runtime::pin::{
 pub use runtime::probe::{
     Finding, ProbeError, ProbeReport, RingChoice, Severity, UnknownRing, probe,
 };
+pub use runtime::reactor::alarm::Alarm;
 pub use runtime::reactor::sleep::{Elapsed, Sleep, Timeout};
 pub use runtime::reactor::turn::{Turn, Wait};
 pub use runtime::reactor::{Reactor, Reading};

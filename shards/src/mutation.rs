@@ -11,6 +11,7 @@ pub const ENABLED: bool = cfg!(any(debug_assertions, feature = "mutations"));
 thread_local! {
     // A simulated world lives on one thread, so runs on several threads do not disturb each other.
     static FREES_AT_SUBMIT: Cell<bool> = const { Cell::new(false) };
+    static FREES_BEFORE_RELEASE: Cell<bool> = const { Cell::new(false) };
     static OF_DISK: Cell<Option<DiskMutation>> = const { Cell::new(None) };
     static COLLIDES: Cell<bool> = const { Cell::new(false) };
     static RESHARD: Cell<Option<ReshardMutation>> = const { Cell::new(None) };
@@ -66,6 +67,15 @@ pub fn free_leases_at_submit(planted: bool) {
 
 pub(crate) fn frees_leases_at_submit() -> bool {
     ENABLED && FREES_AT_SUBMIT.get()
+}
+
+/// Makes a zero-copy send return its leases when it completes, although the kernel has not released their memory.
+pub fn free_leases_before_release(planted: bool) {
+    FREES_BEFORE_RELEASE.set(planted);
+}
+
+pub(crate) fn frees_leases_before_release() -> bool {
+    ENABLED && FREES_BEFORE_RELEASE.get()
 }
 
 /// A mistake of the journal's.

@@ -19,6 +19,7 @@ use crate::io::endpoint::{Endpoint, EndpointKey, Transport};
 use crate::io::file::File;
 use crate::io::gather::GatherList;
 use crate::io::parts::Parts;
+use crate::io::paths::PathRequest;
 use crate::io::received::Received;
 
 /// Which body a ring has.
@@ -218,6 +219,12 @@ pub trait Ring {
     /// Takes over a connection that another ring of the same kind has detached.
     fn attach(&mut self, _connection: &Endpoint) -> io::Result<()> {
         Ok(())
+    }
+    /// Sets up those optional paths that it has.
+    fn enable_paths(&mut self, _request: &PathRequest) {}
+    /// The smallest send that it makes without a copy, if it makes any.
+    fn zero_copy_bytes_min(&self) -> Option<usize> {
+        None
     }
     /// Takes an operation; it may begin at once or at the next turn.
     fn start(&mut self, token: Token, operation: Operation);

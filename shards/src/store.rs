@@ -12,6 +12,7 @@ use arrayvec::ArrayVec;
 use nilas_base::ByteRange;
 
 use crate::disk::format::PAGE_BYTES;
+use crate::io::zero_copy;
 use crate::policy::eviction::Eviction;
 use crate::policy::protection::Protections;
 use crate::store::arena::Arena;
@@ -64,6 +65,7 @@ pub struct BlockId {
 
 impl Hash for BlockId {
     /// The version is a hash already: half of it is as good as the whole.
+    #[inline]
     fn hash<H: Hasher>(&self, state: &mut H) {
         let [a, b, c, d, e, f, g, h, ..] = self.version;
         state.write_u64(u64::from_le_bytes([a, b, c, d, e, f, g, h]));
@@ -181,6 +183,13 @@ impl Store {
         self.arena.enable_zero_copy()
     }
 
+    /// Keeps so many bytes of spliced sectors on huge pages. At worst, sockets hold as much memory beyond the budget.
+    pub fn spare_huge_pages(&mut self, bytes: u64) {
+        if crate::memory_page_bytes() == PAGE_BYTES {
+            self.arena.spare_huge_pages(usize::try_from(bytes).unwrap_or(usize::MAX));
+        }
+    }
+
     /// Allows [`Store::lease_for_write`] for writes of at most `in_flight_bytes_max` together, and keeps as much free as
     /// they may lease. Else evicting a block that is being written would free nothing, and a hot one would follow it.
     pub fn enable_write_leases(&mut self, in_flight_bytes_max: u64) {
@@ -222,10 +231,6 @@ impl Store {
         }
         self.hits += 1;
         let bytes: usize = leases.iter().map(|lease| lease.len()).sum();
-        // A hot object of one sector tends to be in the processor's cache, from where a copy is as cheap as a splice.
-        if leases.len() > 1 {
-            self.arena.note_read(&mut leases, bytes);
-        }
         let read = ByteRange { start: want.start, end: want.start + bytes as u64 };
         let is_repeated = block.note_read(read);
         if is_repeated && let Some(place) = block.place {
@@ -251,6 +256,10 @@ impl Store {
         assert!(!want.is_empty(), "a read wants a byte");
         assert!(want.end <= self.geometry.block_bytes, "a read ends in its block");
         self.settle_abandoned();
+        // How a large read is sent depends on the leases that are out, and on how the last ones were sent.
+        if want.len() >= zero_copy::BYTES_MIN as u64 {
+            self.arena.take_returns();
+        }
         let number = self.index.find(id)?;
         let mut stop = self.lease_prefix(number, (want, kind), bytes_max, leases);
         if leases.is_empty() && stop == Stop::Ceiling {

@@ -18,6 +18,7 @@ use std::time::Duration;
 use nilas_base::{Monotonic, Rng};
 use nilas_engine::mutation::ReadAheadMutation;
 use nilas_engine::origin::SchedulerMutation;
+use nilas_shards::mutation::free_leases_before_release;
 use nilas_shards::{Reactor, SimulatedWorld};
 
 use crate::batch::catch_panic;
@@ -37,6 +38,9 @@ const QUIET_AFTER: Duration = Duration::from_secs(100);
 /// How long a node takes to start on a blank device.
 const START_TIME: Duration = Duration::from_millis(200);
 
+/// One seed in so many sends without a copy. The network then checks that no memory is reused before its release.
+const ZERO_COPY_ONE_IN: u64 = 3;
+
 /// A bug that can be planted in the node, one for each check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -45,6 +49,8 @@ pub enum Fault {
     ReadAheadIgnoresClient,
     /// See [`SchedulerMutation::ThrottlingByBucket`].
     ThrottlingByBucket,
+    /// See [`free_leases_before_release`].
+    LeaseFreedBeforeRelease,
 }
 
 impl Fault {
@@ -52,6 +58,7 @@ impl Fault {
     pub const ALL: &[(Fault, &str)] = &[
         (Fault::ReadAheadIgnoresClient, "read-ahead-ignores-client"),
         (Fault::ThrottlingByBucket, "throttling-by-bucket"),
+        (Fault::LeaseFreedBeforeRelease, "lease-freed-before-release"),
     ];
 
     /// Plants one on this thread, or none.
@@ -59,12 +66,13 @@ impl Fault {
         let remedy = "planting a fault needs a debug build or the feature `mutations`";
         assert!(nilas_shards::mutation::ENABLED || fault.is_none(), "{remedy}");
         let (read_ahead, scheduler) = match fault {
-            None => (None, None),
+            None | Some(Fault::LeaseFreedBeforeRelease) => (None, None),
             Some(Fault::ReadAheadIgnoresClient) => (Some(ReadAheadMutation::IgnoresClient), None),
             Some(Fault::ThrottlingByBucket) => (None, Some(SchedulerMutation::ThrottlingByBucket)),
         };
         ReadAheadMutation::plant(read_ahead);
         SchedulerMutation::plant(scheduler);
+        free_leases_before_release(fault == Some(Fault::LeaseFreedBeforeRelease));
     }
 }
 
@@ -127,6 +135,9 @@ fn play(seed: u64, devices: DeviceShare, keeps_journal: bool, coverage: &mut Cov
     let shape = scenario.shape;
     let world = SimulatedWorld::new(rng.next_u64());
     world.set_network(scenario.network);
+    if seed.is_multiple_of(ZERO_COPY_ONE_IN) {
+        world.send_without_copy(shape.geometry.data_sector_bytes as usize / 2);
+    }
     let blocks = (shape.shards, shape.geometry.block_bytes);
     let device = shape.device.map(|size| Device::lay_out(&world, blocks, size));
     let (reactor, outside) = (world.reactor(), world.reactor());

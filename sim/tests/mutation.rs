@@ -81,6 +81,7 @@ fn each_check_of_never_worse_finds_its_planted_fault() {
     for (fault, first_seed, words) in [
         (Fault::ReadAheadIgnoresClient, 1, "but may fetch"),
         (Fault::ThrottlingByBucket, 1, "although the origin serves its prefix"),
+        (Fault::LeaseFreedBeforeRelease, 3, "reused while the kernel still sent from it"),
     ] {
         let violations =
             |seed, planted| never_worse::run(seed, DeviceShare::Half, planted, false).0.violations;

@@ -1,10 +1,12 @@
 //! `nilas doctor`: runs every check for a configuration and prints each finding with its fix.
 //! The machine's checks are the server's start-up probes (`nilas_engine::startup::diagnosis`);
-//! `origin`, `buckets`, `clock`, `cluster`, `savings`, `write_back`, `wal`, `query` and `platform` use the network. Nothing is written anywhere.
+//! `origin`, `buckets`, `clock`, `cluster`, `savings`, `io_paths`,
+//! `write_back`, `wal`, `query` and `platform` use the network. Nothing is written anywhere.
 
 mod buckets;
 mod clock;
 mod cluster;
+mod io_paths;
 mod origin;
 mod platform;
 mod query;
@@ -137,6 +139,9 @@ impl DoctorArguments {
         let own = node("the admin port uses TLS; see `nilas status`");
         let members = self.members.iter().filter_map(|url| port_at(url, config, timeout));
         checks.extend(savings::check(own, members.collect()).await);
+        checks.extend(
+            io_paths::check(node("the admin port uses TLS; see nilas_io_path_shards")).await,
+        );
         if config.write_back.is_some() {
             let node = node("the admin port uses TLS; see `nilas write-back status`");
             checks.extend(write_back::check(node).await);

@@ -14,6 +14,8 @@ mod tables;
 
 use std::sync::{Arc, OnceLock};
 
+use nilas_shards::IoPaths;
+
 pub use cell::Cell;
 pub use device::{DeviceCells, DeviceStatus, ShardDeviceCells};
 pub use histogram::{Histogram, HistogramSnapshot};
@@ -34,6 +36,7 @@ pub struct Metrics {
     device: Arc<DeviceCells>,
     devices: Arc<OnceLock<Vec<DeviceStatus>>>,
     pub(crate) tables: Arc<TableCounters>,
+    io_paths: Arc<[Arc<IoPaths>]>,
 }
 
 impl Metrics {
@@ -42,9 +45,15 @@ impl Metrics {
         let cells: Vec<Arc<ShardCells>> = (0..shard_count).map(|_| Arc::default()).collect();
         let tables = Arc::new(TableCounters::new(shard_count));
         let writer = |(shard, cells)| ShardCounters::writing(shard, cells, Arc::clone(&tables));
-        let writers = cells.iter().cloned().enumerate().map(writer).collect();
+        let writers: Vec<ShardCounters> = cells.iter().cloned().enumerate().map(writer).collect();
+        let io_paths = writers.iter().map(|writer| Arc::clone(writer.io_paths())).collect();
         let (device, devices) = Default::default();
-        (Metrics { shards: cells.into(), device, devices, tables }, writers)
+        (Metrics { shards: cells.into(), device, devices, tables, io_paths }, writers)
+    }
+
+    /// The optional I/O paths of each shard.
+    pub fn io_paths(&self) -> &[Arc<IoPaths>] {
+        &self.io_paths
     }
 
     /// How many tables are counted, including those of which no byte was read.

@@ -11,6 +11,7 @@ use nilas_shards::store::Usage;
 use crate::home::persist::{self, Persist};
 use crate::home::replica;
 use crate::metrics::{DiskCount, Resource, Tier};
+use crate::owner::disk::DiskTier;
 use crate::owner::protect;
 use crate::shard::Shard;
 
@@ -77,6 +78,17 @@ impl Shard {
             counters.disk_so_far(DiskCount::RecoveryDamaged, sum(|it| it.damaged.into()));
             counters.disk_so_far(DiskCount::RecoveryRecords, sum(|it| it.records));
         }
+    }
+
+    /// The part of that which a hit changes.
+    pub(crate) fn report_disk_hits(&self, disk: &DiskTier) {
+        let (mut hits, mut read_bytes) = (0, 0);
+        for area in disk.data.iter().chain(disk.metadata.iter()) {
+            let counts = area.counts();
+            (hits, read_bytes) = (hits + counts.hits, read_bytes + counts.read_bytes);
+        }
+        self.counters.disk_so_far(DiskCount::Hits, hits);
+        self.counters.disk_so_far(DiskCount::ReadBytes, read_bytes);
     }
 
     /// The same for each device on its own.

@@ -453,7 +453,21 @@ impl Config {
 
     /// `cache.prefetch`.
     pub fn prefetches(&self) -> bool {
-        let setting = self.settings.named("cache", "prefetch");
+        self.is_true("cache", "prefetch")
+    }
+
+    /// `disk.register`.
+    pub fn registers_devices(&self) -> bool {
+        self.is_true("disk", "register")
+    }
+
+    /// `disk.poll`.
+    pub fn polls_devices(&self) -> bool {
+        self.is_true("disk", "poll")
+    }
+
+    fn is_true(&self, section: &str, name: &str) -> bool {
+        let setting = self.settings.named(section, name);
         setting.is_some_and(|setting| matches!(setting.value, Value::Boolean(true)))
     }
 

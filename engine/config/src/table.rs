@@ -107,7 +107,8 @@ const NODE_KEYS: &[Key] = &[
         "NUMA nodes over which shards, and so their memory, are spread evenly: all, or a list such as 0 or \
          0-1,3. Without it, shards fill one node after the other, physical cores first."),
     key("server", "zero_copy", Kind::Boolean, Some("true"),
-        "Whether often-read ranges from 128 KiB (64 KiB on Intel) are sent without a copy. Not used with TLS."),
+        "Whether large responses are sent without a copy: from 32 KiB where the network card can read them from memory, \
+         and elsewhere, as on loopback, often-read ranges from 128 KiB without TLS."),
     key("server", "domains", Kind::Domains, Some(""),
         "Domains for virtual-hosted-style requests (bucket.domain)."),
     key("server", "drain_delay", Kind::Duration { min_ns: 0, max_ns: DAY }, Some("0s"),
@@ -456,6 +457,10 @@ const NODE_KEYS: &[Key] = &[
     key("disk", "carry_over", Kind::Choice(CarryOverKind::NAMES), Some(AreaPolicies::DEFAULT.carry_over.name()),
         "Which data is retained when the oldest segment is reclaimed. never: none. touched: data that was read, once \
          for each of up to three reads. frequent: data read more than once recently."),
+    key("disk", "register", Kind::Boolean, Some("true"),
+        "Whether the devices, and up to 4 MiB of memory per shard for small reads, are registered with io_uring."),
+    key("disk", "poll", Kind::Boolean, Some("true"),
+        "Whether a shard polls for its reads instead of sleeping, on drives that have poll queues."),
 
     key("cluster", "listen", Kind::Address, None,
         "Address on which the node accepts connections from other members. Setting it and cluster.secret_file makes \

@@ -5,6 +5,7 @@ mod catalog;
 mod cluster;
 mod disk;
 mod family;
+mod io_paths;
 mod monitoring;
 mod savings;
 mod stats;

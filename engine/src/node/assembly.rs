@@ -1,6 +1,7 @@
 //! A shard from its parts. The same for real threads and for many shards on one simulated thread:
 //! what differs is the ring under the reactor and who serves the origin port.
 
+mod paths;
 mod stores;
 
 use std::cell::{Cell, RefCell};
@@ -74,7 +75,7 @@ pub struct Plan {
     budgets: Budgets,
     buffers: Arc<NodeBuffers>,
     eviction: EvictionKind,
-    zero_copy: bool,
+    paths: paths::PathPlan,
     hot_reads_min: u32,
     /// Of the cache device, where there is one.
     policies: AreaPolicies,
@@ -146,7 +147,7 @@ impl Plan {
             },
             buffers: NodeBuffers::new(clients_share(config.limits.buffer_bytes), shards),
             eviction: config.cache.eviction,
-            zero_copy: config.server.zero_copy && config.server.tls.is_none(),
+            paths: paths::PathPlan::new(config),
             hot_reads_min: HOT_READS_MIN,
             policies: config.disk.as_ref().map(|disk| disk.policies).unwrap_or_default(),
             pools: Vec::new(),
@@ -287,7 +288,8 @@ impl Plan {
         let ShardParts { id, seat, counters, disk, reactor } = parts;
         devices.extend(disk.map(DeviceAreas::from));
         let Budgets { mapping_bytes, .. } = self.budgets;
-        let (stores, tables) = self.stores(&reactor, &devices)?;
+        let (mut stores, tables) = self.stores(&reactor, &devices)?;
+        self.paths.enable(&reactor, counters.io_paths(), &devices, &mut stores.data);
         let counters = Rc::new(counters);
         let origin = Rc::new(self.origins_of_shard(id, &reactor, &counters));
         self.announce_ceilings(id, &counters, &stores);

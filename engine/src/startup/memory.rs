@@ -40,6 +40,19 @@ pub(super) fn probe(
     judge(needed, &Memory::of(Path::new("/")))
 }
 
+/// What the budgets leave of the memory that is free now, and of the control group's limit.
+pub(super) fn left_bytes(
+    cache: &CacheConfig,
+    limits: &LimitsConfig,
+    other_bytes: u64,
+    shard_count: u16,
+) -> u64 {
+    let memory = Memory::of(Path::new("/"));
+    let usable =
+        memory.available_bytes.unwrap_or(0).min(memory.group_limit_bytes.unwrap_or(u64::MAX));
+    usable.saturating_sub(needed_bytes(cache, limits, shard_count).saturating_add(other_bytes))
+}
+
 fn needed_bytes(cache: &CacheConfig, limits: &LimitsConfig, shard_count: u16) -> u64 {
     let budgets =
         [cache.data_bytes, cache.metadata_bytes, cache.mapping_bytes, limits.buffer_bytes];

@@ -245,6 +245,12 @@ impl AreaStore {
         }))
     }
 
+    /// What was counted since the start.
+    #[inline]
+    pub fn counts(&self) -> AreaCounts {
+        self.0.counts.get()
+    }
+
     /// The part of `wanted`, from its first byte on, that one record holds; nothing while the device is not asked.
     pub fn find(&self, block: BlockId, wanted: ByteRange) -> Option<ByteRange> {
         let found = self.0.find(block, wanted)?.1;

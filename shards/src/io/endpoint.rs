@@ -126,6 +126,17 @@ impl Endpoint {
         Endpoint(Kind::Simulated(endpoint))
     }
 
+    /// Whether the kernel is sure to copy what is sent: the peer is on this machine, or gone.
+    pub(crate) fn is_local(&self) -> bool {
+        match &self.0 {
+            Kind::Stream(stream) => {
+                stream.peer_addr().ok().is_none_or(|peer| peer.ip().to_canonical().is_loopback())
+            }
+            Kind::Simulated(_) => false,
+            _ => true,
+        }
+    }
+
     /// Its number, valid until it is dropped.
     pub fn key(&self) -> EndpointKey {
         match &self.0 {

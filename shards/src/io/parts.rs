@@ -1,6 +1,7 @@
 //! What one vectored send carries: a response head and slices of leased memory, owned until the
 //! kernel has done with them. Both kinds of memory come from pools: a warm answer allocates nothing.
 
+use crate::io::zero_copy::Hold;
 use crate::sys::memory::Lease;
 use crate::sys::message::Message;
 use arrayvec::ArrayVec;
@@ -29,7 +30,19 @@ pub struct Parts {
 
 pub(crate) struct PartsBody {
     parts: ArrayVec<Part, PARTS_MAX>,
+    bytes: usize,
+    /// Whether all parts may be kept after the send has completed.
+    may_outlive_send: bool,
+    path: SendPath,
     message: Message<PARTS_MAX>,
+}
+
+/// How the bytes get into the socket.
+pub(crate) enum SendPath {
+    Copy,
+    /// The first so many bytes, a head, are copied.
+    Splice(usize),
+    ZeroCopy(Hold),
 }
 
 enum Part {
@@ -40,6 +53,7 @@ enum Part {
 }
 
 impl Part {
+    #[inline]
     fn bytes(&self) -> &[u8] {
         match self {
             Part::Head(head) => head.filled(),
@@ -52,17 +66,26 @@ impl Part {
 
 impl Parts {
     /// Appends a head.
+    #[inline]
     pub fn push_head(&mut self, head: HeadBuffer) {
         self.push(Part::Head(head));
     }
 
     /// Appends leased memory; it is returned to its owner when the send has ended.
+    #[inline]
     pub fn push_lease(&mut self, lease: Lease) {
+        self.body_mut().may_outlive_send &= lease.may_outlive_send();
         self.push(Part::Lease(lease));
     }
 
     /// Appends shared bytes.
     pub fn push_bytes(&mut self, bytes: Bytes) {
+        self.body_mut().may_outlive_send = false;
+        self.push(Part::Bytes(bytes));
+    }
+
+    /// The same for memory that its owner can spare until the peer has acknowledged it, long after the send.
+    pub fn push_spare_bytes(&mut self, bytes: Bytes) {
         self.push(Part::Bytes(bytes));
     }
 
@@ -77,8 +100,9 @@ impl Parts {
     }
 
     /// Bytes in all parts.
+    #[inline]
     pub fn len(&self) -> usize {
-        self.slices().map(<[u8]>::len).sum()
+        self.body().bytes
     }
 
     /// Whether there is nothing to send.
@@ -91,46 +115,79 @@ impl Parts {
         self.body().parts.iter().map(Part::bytes)
     }
 
-    /// Where the body begins, if all that follows the head may be sent without a copy.
-    pub(crate) fn zero_copy_start(&self) -> Option<usize> {
-        let (start, body) = match &self.body().parts[..] {
+    pub(crate) fn may_outlive_send(&self) -> bool {
+        self.body().may_outlive_send
+    }
+
+    pub(crate) fn path(&self) -> &SendPath {
+        &self.body().path
+    }
+
+    pub(crate) fn set_path(&mut self, path: SendPath) {
+        self.body_mut().path = path;
+    }
+
+    /// Chooses the path for a large send that the kernel would copy: a splice if all that follows the head is hot.
+    /// Otherwise the copy counts towards that.
+    pub(crate) fn splice_if_hot(&mut self) {
+        let PartsBody { parts, path, .. } = &mut **self.body_mut();
+        let (start, body) = match &mut parts[..] {
             [Part::Head(head), body @ ..] => (head.len(), body),
             body => (0, body),
         };
-        let is_zero_copy = |part: &Part| matches!(part, Part::Lease(lease) if lease.is_zero_copy());
-        (!body.is_empty() && body.iter().all(is_zero_copy)).then_some(start)
+        if body.iter().all(|part| matches!(part, Part::Lease(lease) if lease.is_zero_copy())) {
+            *path = SendPath::Splice(start);
+            return;
+        }
+        for part in body {
+            if let Part::Lease(lease) = part {
+                lease.note_large_copy();
+            }
+        }
+    }
+
+    /// Takes all parts out for the ring to keep until their release. Their memory stays where it is.
+    pub(crate) fn take_until_release(&mut self) -> Parts {
+        let empty = self.pools.parts();
+        std::mem::replace(self, empty).freed_if(crate::mutation::frees_leases_before_release())
     }
 
     /// The message the kernel is given: all bytes but the first `skipped_bytes`. Its memory lies in
     /// this value's box and in the parts, none of which move while the value is kept.
     pub(crate) fn message(&mut self, skipped_bytes: usize) -> &mut Message<PARTS_MAX> {
-        let PartsBody { parts, message } = &mut **self.body_mut();
+        let PartsBody { parts, message, .. } = &mut **self.body_mut();
         message.fill(parts.iter().map(Part::bytes), skipped_bytes);
         message
     }
 
     /// The planted fault: the leases' memory may be used again while this is still being sent.
-    pub(crate) fn freed_early_if_planted(mut self) -> Parts {
+    pub(crate) fn freed_early_if_planted(self) -> Parts {
+        self.freed_if(crate::mutation::frees_leases_at_submit())
+    }
+
+    fn freed_if(mut self, is_planted: bool) -> Parts {
         for part in &mut self.body_mut().parts {
-            if let Part::Lease(lease) = part
-                && crate::mutation::frees_leases_at_submit()
-            {
+            if is_planted && let Part::Lease(lease) = part {
                 lease.free_early();
             }
         }
         self
     }
 
+    #[inline]
     fn push(&mut self, part: Part) {
-        let parts = &mut self.body_mut().parts;
-        assert!(!parts.is_full(), "a send has at most {PARTS_MAX} parts");
-        parts.push(part);
+        let body = self.body_mut();
+        assert!(!body.parts.is_full(), "a send has at most {PARTS_MAX} parts");
+        body.bytes += part.bytes().len();
+        body.parts.push(part);
     }
 
+    #[inline]
     fn body(&self) -> &PartsBody {
         self.body.as_ref().expect("present until dropped")
     }
 
+    #[inline]
     fn body_mut(&mut self) -> &mut Box<PartsBody> {
         self.body.as_mut().expect("present until dropped")
     }
@@ -140,6 +197,7 @@ impl Drop for Parts {
     fn drop(&mut self) {
         let mut body = self.body.take().expect("present until dropped");
         body.parts.clear();
+        (body.bytes, body.may_outlive_send, body.path) = (0, true, SendPath::Copy);
         let mut pool = self.pools.parts.borrow_mut();
         if pool.len() < POOLED_RESPONSES_MAX {
             pool.push(body);
@@ -166,6 +224,7 @@ pub struct HeadFull;
 
 impl HeadBuffer {
     /// Appends `bytes`, or nothing when they do not all fit.
+    #[inline]
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), HeadFull> {
         if self.bytes.len() + bytes.len() > HEAD_BUFFER_BYTES {
             return Err(HeadFull);
@@ -236,7 +295,13 @@ pub(crate) struct Pools {
 impl Pools {
     pub(crate) fn parts(self: &Rc<Self>) -> Parts {
         let body = self.parts.borrow_mut().pop().unwrap_or_else(|| {
-            Box::new(PartsBody { parts: ArrayVec::new(), message: Message::empty() })
+            Box::new(PartsBody {
+                parts: ArrayVec::new(),
+                bytes: 0,
+                may_outlive_send: true,
+                path: SendPath::Copy,
+                message: Message::empty(),
+            })
         });
         Parts { body: Some(body), pools: Rc::clone(self) }
     }

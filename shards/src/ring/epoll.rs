@@ -18,6 +18,7 @@ use nilas_base::HashMap;
 use super::{Completion, Operation, Outcome, Ring, RingBody, RingOptions, RingWait, Token};
 use crate::io::doorbell::Doorbell;
 use crate::io::endpoint::{Endpoint, EndpointKey};
+use crate::io::paths::PathRequest;
 use crate::sys::epoll::{Poller, Readiness};
 use crate::sys::eventfd::EventFd;
 use crate::sys::provided::BufferPool;
@@ -268,6 +269,10 @@ impl Ring for EpollRing {
 
     fn attach(&mut self, connection: &Endpoint) -> io::Result<()> {
         self.watch(connection.key().0)
+    }
+
+    fn enable_paths(&mut self, request: &PathRequest) {
+        self.splicer.paths = std::sync::Arc::clone(&request.paths);
     }
 
     fn start(&mut self, token: Token, operation: Operation) {

@@ -8,6 +8,8 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use super::{Completion, Operation, Ring, RingBody, RingOptions, RingWait, Token};
 use crate::io::doorbell::Doorbell;
 use crate::io::endpoint::Endpoint;
+use crate::io::paths::PathRequest;
+use crate::io::zero_copy;
 use crate::sys::socket;
 use crate::sys::uring::{Stage, Uring};
 
@@ -46,6 +48,14 @@ impl Ring for KernelRing {
     fn adopt_unix(&mut self, stream: UnixStream) -> io::Result<Endpoint> {
         stream.set_nonblocking(false)?;
         Ok(Endpoint::unix_stream(stream))
+    }
+
+    fn enable_paths(&mut self, request: &PathRequest) {
+        self.0.enable_paths(request);
+    }
+
+    fn zero_copy_bytes_min(&self) -> Option<usize> {
+        self.0.sends_without_copy().then_some(zero_copy::BYTES_MIN)
     }
 
     fn start(&mut self, token: Token, operation: Operation) {

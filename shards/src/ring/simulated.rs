@@ -143,6 +143,11 @@ impl SimulatedWorld {
         self.network.borrow_mut().condition = condition;
     }
 
+    /// From now on, sends of so many bytes or more may go without a copy, and are released late and in any order.
+    pub fn send_without_copy(&self, bytes_min: usize) {
+        self.network.borrow_mut().zero_copy_bytes_min = Some(bytes_min);
+    }
+
     /// Lets `duration` pass in one leap, as for a machine that was suspended: nothing happens within
     /// it, and all that was due is due at its end.
     pub fn leap(&self, duration: Duration) {

@@ -66,7 +66,9 @@ impl Executor {
 
     /// Runs ready tasks, at most `tasks_max` of them, and counts them.
     pub(crate) fn run(&self, tasks_max: usize) -> usize {
-        self.take_remote();
+        if !self.ready.remote.is_empty() {
+            self.take_remote();
+        }
         let mut count = 0;
         while count < tasks_max
             && let Some(runnable) = self.ready.local.with(VecDeque::pop_front)

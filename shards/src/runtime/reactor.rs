@@ -2,7 +2,9 @@
 //! timers. Everything here belongs to one thread; other threads reach it by wakers and mailboxes.
 //! What a turn of the kernel costs is in `ring`; how a shard sleeps is in `turn`.
 
+pub(crate) mod alarm;
 mod pace;
+mod paths;
 pub(crate) mod sleep;
 pub(crate) mod turn;
 
@@ -44,10 +46,12 @@ pub(crate) struct Core {
     body: RingBody,
     doorbell: Doorbell,
     clock: Clock,
+    turn_time: Cell<Monotonic>,
     executor: Executor,
     timers: RefCell<Timers>,
     pools: Rc<Pools>,
-    hooks: RefCell<Vec<Hook>>,
+    /// Replaced as a whole, since a running hook may add another.
+    hooks: RefCell<Rc<[Hook]>>,
     completions: Cell<Vec<Completion>>,
     starved: RefCell<VecDeque<Weak<SocketCore>>>,
     spin: Cell<turn::Spin>,
@@ -68,6 +72,7 @@ impl Reactor {
             operations: RefCell::default(),
             executor: Executor::new(doorbell.clone()),
             doorbell,
+            turn_time: Cell::new(clock.now()),
             clock,
             timers: RefCell::default(),
             pools: Rc::default(),
@@ -91,8 +96,15 @@ impl Reactor {
     }
 
     /// The clock that its timers go by.
+    #[inline]
     pub fn clock(&self) -> &Clock {
         &self.0.clock
+    }
+
+    /// When the current turn began. It spares a task a reading of the clock where a little earlier does no harm.
+    #[inline]
+    pub fn turn_time(&self) -> Monotonic {
+        self.0.turn_time.get()
     }
 
     /// Wakes it from any thread.
@@ -123,7 +135,8 @@ impl Reactor {
     /// Has `hook` look for work at every turn, and once more before the shard sleeps. Who leaves
     /// work for it rings the doorbell afterwards. Hooks stay until the reactor is closed.
     pub fn add_hook(&self, hook: impl Fn() -> bool + 'static) {
-        self.0.hooks.borrow_mut().push(Rc::new(hook));
+        let mut hooks = self.0.hooks.borrow_mut();
+        *hooks = hooks.iter().cloned().chain([Rc::new(hook) as Hook]).collect();
     }
 
     /// An empty send, from the pool.

@@ -2,7 +2,7 @@
 //! the caller's, answers by one vectored send. Dropping it is safe at any time; it is closed when the
 //! kernel has done with its last operation.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::future::poll_fn;
 use std::io;
 use std::net::{Shutdown, SocketAddr};
@@ -11,12 +11,14 @@ use std::task::Poll;
 
 use crate::io::buffer::Buffer;
 use crate::io::endpoint::{Delivery, Endpoint, Peer, Transport};
-use crate::io::parts::Parts;
+use crate::io::parts::{Parts, SendPath};
 use crate::io::received::Received;
+use crate::io::zero_copy::{self, Verdict, ZeroCopySends};
 use crate::ring::{Operation, Outcome};
 use crate::runtime::inbox::{Inbox, Next};
 use crate::runtime::operation::Keeper;
 use crate::runtime::reactor::{Reactor, Reading};
+use crate::sys::splice;
 
 /// Receives of one socket that wait to be read before the repeating receive pauses. Four hold 32 KiB
 /// of pipelined heads, and a sender that is not read takes no more of the ring's buffers.
@@ -35,6 +37,9 @@ pub(crate) struct SocketCore {
     receiving: Cell<Direction>,
     is_nonblocking: Cell<bool>,
     sent_bytes: Cell<u64>,
+    unsent_bytes_max: Cell<u32>,
+    /// Set by the first large send.
+    zero_copy: OnceCell<Rc<ZeroCopySends>>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -54,6 +59,8 @@ impl Socket {
             receiving: Cell::default(),
             is_nonblocking: Cell::new(false),
             sent_bytes: Cell::new(0),
+            unsent_bytes_max: Cell::new(u32::MAX),
+            zero_copy: OnceCell::new(),
         });
         Socket { core, reactor: reactor.clone() }
     }
@@ -135,15 +142,12 @@ impl Socket {
 
     /// Sends all parts in one vectored send and returns their length, or fails. A dropped future may
     /// have sent some of them: every later send fails then.
-    pub async fn send(&self, parts: Parts) -> io::Result<usize> {
+    pub async fn send(&self, mut parts: Parts) -> io::Result<usize> {
         if parts.is_empty() {
             return Ok(0);
         }
         let claim = Claim::of(&self.core.sending)?;
-        // A splice has no flag of its own that keeps it from waiting for the socket.
-        if parts.zero_copy_start().is_some() && !self.core.is_nonblocking.replace(true) {
-            self.core.endpoint.set_nonblocking()?;
-        }
+        self.choose_path(&mut parts)?;
         let operation = Operation::Send { socket: self.core.endpoint.key(), parts };
         match self.operate(operation).await {
             Outcome::Sent(Ok(count), _) => {
@@ -154,6 +158,35 @@ impl Socket {
             Outcome::Sent(Err(error), _) => Err(error),
             other => unreachable!("a send gives sent parts: {other:?}"),
         }
+    }
+
+    /// Large sends go without a copy where the network card reads them, and may be spliced where the kernel would copy.
+    fn choose_path(&self, parts: &mut Parts) -> io::Result<()> {
+        let core = &*self.core;
+        if self.reactor.zero_copy_bytes_min().is_some_and(|min| parts.len() >= min) {
+            let sends = core.zero_copy.get_or_init(|| {
+                let is_local = core.endpoint.is_local();
+                ZeroCopySends::new(if is_local { Verdict::Copied } else { Verdict::Unknown })
+            });
+            if sends.verdict() == Verdict::NotCopied {
+                // Without the limit, more sends are copied.
+                let _ = self.limit_unsent(zero_copy::UNSENT_BYTES_MAX);
+            }
+            if sends.verdict() != Verdict::Copied {
+                if let Some(hold) = sends.hold(parts.len()).filter(|_| parts.may_outlive_send()) {
+                    parts.set_path(SendPath::ZeroCopy(hold));
+                }
+                return Ok(());
+            }
+        }
+        if parts.len() >= splice::BYTES_MIN {
+            parts.splice_if_hot();
+            // A splice has no flag of its own that keeps it from waiting for the socket.
+            if matches!(parts.path(), SendPath::Splice(_)) && !core.is_nonblocking.replace(true) {
+                core.endpoint.set_nonblocking()?;
+            }
+        }
+        Ok(())
     }
 
     /// Who is at the other end.
@@ -188,8 +221,12 @@ impl Socket {
         self.core.endpoint.delivery().unwrap_or_else(sent)
     }
 
-    /// Makes sends wait while the kernel holds so many bytes that the peer has no room for.
+    /// Makes sends wait while the kernel holds so many bytes that the peer has no room for. The lowest limit stays.
     pub fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
+        if bytes >= self.core.unsent_bytes_max.get() {
+            return Ok(());
+        }
+        self.core.unsent_bytes_max.set(bytes);
         self.core.endpoint.limit_unsent(bytes)
     }
 

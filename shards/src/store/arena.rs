@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use crate::io::doorbell::Doorbell;
 use crate::store::ReadKind;
-use crate::sys::memory::{Lease, Returned, SlotMemory, SlotNumber, SlotRoom};
+use crate::sys::memory::{ArenaRange, Lease, Returned, SlotMemory, SlotNumber, SlotRoom};
 use crate::sys::page::memory_page_bytes;
 use crate::sys::splice;
 
@@ -25,6 +25,8 @@ enum SlotUse {
     Held,
     /// Gone from the index while leased: free at the last return.
     Detached,
+    /// Set aside for small reads of the device, and no part of the budget.
+    Registered,
 }
 
 /// The size of an arena and the ceilings on its leases.
@@ -64,8 +66,8 @@ pub(crate) struct Arena {
     slots_leased_max: u32,
     /// Something a waiter may wait for has happened since `take_gain` was last asked.
     gained: bool,
-    /// The smallest read that is sent without a copy, if any is.
-    zero_copy_bytes_min: Option<usize>,
+    /// The registered slots that nobody uses.
+    registered: Vec<SlotNumber>,
 }
 
 impl Arena {
@@ -77,7 +79,7 @@ impl Arena {
             counts: SlotCounts { free: shape.slots, ..SlotCounts::default() },
             slots_leased_max: shape.slots_leased_max,
             gained: false,
-            zero_copy_bytes_min: None,
+            registered: Vec::new(),
             memory,
         })
     }
@@ -173,15 +175,38 @@ impl Arena {
         if self.memory.leases_out() >= without_small_share(self.memory.leases_max(), kind) {
             return None;
         }
-        let lease = self.memory.lease(slot, range)?;
+        let mut lease = self.memory.lease(slot, range)?;
         self.counts.leased += u32::from(first);
+        // So whatever stalled clients keep after their sends leaves the others far from the ceilings.
+        if self.has_ample_leases(0) {
+            lease.allow_outliving_send();
+        }
         Some(lease)
     }
 
     pub(crate) fn enable_zero_copy(&mut self) -> io::Result<()> {
-        splice::probe().and_then(|()| self.memory.probe_replacing(memory_page_bytes()))?;
-        self.zero_copy_bytes_min = Some(splice::bytes_min());
-        Ok(())
+        splice::probe().and_then(|()| self.memory.enable_splicing(memory_page_bytes()))
+    }
+
+    pub(crate) fn spare_huge_pages(&mut self, bytes: usize) {
+        self.memory.spare_huge_pages(bytes);
+    }
+
+    /// Offers the last `count` slots of an unused arena to `register`, and sets them aside if it returns true.
+    pub(crate) fn register(&mut self, count: usize, register: impl FnOnce(ArenaRange) -> bool) {
+        assert_eq!(self.free.len(), self.uses.len(), "no slot has been used");
+        if register(self.memory.registrable(count)) {
+            self.registered = self.free.drain(..count).collect();
+            self.registered.iter().for_each(|slot| self.uses[slot.index()] = SlotUse::Registered);
+            self.counts.free -= count as u32;
+        }
+    }
+
+    /// The room of a registered slot, which is unused again once that and its leases have come back.
+    pub(crate) fn lend_registered(&mut self) -> Option<SlotRoom> {
+        let room = self.memory.lend(*self.registered.last()?)?;
+        self.registered.pop();
+        Some(room)
     }
 
     /// Whether large reads of a slot are sent without a copy.
@@ -189,26 +214,24 @@ impl Arena {
         self.memory.is_hot(slot)
     }
 
-    /// These leases make one send of `bytes`, which may be worth doing without a copy.
-    pub(crate) fn note_read(&mut self, leases: &mut [Lease], bytes: usize) {
-        if self.zero_copy_bytes_min.is_some_and(|bytes_min| bytes >= bytes_min) {
-            leases.iter_mut().for_each(|lease| self.memory.note_large_read(lease));
-        }
-    }
-
     /// Takes all returned leases back. Ends: no more than the most leases that can be out.
     pub(crate) fn take_returns(&mut self) {
         while let Some(returned) = self.memory.take_returned() {
             self.gained = true;
             let slot = match returned {
-                Returned::Lease(slot) => {
+                Returned::Lease(slot) | Returned::CopiedLease(slot) => {
                     self.counts.leased -= u32::from(self.memory.leases(slot) == 0);
                     slot
                 }
                 Returned::Room(slot) => slot,
             };
-            if self.uses[slot.index()] == SlotUse::Detached && !self.memory.is_out(slot) {
-                self.free_slot(slot);
+            match self.uses[slot.index()] {
+                SlotUse::Detached if !self.memory.is_out(slot) => self.free_slot(slot),
+                SlotUse::Registered if !self.memory.is_out(slot) => {
+                    self.memory.clear(slot);
+                    self.registered.push(slot);
+                }
+                _ => {}
             }
         }
     }
@@ -249,6 +272,7 @@ impl Arena {
             SlotUse::InFlight => &mut self.counts.in_flight,
             SlotUse::Held => &mut self.counts.held,
             SlotUse::Detached => &mut self.counts.detached,
+            SlotUse::Registered => unreachable!("a registered slot keeps its use"),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Scratch slots, for bytes of the cache device that are sent once and not kept. They belong to no block, and are free
 //! again when their last lease returns. The same few slots are reused, so a steady load of such reads evicts nothing.
+//! Where the ring has registered some slots, reads that fit into one take those first.
 
 use std::ops::Range;
 
@@ -9,6 +10,12 @@ use super::fill::IN_FLIGHT_DIVISOR;
 use super::{BlockId, Leases, ReadKind, Store};
 use crate::disk::format::PAGE_BYTES;
 use crate::io::buffer::Buffer;
+use crate::sys::memory::ArenaRange;
+
+/// The slots that are registered at most: one for each read that a shard has in flight at a device.
+const REGISTERED_SLOTS_MAX: u32 = 64;
+/// They are at most one part in so many of the arena.
+const REGISTERED_DIVISOR: u32 = 64;
 
 /// What a store remembers of its scratch reads.
 #[derive(Default)]
@@ -28,7 +35,8 @@ impl Scratch {
     /// Records the page that holds `offset`; returns whether it was there already.
     fn record(&mut self, id: BlockId, offset: u64) -> bool {
         let [a, b, c, d, e, f, g, h, ..] = id.version;
-        let page = (u64::from(id.index) << 32) | (offset / PAGE_BYTES as u64);
+        // A tag depends only on the low half, so the block's number must lie there too.
+        let page = (u64::from(id.index) << 16) + offset / PAGE_BYTES as u64;
         let hash = (u64::from_le_bytes([a, b, c, d, e, f, g, h]) ^ page)
             .wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let index = ((hash >> 32) * self.recent.len() as u64) >> 32;
@@ -38,9 +46,21 @@ impl Scratch {
 }
 
 impl Store {
+    /// Offers scratch slots of an unused store to `register`, unless it is too small to spare any. If that returns true,
+    /// they leave the budget.
+    pub(crate) fn register_scratch(&mut self, register: impl FnOnce(ArenaRange) -> bool) {
+        let slots = self.arena.counts().all();
+        let count = REGISTERED_SLOTS_MAX.min(slots / REGISTERED_DIVISOR);
+        let block_slots = self.geometry.block_bytes / u64::from(self.geometry.sector_bytes);
+        if count > 0 && u64::from((slots - count) / IN_FLIGHT_DIVISOR) >= block_slots {
+            self.arena.register(count as usize, register);
+        }
+    }
+
     /// Whether bytes that are about to be read from the device should be kept in memory: if that evicts nothing, or if
     /// the read repeats or continues a recent one. Call it once for each read.
     pub fn should_promote(&mut self, id: BlockId, wanted: ByteRange) -> bool {
+        self.arena.take_returns();
         let counts = self.arena.counts();
         let sectors = self.geometry.sectors(wanted).len() as u32;
         if counts.free + counts.detached >= sectors + self.spare_slots + self.scratch.slots_peak {
@@ -57,6 +77,11 @@ impl Store {
         let sector_bytes = u64::from(self.geometry.sector_bytes);
         let slots = bytes.div_ceil(sector_bytes) as u32;
         self.take_returns();
+        if slots == 1
+            && let Some(room) = self.arena.lend_registered()
+        {
+            return Some(vec![Buffer::of_slot(room, bytes as usize)]);
+        }
         let counts = self.arena.counts();
         if counts.in_flight + counts.detached + slots > counts.all() / IN_FLIGHT_DIVISOR {
             return None;

@@ -15,12 +15,13 @@ use crossbeam_queue::ArrayQueue;
 
 use crate::io::doorbell::Doorbell;
 
+mod mapping;
+mod pages;
 #[cfg(test)]
 mod tests;
 
-/// Large reads after which a slot's pages may be handed to the kernel. Replacing them at eviction costs about as
-/// much as ten copies, so what is read once or twice is copied.
-const HOT_READS_MIN: u8 = 12;
+use mapping::Mapping;
+pub(crate) use pages::ArenaRange;
 
 /// A slot's place in the mapping, counted from its start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,8 +40,7 @@ pub(crate) struct SlotMemory {
     slots: Vec<SlotState>,
     slot_bytes: usize,
     leases_out: usize,
-    /// The first so many slots get no new huge pages.
-    unmerged_slots: usize,
+    pages: pages::Pages,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -49,14 +49,16 @@ struct SlotState {
     leases: u32,
     /// Its room is lent, or was and has not been taken back.
     has_room_out: bool,
-    /// Since it was cleared; from `HOT_READS_MIN` on, sockets may hold its pages.
-    large_reads: u8,
+    /// Large sends that have copied it since it was cleared; see `pages`.
+    large_copies: u8,
 }
 
 /// What comes home.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Returned {
     Lease(SlotNumber),
+    /// A lease that a large send has copied.
+    CopiedLease(SlotNumber),
     Room(SlotNumber),
 }
 
@@ -96,7 +98,7 @@ impl SlotMemory {
             slots: vec![SlotState::default(); slots as usize],
             slot_bytes,
             leases_out: 0,
-            unmerged_slots: 0,
+            pages: pages::Pages::default(),
         })
     }
 
@@ -169,63 +171,10 @@ impl SlotMemory {
             bytes: range.end - range.start,
             slot,
             shared: self.shared.clone(),
-            is_zero_copy: false,
+            is_zero_copy: self.is_hot(slot),
+            may_outlive_send: false,
+            was_copied: false,
             is_freed: false,
-        })
-    }
-
-    /// Whether slots can be given new pages: not if they share pages, or if the memory is locked.
-    pub(crate) fn probe_replacing(&mut self, page_bytes: usize) -> io::Result<()> {
-        if !self.slot_bytes.is_multiple_of(page_bytes) {
-            let slot_bytes = self.slot_bytes;
-            let cause = format!(
-                "sectors of {slot_bytes} bytes are not a multiple of the kernel's page size of \
-                 {page_bytes} bytes"
-            );
-            return Err(io::Error::new(io::ErrorKind::Unsupported, cause));
-        }
-        self.replace_pages(SlotNumber(1))
-    }
-
-    pub(crate) fn is_hot(&self, slot: SlotNumber) -> bool {
-        self.slots[slot.index()].large_reads >= HOT_READS_MIN
-    }
-
-    /// Counts a large read, and allows zero-copy sends of a hot slot. Only after `probe_replacing` has succeeded.
-    pub(crate) fn note_large_read(&mut self, lease: &mut Lease) {
-        let reads = &mut self.slots[lease.slot.index()].large_reads;
-        *reads = reads.saturating_add(1);
-        lease.is_zero_copy = *reads >= HOT_READS_MIN;
-        if *reads == HOT_READS_MIN {
-            self.split_huge_page(lease.slot);
-        }
-    }
-
-    /// Unmaps the pages of an empty slot. Sockets keep the old ones; the next write gets new ones.
-    fn replace_pages(&mut self, slot: SlotNumber) -> io::Result<()> {
-        assert!(self.filled_bytes(slot) == 0 && !self.is_out(slot), "nobody can read it");
-        self.advise(slot.index()..slot.index() + 1, libc::MADV_DONTNEED)
-    }
-
-    /// A socket that holds part of a huge page keeps all of it, outside the budget. Kernels without huge pages refuse.
-    fn split_huge_page(&mut self, slot: SlotNumber) {
-        let end = slot.index() + 1;
-        // Advice on a part of a huge page splits it.
-        let _ = self.advise(slot.index()..end, libc::MADV_COLD);
-        // Keeps it from being merged again; for a whole prefix, since a process may have only so many mappings.
-        if end > self.unmerged_slots {
-            let _ = self.advise(self.unmerged_slots..end, libc::MADV_NOHUGEPAGE);
-            self.unmerged_slots = end;
-        }
-    }
-
-    fn advise(&mut self, slots: Range<usize>, advice: libc::c_int) -> io::Result<()> {
-        assert!(slots.start < slots.end && slots.end <= self.slots.len(), "the slots exist");
-        // SAFETY: the range is within the mapping, and only `replace_pages` changes bytes, to which nothing refers.
-        // The probe has shown that slots are whole pages.
-        super::socket::check(unsafe {
-            let start = self.shared.mapping.base.add(slots.start * self.slot_bytes);
-            libc::madvise(start.as_ptr().cast(), slots.len() * self.slot_bytes, advice)
         })
     }
 
@@ -263,6 +212,10 @@ impl SlotMemory {
         self.leases_out -= 1;
         match returned {
             Returned::Lease(slot) => self.slots[slot.index()].leases -= 1,
+            Returned::CopiedLease(slot) => {
+                self.slots[slot.index()].leases -= 1;
+                self.note_large_copy(slot);
+            }
             Returned::Room(slot) => self.slots[slot.index()].has_room_out = false,
         }
         Some(returned)
@@ -284,9 +237,7 @@ impl SlotMemory {
         let state = &mut self.slots[slot.index()];
         assert!(state.leases == 0 && !state.has_room_out, "a leased slot is never reused");
         state.filled_bytes = 0;
-        if std::mem::take(&mut state.large_reads) >= HOT_READS_MIN {
-            self.replace_pages(slot).expect("it was probed");
-        }
+        self.cool(slot);
     }
 
     /// From now on the next return rings the doorbell. The caller looks at the returns once more
@@ -314,6 +265,8 @@ pub struct Lease {
     slot: SlotNumber,
     shared: Arc<Shared>,
     is_zero_copy: bool,
+    may_outlive_send: bool,
+    was_copied: bool,
     is_freed: bool,
 }
 
@@ -326,6 +279,7 @@ unsafe impl Sync for Lease {}
 impl Deref for Lease {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         // SAFETY: `lease` gave filled bytes of one slot. They are written before they are filled
         // and not again before `clear`, which waits for this lease's return. The return goes
@@ -340,6 +294,21 @@ impl Lease {
         self.is_zero_copy
     }
 
+    /// Whether its store can spare it until the peer has acknowledged its bytes.
+    #[inline]
+    pub(crate) fn may_outlive_send(&self) -> bool {
+        self.may_outlive_send
+    }
+
+    pub(crate) fn allow_outliving_send(&mut self) {
+        self.may_outlive_send = true;
+    }
+
+    /// Counts towards splicing its slot, once it is returned.
+    pub(crate) fn note_large_copy(&mut self) {
+        self.was_copied = true;
+    }
+
     /// The planted fault of a simulated world: the slot goes home while this lease reads on. All is
     /// on one thread there, so a read sees old bytes or new ones, and never a write half-way.
     pub(crate) fn free_early(&mut self) {
@@ -349,7 +318,8 @@ impl Lease {
     }
 
     fn give_back(&self) {
-        self.shared.take_home(Returned::Lease(self.slot));
+        let returned = if self.was_copied { Returned::CopiedLease } else { Returned::Lease };
+        self.shared.take_home(returned(self.slot));
     }
 }
 
@@ -417,76 +387,5 @@ impl Drop for SlotRoom {
 impl fmt::Debug for SlotRoom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "SlotRoom({} bytes of slot {})", self.bytes, self.slot.0)
-    }
-}
-
-/// Zeroed bytes of our own, given back when dropped.
-struct Mapping {
-    base: NonNull<u8>,
-    bytes: usize,
-}
-
-// SAFETY: plain memory, owned; who may read or write which byte is ruled by `SlotMemory`.
-unsafe impl Send for Mapping {}
-// SAFETY: as above; `&Mapping` itself reads and writes nothing.
-unsafe impl Sync for Mapping {}
-
-#[cfg(not(miri))]
-impl Mapping {
-    fn new(bytes: usize) -> io::Result<Mapping> {
-        assert!(bytes > 0, "an arena holds a slot");
-        // SAFETY: an anonymous mapping at an address of the kernel's choice touches nothing else.
-        let base = unsafe {
-            libc::mmap(
-                ptr::null_mut(),
-                bytes,
-                libc::PROT_READ | libc::PROT_WRITE,
-                libc::MAP_PRIVATE | libc::MAP_ANONYMOUS,
-                -1,
-                0,
-            )
-        };
-        if base == libc::MAP_FAILED {
-            return Err(io::Error::last_os_error());
-        }
-        // A kernel without huge pages refuses the advice; the arena works all the same.
-        // SAFETY: the range is the mapping just made, and the advice changes no byte.
-        let _ = unsafe { libc::madvise(base, bytes, libc::MADV_HUGEPAGE) };
-        let base = NonNull::new(base.cast()).expect("the kernel never maps at null unasked");
-        Ok(Mapping { base, bytes })
-    }
-}
-
-#[cfg(not(miri))]
-impl Drop for Mapping {
-    fn drop(&mut self) {
-        // SAFETY: exactly the range that was mapped; the owner and all leases are gone, or
-        // `Shared` would not be dropped.
-        let unmapped = unsafe { libc::munmap(self.base.as_ptr().cast(), self.bytes) };
-        debug_assert_eq!(unmapped, 0, "a mapping of our own can be unmapped");
-    }
-}
-
-/// Miri knows no advice on mappings; the heap gives the same zeroed bytes.
-#[cfg(miri)]
-impl Mapping {
-    fn new(bytes: usize) -> io::Result<Mapping> {
-        assert!(bytes > 0, "an arena holds a slot");
-        // SAFETY: the layout has a size above zero.
-        let base = unsafe { std::alloc::alloc_zeroed(Mapping::layout(bytes)) };
-        let base = NonNull::new(base).ok_or(io::ErrorKind::OutOfMemory)?;
-        Ok(Mapping { base, bytes })
-    }
-
-    fn layout(bytes: usize) -> std::alloc::Layout {
-        std::alloc::Layout::from_size_align(bytes, 4096).expect("a page's alignment is sound")
-    }
-}
-
-#[cfg(miri)]
-impl Drop for Mapping {
-    fn drop(&mut self) {
-        // SAFETY: allocated in `new` with the same layout; nobody holds a pointer into it.
-        unsafe { std::alloc::dealloc(self.base.as_ptr(), Mapping::layout(self.bytes)) }
     }
 }

@@ -1,4 +1,4 @@
-//! Zero-copy sends: arena pages go into a pipe by reference (`vmsplice`) and from there to the socket. The kernel
+//! Sends without a copy where `SEND_ZC` would make one: arena pages go into a pipe by reference (`vmsplice`) and from there to the socket. The kernel
 //! may hold such a page long after the send, so `memory` replaces it instead of overwriting it.
 //! Nothing here waits or fails: what was not sent is left to an ordinary send, which also reports errors.
 
@@ -6,17 +6,25 @@ use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter, Write};
 use std::os::fd::{AsRawFd, RawFd};
 use std::ptr;
+use std::sync::Arc;
 
 use super::socket::check;
-use crate::io::parts::Parts;
+use crate::io::parts::{Parts, SendPath};
+use crate::io::paths::{IoPath, IoPaths};
 use crate::store::ZERO_COPY_READ_BYTES_MAX;
 
 /// A whole send fits, its head and partial pages included.
 const PIPE_BYTES: libc::c_int = 2 * ZERO_COPY_READ_BYTES_MAX as libc::c_int;
 
+/// The smallest send that repays the three system calls of a splice. At 64 KiB a copy is as fast, or faster.
+pub(crate) const BYTES_MIN: usize = 128 << 10;
+
 /// One ring's pipe, which is empty between sends.
 #[derive(Default)]
-pub(crate) struct Splicer(Option<Pipe>);
+pub(crate) struct Splicer {
+    pipe: Option<Pipe>,
+    pub(crate) paths: Arc<IoPaths>,
+}
 
 struct Pipe {
     reader: PipeReader,
@@ -27,35 +35,21 @@ struct Pipe {
 impl Splicer {
     /// Sends as much of zero-copy `parts` as the nonblocking socket takes now; the count of bytes.
     pub(crate) fn send(&mut self, socket: RawFd, parts: &mut Parts) -> usize {
-        let Some(head_bytes) = parts.zero_copy_start() else { return 0 };
-        let Ok(pipe) = self.0.take().map_or_else(Pipe::new, Ok) else { return 0 };
+        let &SendPath::Splice(head_bytes) = parts.path() else { return 0 };
+        let Ok(pipe) = self.pipe.take().map_or_else(Pipe::new, Ok) else { return 0 };
         let Ok(queued_bytes) = pipe.fill(parts, head_bytes) else { return 0 };
         let sent_bytes = pipe.drain(socket, queued_bytes).unwrap_or(0);
         let left_bytes = queued_bytes - sent_bytes;
         // A pipe that may hold one client's bytes is closed, not used for the next.
         if left_bytes == 0 || pipe.drain(pipe.null.as_raw_fd(), left_bytes).ok() == Some(left_bytes)
         {
-            self.0 = Some(pipe);
+            self.pipe = Some(pipe);
+        }
+        if sent_bytes > head_bytes {
+            self.paths.count(IoPath::Splice);
         }
         sent_bytes
     }
-}
-
-/// The smallest send that repays the three system calls of a splice. A Xeon's core copies slowly from main memory, so
-/// splicing 64 KiB saves a quarter of the send. On an EPYC the copy is faster.
-pub(crate) fn bytes_min() -> usize {
-    if is_intel() { 64 << 10 } else { 128 << 10 }
-}
-
-#[cfg(target_arch = "x86_64")]
-fn is_intel() -> bool {
-    let vendor = std::arch::x86_64::__cpuid(0);
-    [vendor.ebx, vendor.edx, vendor.ecx].map(u32::to_le_bytes).as_flattened() == b"GenuineIntel"
-}
-
-#[cfg(not(target_arch = "x86_64"))]
-fn is_intel() -> bool {
-    false
 }
 
 /// Whether this process may splice; seccomp profiles and limits on pipes can forbid it.

@@ -2,14 +2,17 @@
 //! submitted and out with its last completion; in between nothing else can reach it, and dropping the
 //! ring waits for the kernel to let go. The translation of operations is in `uring/submission`.
 
+mod disk;
 mod resubmit;
 mod submission;
 mod work_hint;
+mod zero_copy;
 
 use std::collections::VecDeque;
 use std::io;
 use std::net::TcpStream;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use io_uring::types::{CancelBuilder, SubmitArgs, Timespec};
@@ -26,9 +29,12 @@ use crate::io::endpoint::{Endpoint, EndpointKey, Transport};
 use crate::io::file::File;
 use crate::io::gather::GatherList;
 use crate::io::parts::Parts;
+use crate::io::paths::{IoPath, IoPaths, PathRequest};
 use crate::io::received::Received;
 use crate::ring::{Completion, Operation, Outcome, RingOptions, RingWait, Token};
+use disk::{DiskPaths, Route};
 use work_hint::WorkHint;
+use zero_copy::{Release, Releases};
 
 /// The group of buffers that heads are received into.
 const HEADS_GROUP: u16 = 0;
@@ -68,6 +74,9 @@ pub(crate) struct Uring {
     /// Operations that have ended without an entry.
     ended: Vec<Completion>,
     splicer: Splicer,
+    releases: Releases,
+    disk: DiskPaths,
+    paths: Arc<IoPaths>,
     /// What the kernel's word is worth that work waits for this thread.
     work_hint: WorkHint,
 }
@@ -76,6 +85,7 @@ struct InFlight {
     generation: u32,
     cancelled: bool,
     resubmissions: u16,
+    route: Route,
     held: Held,
 }
 
@@ -96,6 +106,7 @@ enum Held {
         sent_bytes: usize,
         /// A nonblocking socket is blocking for the rest of this send.
         is_made_blocking: bool,
+        release: Release,
     },
     /// Reads and writes keep their offset for `resubmit`.
     Read(File, Vec<Buffer>, IoVector, u64),
@@ -129,8 +140,21 @@ impl Uring {
             wake_is_armed: false,
             ended: Vec::new(),
             splicer: Splicer::default(),
+            releases: Releases::default(),
+            disk: DiskPaths::default(),
+            paths: Arc::default(),
             work_hint: WorkHint::default(),
         })
+    }
+
+    /// Sets up the optional paths. Call it once, before any operation on a device.
+    pub(crate) fn enable_paths(&mut self, request: &PathRequest) {
+        self.paths = Arc::clone(&request.paths);
+        self.splicer.paths = Arc::clone(&request.paths);
+        self.disk = DiskPaths::new(&self.ring, request);
+        if request.wants(IoPath::SendZc) {
+            self.enable_zero_copy();
+        }
     }
 
     /// What wakes it.
@@ -157,7 +181,8 @@ impl Uring {
     }
 
     fn submit(&mut self, token: Token, held: submission::Begun) {
-        let submission::Begun { held, entry } = held;
+        let submission::Begun { mut held, entry } = held;
+        let (route, entry) = self.disk.route(&mut held, entry, user_data(token));
         let index = token.index as usize;
         if self.in_flight.len() <= index {
             self.in_flight.resize_with(index + 1, || None);
@@ -167,11 +192,14 @@ impl Uring {
             generation,
             cancelled: false,
             resubmissions: 0,
+            route,
             held,
         });
         assert!(before.is_none(), "a token is in flight once");
         self.in_flight_count += 1;
-        self.push(entry.user_data(user_data(token)));
+        if let Some(entry) = entry {
+            self.push(entry);
+        }
     }
 
     /// Asks for an operation's end.
@@ -193,11 +221,13 @@ impl Uring {
             || !completions.is_empty()
             || self.work_hint.is_news(submissions.taskrun())
             || submissions.cq_overflow()
+            || self.disk.is_busy_polling()
     }
 
     /// Gives the kernel what was started, and waits for a completion if asked to.
     pub(crate) fn enter(&mut self, wait: RingWait) -> io::Result<()> {
         self.arm_wake();
+        let wait = self.disk.poll(wait)?;
         while let Some(entry) = self.backlog.pop_front() {
             if !self.try_push(&entry) {
                 self.backlog.push_front(entry);
@@ -241,43 +271,46 @@ impl Uring {
     /// Appends what has completed.
     pub(crate) fn reap(&mut self, completions: &mut Vec<Completion>) {
         completions.append(&mut self.ended);
-        let Uring { ring, in_flight, in_flight_count, backlog, heads, .. } = self;
-        let mut woken = false;
-        for entry in ring.completion() {
+        while let Some(entry) = self.disk.next_completion() {
+            self.complete(&entry, completions);
+        }
+        loop {
+            let Some(entry) = self.ring.completion().next() else { return };
             match entry.user_data() {
-                WAKE => woken = true,
+                WAKE => self.wake_is_armed = false,
                 CANCEL => {}
-                data => {
-                    let token = token(data);
-                    let slot = &mut in_flight[token.index as usize];
-                    let Some(known) = slot else { unreachable!("it completes while in flight") };
-                    assert_eq!(known.generation, token.generation, "a token completes once");
-                    if let Some(again) = rest_of_send(known, entry.result()) {
-                        backlog.push_back(again.user_data(data));
-                        continue;
-                    }
-                    if entry.result() == -libc::EAGAIN
-                        && let Some(again) = resubmit::again(known)
-                    {
-                        backlog.push_back(again.user_data(data));
-                        continue;
-                    }
-                    let more = cqueue::more(entry.flags());
-                    let outcome = if more || known.repeats() {
-                        repeated(known, &entry, heads)
-                    } else {
-                        let held = slot.take().expect("just seen").held;
-                        finished(held, result_of(entry.result()))
-                    };
-                    if !more {
-                        *slot = None;
-                        *in_flight_count -= 1;
-                    }
-                    completions.push(Completion { token, outcome, more });
-                }
+                _ if cqueue::notif(entry.flags()) => self.release(&entry),
+                _ => self.complete(&entry, completions),
             }
         }
-        self.wake_is_armed &= !woken;
+    }
+
+    fn complete(&mut self, entry: &cqueue::Entry, completions: &mut Vec<Completion>) {
+        let (data, token) = (entry.user_data(), token(entry.user_data()));
+        let slot = &mut self.in_flight[token.index as usize];
+        let Some(known) = slot else { unreachable!("it completes while in flight") };
+        assert_eq!(known.generation, token.generation, "a token completes once");
+        let is_refused = self.releases.note_result(&mut known.held, entry, &self.paths)
+            || self.disk.note_result(known, entry.result(), &self.paths);
+        let again = match rest_of_send(known, entry.result(), is_refused) {
+            None if is_refused || entry.result() == -libc::EAGAIN => resubmit::again(known),
+            again => again,
+        };
+        if let Some(again) = again {
+            return self.backlog.push_back(again.user_data(data));
+        }
+        let more = known.repeats() && cqueue::more(entry.flags());
+        let outcome = if known.repeats() {
+            repeated(known, entry, &self.heads)
+        } else {
+            let held = slot.take().expect("just seen").held;
+            finished(held, result_of(entry.result()), (&mut self.releases, data))
+        };
+        if !more {
+            *slot = None;
+            self.in_flight_count -= 1;
+        }
+        completions.push(Completion { token, outcome, more });
     }
 
     fn arm_wake(&mut self) {
@@ -319,10 +352,11 @@ impl Drop for Uring {
         let mut completions = Vec::new();
         for _ in 0..DROP_TURNS_MAX {
             if self.in_flight_count == 0 && !self.wake_is_armed {
-                return;
+                return self.disk.unregister(&self.ring);
             }
             // `enter` would arm the doorbell again once it has been cancelled.
             let armed = std::mem::replace(&mut self.wake_is_armed, true);
+            self.disk.stop_busy_polling();
             let entered = self.enter(RingWait::UpTo(Some(DROP_TURN)));
             self.wake_is_armed = armed;
             self.reap(&mut completions);
@@ -381,9 +415,9 @@ fn result_of(result: i32) -> io::Result<usize> {
 }
 
 /// What is to be sent again when the kernel has sent a part only: older kernels do, `MSG_WAITALL` or
-/// not, and all do before an error, which then shows.
-fn rest_of_send(known: &mut InFlight, result: i32) -> Option<squeue::Entry> {
-    let Held::Send { socket, parts, sent_bytes, is_made_blocking } = &mut known.held else {
+/// not, and all do before an error, which then shows. All is sent again, by a copy, if the kernel has refused to do without.
+fn rest_of_send(known: &mut InFlight, result: i32, is_refused: bool) -> Option<squeue::Entry> {
+    let Held::Send { socket, parts, sent_bytes, is_made_blocking, .. } = &mut known.held else {
         return None;
     };
     *sent_bytes += usize::try_from(result).unwrap_or(0);
@@ -391,7 +425,7 @@ fn rest_of_send(known: &mut InFlight, result: i32) -> Option<squeue::Entry> {
     let waits_now = result == -libc::EAGAIN
         && !std::mem::replace(is_made_blocking, true)
         && socket::set_nonblocking(socket.0, false).is_ok();
-    ((result > 0 || waits_now) && *sent_bytes < parts.len() && !known.cancelled)
+    ((result > 0 || waits_now || is_refused) && *sent_bytes < parts.len() && !known.cancelled)
         .then(|| submission::send(*socket, parts, *sent_bytes))
 }
 
@@ -416,7 +450,11 @@ fn repeated(known: &InFlight, entry: &cqueue::Entry, heads: &Rc<BufferPool>) -> 
 }
 
 /// The end of an operation that completes once.
-fn finished(held: Held, result: io::Result<usize>) -> Outcome {
+fn finished(
+    held: Held,
+    result: io::Result<usize>,
+    (releases, data): (&mut Releases, u64),
+) -> Outcome {
     let filled = |mut buffer: Buffer, result: &io::Result<usize>| {
         buffer.advance(*result.as_ref().unwrap_or(&0));
         buffer
@@ -430,7 +468,7 @@ fn finished(held: Held, result: io::Result<usize>) -> Outcome {
             let buffer = filled(buffer, &result);
             Outcome::Received(result, buffer)
         }
-        Held::Send { socket, parts, sent_bytes, is_made_blocking } => {
+        Held::Send { socket, mut parts, sent_bytes, is_made_blocking, release } => {
             let restored =
                 if is_made_blocking { socket::set_nonblocking(socket.0, true) } else { Ok(()) };
             let whole = match restored.and(result) {
@@ -438,6 +476,7 @@ fn finished(held: Held, result: io::Result<usize>) -> Outcome {
                 Ok(_) => Err(io::Error::from_raw_os_error(libc::ECANCELED)),
                 Err(error) => Err(error),
             };
+            releases.keep(data, &mut parts, release);
             Outcome::Sent(whole, parts)
         }
         Held::Read(_, mut buffers, ..) | Held::ReceiveVectored(mut buffers, _) => {

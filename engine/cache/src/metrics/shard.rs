@@ -5,6 +5,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use nilas_origin::OriginRequest;
+use nilas_shards::IoPaths;
 
 use super::cell::Cell;
 use super::device::ShardDeviceCells;
@@ -89,6 +90,7 @@ pub struct ShardCounters {
     cells: Arc<ShardCells>,
     shard: usize,
     tables: Arc<TableCounters>,
+    io_paths: Arc<IoPaths>,
     one_thread: PhantomData<std::cell::Cell<()>>,
 }
 
@@ -98,7 +100,12 @@ impl ShardCounters {
         cells: Arc<ShardCells>,
         tables: Arc<TableCounters>,
     ) -> ShardCounters {
-        ShardCounters { cells, shard, tables, one_thread: PhantomData }
+        ShardCounters { cells, shard, tables, io_paths: Arc::default(), one_thread: PhantomData }
+    }
+
+    /// Where the shard's ring records its optional I/O paths.
+    pub fn io_paths(&self) -> &Arc<IoPaths> {
+        &self.io_paths
     }
 
     /// Clients' reads of an object, which count for its table if it has one.

@@ -3,7 +3,7 @@
 //! miss. How the memory for its tables is found is `budget`; the areas themselves are `nilas_shards::area`.
 
 mod budget;
-pub(super) mod direct;
+pub(crate) mod direct;
 mod place;
 mod replica;
 mod unwritten;

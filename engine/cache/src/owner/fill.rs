@@ -237,7 +237,7 @@ enum Begun {
 }
 
 /// The first run in a range of the wanted block that is neither held nor in flight.
-pub(super) fn missing(shard: &Shard, want: &BlockWant, range: ByteRange) -> Option<ByteRange> {
+pub(crate) fn missing(shard: &Shard, want: &BlockWant, range: ByteRange) -> Option<ByteRange> {
     let block_bytes = shard.geometry.block_range(want.index, want.mapping.length).len();
     shard.stores.borrow_mut().of(want.class).missing(want.id(), range, block_bytes)
 }

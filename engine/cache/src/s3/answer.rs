@@ -2,10 +2,11 @@
 //! What an origin answered is passed on by `relay`; what a mapping proves is answered by `get`.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 
 use bytes::Bytes;
 use nilas_base::Monotonic;
-use nilas_net::date::UnixSeconds;
+use nilas_net::date::{UnixSeconds, http_date};
 use nilas_net::response::ResponseHead;
 use nilas_net::{Code, S3Error, Sink};
 use nilas_origin::OriginError;
@@ -17,8 +18,10 @@ use crate::s3::request::{Next, Request};
 use crate::shard::Shard;
 use crate::telemetry::RequestId;
 
-/// What the node calls itself.
-const SERVER: &[u8] = b"Nilas";
+thread_local! {
+    /// The last second that this shard wrote in a `Date` header, and its text.
+    static LAST_DATE: Cell<Option<(UnixSeconds, [u8; 29])>> = const { Cell::new(None) };
+}
 
 /// A response head in pooled memory; one that is too large for it continues on the heap.
 pub struct HeadSink {
@@ -32,6 +35,11 @@ impl HeadSink {
         HeadSink { buffer: shard.reactor.head_buffer(), overflow: Vec::new() }
     }
 
+    #[cold]
+    fn put_overflow(&mut self, bytes: &[u8]) {
+        self.overflow.extend_from_slice(bytes);
+    }
+
     /// Appends the head to a send.
     pub fn push_to(self, parts: &mut Parts) {
         parts.push_head(self.buffer);
@@ -42,9 +50,10 @@ impl HeadSink {
 }
 
 impl Sink for HeadSink {
+    #[inline]
     fn put(&mut self, bytes: &[u8]) {
         if !self.overflow.is_empty() || self.buffer.write(bytes).is_err() {
-            self.overflow.extend_from_slice(bytes);
+            self.put_overflow(bytes);
         }
     }
 }
@@ -57,7 +66,8 @@ pub fn begin<'s>(
     status: u16,
     next: Next,
 ) -> ResponseHead<'s, HeadSink> {
-    let head = ResponseHead::new(sink, status).header("x-amz-request-id", &id.digits());
+    let head = ResponseHead::new(sink, status).lines(b"x-amz-request-id: ").lines(&id.digits());
+    let head = head.lines(b"\r\n");
     begun(head, shard, next)
 }
 
@@ -76,11 +86,19 @@ fn begun<'s>(
     shard: &Shard,
     next: Next,
 ) -> ResponseHead<'s, HeadSink> {
-    let head =
-        head.date("Date", UnixSeconds::from(shard.reactor.clock().wall())).header("Server", SERVER);
+    let now = UnixSeconds::from(shard.reactor.clock().wall());
+    let date = match LAST_DATE.get() {
+        Some((second, date)) if second == now => date,
+        _ => {
+            let date = http_date(now);
+            LAST_DATE.set(Some((now, date)));
+            date
+        }
+    };
+    let head = head.lines(b"Date: ").lines(&date);
     match next {
-        Next::KeepAlive => head.header("Connection", b"keep-alive"),
-        Next::Close | Next::Linger => head.header("Connection", b"close"),
+        Next::KeepAlive => head.lines(b"\r\nServer: Nilas\r\nConnection: keep-alive\r\n"),
+        Next::Close | Next::Linger => head.lines(b"\r\nServer: Nilas\r\nConnection: close\r\n"),
     }
 }
 

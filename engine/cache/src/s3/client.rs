@@ -8,6 +8,7 @@ mod tls;
 
 use std::io;
 use std::net::Shutdown;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -164,14 +165,15 @@ impl Client {
             bytes.extend_from_slice(&received);
             !received.is_empty()
         };
-        let received = self.shard.reactor.timeout(limit, receiving).await;
+        let deadline = self.shard.reactor.turn_time().after(limit);
+        let received = link::until(&self.link.receive_alarm, deadline, pin!(receiving)).await;
         self.link.is_idle.set(false);
-        received.ok()
+        received
     }
 
     /// What is left of the time for a head: each further byte gains none.
     fn time_for_head(&mut self) -> Duration {
-        let now = self.shard.reactor.clock().now();
+        let now = self.shard.reactor.turn_time();
         let whole = self.limits().header_timeout;
         self.head_deadline.get_or_insert_with(|| now.after(whole)).since(now)
     }

@@ -2,6 +2,7 @@
 //! its head and first bytes at once, then slice by slice while the next one is looked up.
 //! HEAD is the same story without its bytes. What cannot be proven here is relayed.
 
+mod at_once;
 mod chunks;
 mod eviction;
 mod head;
@@ -21,7 +22,7 @@ use nilas_origin::{OriginAnswer, OriginError, Signer};
 
 use crate::call::{Found, OpenAnswer, OpenWant, Requester};
 use crate::home::open;
-use crate::metrics::Failure;
+use crate::metrics::{Failure, Tier};
 use crate::object::identity::NameRef;
 use crate::object::mapping::{Mapping, Part, PartAsked};
 use crate::object::naming::table_root_of_metadata;
@@ -83,8 +84,10 @@ pub async fn serve(
     let with_terms = request.classified.has_terms.then(|| request.signer(shard));
     let signer = with_terms.as_ref().unwrap_or(&request.sender.grant.signer);
     for _ in 0..RESTARTS_MAX {
-        let served = match open::open(shard, name, want, signer).await {
-            OpenAnswer::Found(found) => {
+        let mut opened = open::open(shard, name, want, signer).await;
+        let served = match opened {
+            // By reference, because it is large to move.
+            OpenAnswer::Found(ref mut found) => {
                 answer_found(shard, client, request, (want, part, signer), found).await
             }
             // That was about a range, and the client asked for a part.
@@ -154,7 +157,7 @@ async fn answer_found(
     client: &mut Client,
     request: &Request<'_>,
     (want, part, signer): (OpenWant, Option<&Part>, &Signer),
-    found: Found,
+    found: &mut Found,
 ) -> Served {
     let mapping = &found.mapping;
     if part.is_some_and(|part| !part.is_of(mapping)) {
@@ -176,12 +179,31 @@ async fn answer_found(
         // Not every origin says 416 to a range past the end.
         (None, Resolved::Unsatisfiable | Resolved::Relay) => return Served::Relay,
     };
-    if want.body {
-        let bytes = shape.bytes(mapping.length);
-        Stream::new(shard, client, found, signer, bytes).send(client, request, shape).await
-    } else {
-        head::alone(shard, client, request, (mapping, signer), shape).await
+    if !want.body {
+        return head::alone(shard, client, request, (mapping, signer), shape).await;
     }
+    if let Some(served) = at_once::send(shard, client, request, (found, signer), shape).await {
+        return served;
+    }
+    let bytes = shape.bytes(found.mapping.length);
+    Stream::new(shard, client, found, signer, bytes).send(client, request, shape).await
+}
+
+/// Counts a response with a body that has ended, or was cut for a reason that may still have to be counted.
+fn end(
+    shard: &Rc<Shard>,
+    request: &Request<'_>,
+    mapping: &Mapping,
+    (shape, tier): (Shape<'_>, Tier),
+    sent: Result<(), Option<Failure>>,
+) -> Served {
+    request.count(shard, shape.status(), tier);
+    if let Err(cut_by) = sent {
+        cut_by.into_iter().for_each(|failure| shard.counters.failure(failure));
+        return Served::Done(Next::Close);
+    }
+    note_table(shard, mapping.name.as_ref().as_ref());
+    Served::Done(request.next(shard))
 }
 
 fn verdict(shard: &Shard, request: &Request<'_>, mapping: &Mapping) -> Verdict {

@@ -39,6 +39,7 @@ pub fn prometheus_text(
     let shards = Shards(metrics);
     shards.write_cache(&mut page);
     disk::write(metrics, &mut page);
+    super::io_paths::write(metrics, &mut page);
     shards.write_work(&mut page);
     shards.write_origin_events(&mut page);
     shards.write_requests(&mut page);

@@ -48,6 +48,7 @@ pub fn stats_json(metrics: &Metrics, origin: Option<&OriginSnapshot>) -> Value {
         "origin_events": by_label(OriginEvent::ALL.iter().map(|event| {
             (event.label(), metrics.origin_events(*event))
         })),
+        "io_paths": super::io_paths::json(metrics),
         "disk_failing": metrics.cache_device().is_failing(),
         "disk_devices": metrics.devices().iter().map(|it| device_json(metrics, it)).collect::<Vec<_>>(),
         "disk_files_lost": metrics.cache_device().files_lost(),

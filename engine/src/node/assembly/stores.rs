@@ -7,11 +7,11 @@ use nilas_base::ShardId;
 use nilas_cache::owner::disk::{DeviceAreas, DiskBudget, StoreBudget};
 use nilas_cache::settings::NodeSettings;
 use nilas_cache::shard::Stores;
+use nilas_shards::Reactor;
 use nilas_shards::area::DevicePools;
 use nilas_shards::device::OpenDevice;
 use nilas_shards::disk::AreaPlace;
 use nilas_shards::store::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX, Store, StoreConfig};
-use nilas_shards::{Reactor, RingBody};
 
 use super::{Budgets, Plan};
 
@@ -51,13 +51,6 @@ impl Plan {
         };
         if !devices.is_empty() {
             stores.data.enable_write_leases(data.disk.buffer_bytes);
-        }
-        if self.zero_copy
-            && reactor.ring_body() != RingBody::Simulated
-            && let Err(error) = stores.data.enable_zero_copy()
-        {
-            tracing::warn!(%error, "zero-copy sends are unavailable, so large responses are copied; allow vmsplice \
-                 and splice, or set server.zero_copy = false");
         }
         Ok((stores, (data.disk, metadata.disk)))
     }

@@ -49,9 +49,10 @@ pub struct Run {
 
 impl Run {
     /// The bytes of the block that it holds.
+    #[inline]
     pub fn range(&self) -> ByteRange {
         let start = u64::from(self.first_byte);
-        ByteRange::new(start, start + u64::from(self.data_bytes))
+        ByteRange { start, end: start + u64::from(self.data_bytes) }
     }
 
     fn holds(&self, byte: u64) -> bool {

@@ -3,6 +3,8 @@
 use crc_fast::{CrcAlgorithm, Digest};
 
 use super::SegmentHeader;
+use super::field::FieldWriter;
+use super::segment::SEED_BYTES;
 use crate::store::BlockId;
 
 /// Bytes of a page: no device in use writes less at once, and `O_DIRECT` asks for nothing finer.
@@ -33,9 +35,11 @@ impl PageSeed {
     pub(super) fn checksums(&self) -> PageChecksums {
         let mut common = Digest::new(CrcAlgorithm::Crc32Iscsi);
         if !is_unbound() {
-            common.update(&self.life.seed());
-            common.update(&self.block.version);
-            common.update(&self.block.index.to_le_bytes());
+            // In one piece, since each update has a fixed cost.
+            let mut seed = [0; SEED_BYTES + 20];
+            let BlockId { version, index } = self.block;
+            FieldWriter::new(&mut seed).bytes(&self.life.seed()).bytes(&version).u32(index);
+            common.update(&seed);
         }
         PageChecksums { common }
     }

@@ -83,6 +83,10 @@ impl Ring for SimulatedRing {
         Err(io::Error::new(io::ErrorKind::Unsupported, "the simulated world has no Unix sockets"))
     }
 
+    fn zero_copy_bytes_min(&self) -> Option<usize> {
+        self.network.borrow().zero_copy_bytes_min
+    }
+
     fn start(&mut self, token: Token, operation: Operation) {
         let mut network = self.network.borrow_mut();
         network.trace.note(name(&operation), self.number as u64, u64::from(token.index));

@@ -3,6 +3,7 @@
 
 mod link;
 mod packet;
+mod release;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
@@ -34,6 +35,8 @@ const PORT_FIRST: u16 = 10_000;
 pub(super) struct Network {
     pub(super) trace: Trace,
     pub(super) condition: NetworkCondition,
+    pub(super) zero_copy_bytes_min: Option<usize>,
+    releases: release::Releases,
     clock: Clock,
     rng: Rng,
     sockets: BTreeMap<EndpointKey, Socket>,
@@ -80,6 +83,8 @@ impl Network {
         Network {
             trace: Trace::new(clock.clone()),
             condition: NetworkCondition::default(),
+            zero_copy_bytes_min: None,
+            releases: BTreeMap::new(),
             clock,
             rng,
             sockets: BTreeMap::new(),
@@ -262,13 +267,18 @@ impl Network {
     }
 
     pub(super) fn next_event(&self) -> Option<Monotonic> {
+        self.next_arrival().into_iter().chain(self.next_release()).min()
+    }
+
+    fn next_arrival(&self) -> Option<Monotonic> {
         self.under_way.peek().map(|Reverse(first)| first.at)
     }
 
     /// Lets arrive what is due.
     pub(super) fn carry_out_due(&mut self) {
         let now = self.clock.now();
-        while self.next_event().is_some_and(|at| at <= now) {
+        self.release_due();
+        while self.next_arrival().is_some_and(|at| at <= now) {
             let Reverse(first) = self.under_way.pop().expect("just seen");
             self.pass(first.what);
         }
@@ -385,6 +395,7 @@ impl Network {
         }
         if writer.is_done() {
             let all = writer.sent_bytes;
+            self.keep_until_release(&mut writer.parts);
             self.complete(ring, writer.token, Outcome::Sent(Ok(all), writer.parts));
         } else if let Some(stream) = self.stream(key) {
             stream.writer = Some(writer);

@@ -129,6 +129,7 @@ impl Reactor {
     }
 
     fn turn_unless(&self, wait: Wait, interrupted: &dyn Fn() -> bool) -> Turn {
+        self.0.turn_time.set(self.0.clock.now());
         let mut turn = Turn {
             hooks: self.run_hooks(),
             tasks: self.0.executor.run(TASKS_A_TURN_MAX),
@@ -164,7 +165,9 @@ impl Reactor {
         let turned = self.0.ring.borrow_mut().turn(wait, &mut completions);
         turned.expect("the kernel takes turns on a ring that it has made");
         let count = completions.len();
-        completions.drain(..).for_each(|completion| self.dispatch(completion));
+        if count > 0 {
+            completions.drain(..).for_each(|completion| self.dispatch(completion));
+        }
         self.0.completions.set(completions);
         count
     }
@@ -218,21 +221,12 @@ impl Reactor {
     }
 
     fn run_hooks(&self) -> usize {
-        let mut found = 0;
-        let mut index = 0;
-        loop {
-            // Not borrowed while it runs: a hook may add hooks.
-            let Some(hook) = self.0.hooks.borrow().get(index).cloned() else { return found };
-            found += usize::from(hook());
-            index += 1;
-        }
+        let hooks = Rc::clone(&self.0.hooks.borrow());
+        hooks.iter().filter(|hook| hook()).count()
     }
 
     fn fire_timers(&self) -> usize {
-        if self.0.timers.borrow().next_deadline().is_none() {
-            return 0;
-        }
-        let now = self.0.clock.now();
+        let now = self.turn_time();
         let mut count = 0;
         loop {
             let Some(waker) = self.0.timers.borrow_mut().fire(now) else { return count };

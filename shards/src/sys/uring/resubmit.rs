@@ -1,4 +1,4 @@
-//! Resubmits disk reads and writes that end with `EAGAIN`. The kernel first tries them without blocking,
+//! Resubmits disk reads and writes that end with `EAGAIN`, and reads that a drive cannot poll. The kernel first tries them without blocking,
 //! and some filesystems and block drivers report that this failed instead of trying again.
 
 use io_uring::types::Fd;
@@ -43,7 +43,13 @@ mod tests {
     fn repeat(operation: Operation) -> Outcome {
         let mut ring = Uring::new(RingOptions::default()).unwrap();
         let held = begin(operation, &mut ring.splicer).unwrap().held;
-        let mut known = InFlight { generation: 0, cancelled: true, resubmissions: 0, held };
+        let mut known = InFlight {
+            generation: 0,
+            cancelled: true,
+            resubmissions: 0,
+            route: Default::default(),
+            held,
+        };
         assert!(again(&mut known).is_none(), "it was cancelled");
         known.cancelled = false;
         let (number, entry) = (1..).zip(std::iter::from_fn(|| again(&mut known))).last().unwrap();

@@ -6,10 +6,11 @@ use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{opcode, squeue};
 
 use super::Held;
+use super::zero_copy::{self, Release};
 use crate::io::buffer::Buffer;
 use crate::io::endpoint::{Endpoint, EndpointKey, Transport};
 use crate::io::file::File;
-use crate::io::parts::Parts;
+use crate::io::parts::{Parts, SendPath};
 use crate::ring::{Operation, Outcome};
 use crate::sys::message::{IoVector, RoomsMessage};
 use crate::sys::socket::{self, SocketAddress};
@@ -18,6 +19,7 @@ use crate::sys::uring::HEADS_GROUP;
 
 /// Bytes of one read or receive: the kernel's own ceiling, rounded down to a page.
 const BYTES_MAX: usize = 0x7FFF_F000;
+pub(super) const SEND_FLAGS: u32 = (libc::MSG_WAITALL | libc::MSG_NOSIGNAL) as u32;
 
 /// An entry, and what it points at.
 pub(super) struct Begun {
@@ -52,8 +54,12 @@ pub(super) fn begin(operation: Operation, splicer: &mut Splicer) -> Result<Begun
             if sent_bytes > 0 && sent_bytes == parts.len() {
                 return Err(Outcome::Sent(Ok(sent_bytes), parts));
             }
-            let entry = send(socket, &mut parts, sent_bytes);
-            Begun { held: Held::Send { socket, parts, sent_bytes, is_made_blocking: false }, entry }
+            let (entry, release) = match parts.path() {
+                SendPath::ZeroCopy(_) => (zero_copy::send(socket, &mut parts), Release::Asked),
+                _ => (send(socket, &mut parts, sent_bytes), Release::None),
+            };
+            let held = Held::Send { socket, parts, sent_bytes, is_made_blocking: false, release };
+            Begun { held, entry }
         }
         Operation::ReadAt { file, buffers, offset_bytes } => match file.descriptor() {
             Ok(descriptor) => read(Fd(descriptor), (file, buffers), offset_bytes),
@@ -106,9 +112,8 @@ fn accept(listener: Fd, transport: Transport) -> squeue::Entry {
 
 /// The entry that sends all but the first `sent_bytes`.
 pub(super) fn send(socket: EndpointKey, parts: &mut Parts, sent_bytes: usize) -> squeue::Entry {
-    let flags = (libc::MSG_WAITALL | libc::MSG_NOSIGNAL) as u32;
     let header = parts.message(sent_bytes).header();
-    opcode::SendMsg::new(Fd(socket.0), header).flags(flags).build()
+    opcode::SendMsg::new(Fd(socket.0), header).flags(SEND_FLAGS).build()
 }
 
 fn connect(address: std::net::SocketAddr) -> Result<Begun, std::io::Result<Endpoint>> {
@@ -119,7 +124,7 @@ fn connect(address: std::net::SocketAddr) -> Result<Begun, std::io::Result<Endpo
     Ok(Begun { held: Held::Connect { socket, address }, entry })
 }
 
-fn room(buffer: &mut Buffer) -> (*mut u8, u32) {
+pub(super) fn room(buffer: &mut Buffer) -> (*mut u8, u32) {
     let room = buffer.unfilled_mut();
     (room.as_mut_ptr(), room.len().min(BYTES_MAX) as u32)
 }

@@ -127,7 +127,7 @@ pub fn note(
         return;
     }
     let Resolved::Slice(slice) = want.range.resolve(mapping.length) else { return };
-    let arrival = Arrival { at: shard.reactor.clock().now(), is_missing };
+    let arrival = Arrival { at: shard.reactor.turn_time(), is_missing };
     let ahead =
         shard.sequential_reads.borrow_mut().note(mapping.version, slice, mapping.length, arrival);
     // Replicas must not hide this reader's next requests; see `replica/ranges`.

@@ -31,18 +31,41 @@ pub async fn serve(shard: Rc<Shard>, mut delivered: Delivered<Call>) {
     let mut leases = Leases::new();
     let Some(disk) = &shard.disk else { return };
     read(&shard, disk, &call.want, call.kind, &mut leases).await;
-    // While reads overlap, the periodic report is enough.
-    if disk.readers.is_idle() {
-        shard.report_disk();
-    }
+    note_read(&shard, disk, &leases);
     call.waited = true;
     if leases.is_empty() {
         return fill::serve_read(&shard, delivered);
     }
-    shard.counters.leased(leases.len() as u64);
     call.is_from_disk = true;
     call.answer = ReadAnswer::Bytes(leases);
     delivered.reply();
+}
+
+/// The same without a call, for all of a small read of one of this shard's own blocks. If it returns false, `leases` is
+/// still empty, and the read is to be made by a call.
+pub(crate) async fn read_here(shard: &Shard, want: &BlockWant, leases: &mut Leases) -> bool {
+    let Some(disk) = &shard.disk else { return false };
+    let is_here = shard.geometry.owner(want.mapping.home_hash, want.index) == shard.id;
+    let is_missing =
+        || fill::missing(shard, want, want.range).is_some_and(|run| run.start <= want.range.start);
+    if !is_here || shard.lines.borrow().waiting() > 0 || !is_missing() || !applies(shard, want) {
+        return false;
+    }
+    read(shard, disk, want, ReadKind::Small, leases).await;
+    if leases.iter().map(|lease| lease.len() as u64).sum::<u64>() < want.range.len() {
+        leases.clear();
+    }
+    note_read(shard, disk, leases);
+    !leases.is_empty()
+}
+
+fn note_read(shard: &Shard, disk: &DiskTier, leases: &Leases) {
+    shard.counters.leased(leases.len() as u64);
+    // While reads overlap, the periodic report is enough.
+    if !disk.readers.is_idle() {
+        return;
+    }
+    if leases.is_empty() { shard.report_disk() } else { shard.report_disk_hits(disk) }
 }
 
 /// Leases a prefix of the wanted bytes, record by record.

@@ -2,14 +2,16 @@
 //! and since when its client has taken nothing. Who closes the longest-stalled one is `relief`.
 
 use std::cell::{Cell, OnceCell};
+use std::future::poll_fn;
 use std::io;
 use std::net::Shutdown;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::rc::{Rc, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
 use nilas_base::Monotonic;
-use nilas_shards::{Parts, Reactor, Socket};
+use nilas_shards::{Alarm, Parts, Reactor, Socket};
 
 use super::tls::TlsLayer;
 use crate::call::Scarce;
@@ -39,6 +41,8 @@ pub struct Link {
     /// The last progress that was seen of the send under way.
     progress: Cell<Option<Progress>>,
     is_cut: Cell<bool>,
+    send_alarm: Alarm,
+    pub(super) receive_alarm: Alarm,
 }
 
 #[derive(Clone, Copy)]
@@ -72,6 +76,8 @@ impl SendError {
 impl Link {
     pub(super) fn new(socket: Socket) -> Link {
         Link {
+            send_alarm: Alarm::new(socket.reactor()),
+            receive_alarm: Alarm::new(socket.reactor()),
             socket,
             tls: OnceCell::new(),
             is_idle: Cell::new(true),
@@ -110,8 +116,8 @@ impl Link {
         parts: Parts,
     ) -> Result<(), SendError> {
         let ClientLimits { send_idle_timeout, send_stall_max, .. } = limits.get();
-        let shortest = send_idle_timeout.min(send_stall_max);
-        let sending = Sending::begin(self, reactor.clock().now());
+        let look_interval = send_idle_timeout.min(send_stall_max) / LOOKS_A_LIMIT;
+        let _sending = Sending::begin(self, reactor.turn_time());
         let mut sent = pin!(async {
             match self.tls.get() {
                 None => self.socket.send(parts).await.map(drop),
@@ -119,16 +125,15 @@ impl Link {
             }
         });
         loop {
-            match reactor.timeout(shortest / LOOKS_A_LIMIT, sent.as_mut()).await {
-                Ok(Ok(())) => return Ok(()),
-                Ok(Err(_)) if self.is_cut.get() => return Err(SendError::Cut),
-                Ok(Err(_)) => return Err(SendError::Gone),
-                Err(_) => {
-                    let now = reactor.clock().now();
-                    if sending.0.stalled_for(now) >= send_idle_timeout {
-                        return Err(SendError::TimedOut);
-                    }
+            let next_look = reactor.turn_time().after(look_interval);
+            match until(&self.send_alarm, next_look, sent.as_mut()).await {
+                Some(Ok(())) => return Ok(()),
+                Some(Err(_)) if self.is_cut.get() => return Err(SendError::Cut),
+                Some(Err(_)) => return Err(SendError::Gone),
+                None if self.stalled_for(reactor.clock().now()) >= send_idle_timeout => {
+                    return Err(SendError::TimedOut);
                 }
+                None => {}
             }
         }
     }
@@ -163,6 +168,18 @@ impl Link {
         // One that the client has closed already is as good as closed.
         let _: io::Result<()> = self.socket.abort();
     }
+}
+
+/// What `future` gives before `deadline`.
+pub(super) fn until<F: Future>(
+    alarm: &Alarm,
+    deadline: Monotonic,
+    mut future: Pin<&mut F>,
+) -> impl Future<Output = Option<F::Output>> {
+    poll_fn(move |context| match future.as_mut().poll(context) {
+        Poll::Ready(output) => Poll::Ready(Some(output)),
+        Poll::Pending => alarm.poll_until(deadline, context).map(|()| None),
+    })
 }
 
 /// A send under way.

@@ -58,13 +58,14 @@ impl TlsLayer {
         let (mut plaintext, mut following) = (&[][..], parts.slices());
         loop {
             let mut slab = self.shared.slabs.take();
+            let is_spare = slab.is_spare();
             let records = slab.reset();
             let encrypted =
                 self.session.borrow_mut().encrypt_chained(&mut plaintext, &mut following, records);
             let sent_bytes = records.len() as u64;
             // Also after a failure: the alert is of no use to the client if a record before it is missing.
             if sent_bytes > 0 {
-                send_records(socket, records).await?;
+                send_records(socket, records, is_spare).await?;
             }
             encrypted?;
             if plaintext.is_empty() {
@@ -82,15 +83,20 @@ impl TlsLayer {
         while self.session.borrow().has_output() {
             let records = slab.reset();
             self.session.borrow_mut().take_output(records);
-            send_records(socket, records).await?;
+            send_records(socket, records, false).await?;
         }
         Ok(())
     }
 }
 
-async fn send_records(socket: &Socket, records: &mut BytesMut) -> io::Result<()> {
+async fn send_records(socket: &Socket, records: &mut BytesMut, is_spare: bool) -> io::Result<()> {
     let mut parts = socket.reactor().parts();
-    parts.push_bytes(records.split().freeze());
+    let records = records.split().freeze();
+    if is_spare {
+        parts.push_spare_bytes(records)
+    } else {
+        parts.push_bytes(records)
+    }
     socket.send(parts).await.map(drop)
 }
 

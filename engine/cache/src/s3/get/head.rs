@@ -27,7 +27,7 @@ pub(super) enum Shape<'a> {
 }
 
 impl Shape<'_> {
-    fn status(self) -> u16 {
+    pub(super) fn status(self) -> u16 {
         match self {
             Shape::Whole => 200,
             Shape::Slice(_) | Shape::Part(_) => 206,

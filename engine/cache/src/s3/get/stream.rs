@@ -10,11 +10,11 @@ use nilas_base::{ByteRange, ShardId};
 use nilas_origin::{OriginError, Signer};
 use nilas_shards::store::{Leases, ReadKind, take_send};
 
+use super::Served;
 use super::eviction::EvictionWatch;
 use super::head::{self, Shape};
 use super::open_ended::{self, OpenEnded, Response};
 use super::progress::{ProgressMeter, ServedBytes};
-use super::{Served, note_table};
 use crate::call::{BlockWant, Call, Found, ReadAnswer, ReadCall, Scarce};
 use crate::join::both_unless_failed;
 use crate::metrics::{Failure, Tier};
@@ -77,7 +77,7 @@ impl<'a> Stream<'a> {
     pub(super) fn new(
         shard: &'a Rc<Shard>,
         client: &Client,
-        found: Found,
+        found: &mut Found,
         signer: &'a Signer,
         bytes: ByteRange,
     ) -> Stream<'a> {
@@ -86,7 +86,7 @@ impl<'a> Stream<'a> {
         } else {
             found.mapping.first_of_a_class(bytes).0.tier()
         };
-        let Found { mapping, leases: first, is_replica, .. } = found;
+        let (mapping, is_replica) = (Arc::clone(&found.mapping), found.is_replica);
         let kind = fill::read_kind(bytes);
         let is_open_ended = !is_replica && open_ended::applies(shard, &mapping, bytes);
         if is_open_ended {
@@ -104,7 +104,7 @@ impl<'a> Stream<'a> {
             evictions: EvictionWatch::default(),
             meter: ProgressMeter::new(client),
             served: ServedBytes::new(tier),
-            leased: first,
+            leased: found.leases.take(),
             kind,
             ahead_end: if is_replica { bytes.end } else { bytes.start },
             tier,
@@ -115,7 +115,7 @@ impl<'a> Stream<'a> {
 
     /// Sends the head and all bytes.
     pub(super) async fn send(
-        mut self,
+        &mut self,
         client: &mut Client,
         request: &Request<'_>,
         shape: Shape<'_>,
@@ -363,22 +363,17 @@ impl<'a> Stream<'a> {
         shape: Shape<'_>,
         sent: Result<(), Option<Failure>>,
     ) -> Served {
-        let status = match shape {
-            Shape::Whole => 200,
-            Shape::Slice(_) | Shape::Part(_) => 206,
-        };
-        request.count(self.shard, status, self.tier);
-        if let Err(cut_by) = sent {
-            cut_by.into_iter().for_each(|failure| self.shard.counters.failure(failure));
-            return Served::Done(Next::Close);
-        }
-        note_table(self.shard, self.mapping.name.as_ref().as_ref());
-        Served::Done(request.next(self.shard))
+        super::end(self.shard, request, &self.mapping, (shape, self.tier), sent)
     }
 }
 
 /// Tells the trace and the followers of scans which bytes a client wants.
-fn note_request(shard: &Shard, mapping: &Arc<Mapping>, signer: &Signer, bytes: ByteRange) {
+pub(super) fn note_request(
+    shard: &Shard,
+    mapping: &Arc<Mapping>,
+    signer: &Signer,
+    bytes: ByteRange,
+) {
     shard.s3.tracer.note(mapping, bytes);
     prefetch::note_read(shard, mapping, signer, bytes);
 }

@@ -1,6 +1,6 @@
 //! Slabs: reused buffers that TLS records are encrypted into and sent from. A connection holds one
-//! only while it sends. When all are taken it gets a buffer of one record instead, so stalled
-//! clients can slow others down but never block them.
+//! only while it sends, or until the kernel releases a send that it did not copy. When all are taken it gets a
+//! buffer of one record instead, so stalled clients can slow others down but never block them.
 
 use std::cell::{Cell, RefCell};
 
@@ -13,6 +13,8 @@ const SLAB_BYTES: usize = 17 * RECORD_BYTES_MAX;
 /// The slabs of one shard, allocated on first use.
 pub struct Slabs {
     free: RefCell<Vec<BytesMut>>,
+    /// Slabs that the kernel still sends from. They count as taken.
+    unreleased: RefCell<Vec<BytesMut>>,
     taken: Cell<usize>,
     taken_max: usize,
 }
@@ -26,18 +28,37 @@ pub struct Slab<'a> {
 impl Slabs {
     pub fn new(bytes_max: u64) -> Slabs {
         let taken_max = bytes_max as usize / SLAB_BYTES;
-        Slabs { free: RefCell::default(), taken: Cell::new(0), taken_max }
+        Slabs {
+            free: RefCell::default(),
+            unreleased: RefCell::default(),
+            taken: Cell::new(0),
+            taken_max,
+        }
     }
 
     pub fn take(&self) -> Slab<'_> {
+        self.take_back_released();
         if self.taken.get() == self.taken_max {
             return Slab::of_one_record();
         }
         self.taken.set(self.taken.get() + 1);
-        Slab { bytes: self.free.borrow_mut().pop().unwrap_or_default(), pool: Some(self) }
+        let bytes = self.free.borrow_mut().pop();
+        Slab {
+            bytes: bytes.unwrap_or_else(|| BytesMut::with_capacity(SLAB_BYTES)),
+            pool: Some(self),
+        }
+    }
+
+    fn take_back_released(&self) {
+        let mut unreleased = self.unreleased.borrow_mut();
+        for bytes in unreleased.extract_if(.., |bytes| bytes.try_reclaim(SLAB_BYTES)) {
+            self.taken.set(self.taken.get() - 1);
+            self.free.borrow_mut().push(bytes);
+        }
     }
 
     pub fn taken_bytes(&self) -> u64 {
+        self.take_back_released();
         (self.taken.get() * SLAB_BYTES) as u64
     }
 
@@ -50,6 +71,11 @@ impl Slab<'_> {
     /// A buffer outside the pool, which counts as memory of its connection.
     pub fn of_one_record() -> Self {
         Slab { bytes: BytesMut::new(), pool: None }
+    }
+
+    /// Whether the pool can do without it until a zero-copy send is released: half of the slabs stay for the others.
+    pub fn is_spare(&self) -> bool {
+        self.pool.is_some_and(|pool| pool.taken.get() <= pool.taken_max / 2)
     }
 
     /// The buffer, empty and at full capacity. It is the same memory as before, unless the kernel
@@ -67,8 +93,14 @@ impl Slab<'_> {
 impl Drop for Slab<'_> {
     fn drop(&mut self) {
         if let Some(pool) = self.pool {
-            pool.taken.set(pool.taken.get() - 1);
-            pool.free.borrow_mut().push(std::mem::take(&mut self.bytes));
+            let mut bytes = std::mem::take(&mut self.bytes);
+            bytes.clear();
+            if bytes.try_reclaim(SLAB_BYTES) {
+                pool.taken.set(pool.taken.get() - 1);
+                pool.free.borrow_mut().push(bytes);
+            } else {
+                pool.unreleased.borrow_mut().push(bytes);
+            }
         }
     }
 }
@@ -88,9 +120,9 @@ mod tests {
     fn a_slab_is_reused_once_its_send_has_completed() {
         let slabs = Slabs::new(SLAB_BYTES as u64);
         let address = send(&slabs).as_ptr();
-        assert!(slabs.free.borrow_mut()[0].try_reclaim(SLAB_BYTES));
+        assert_eq!(slabs.taken_bytes(), 0);
         let in_flight = send(&slabs);
-        assert_eq!(in_flight.as_ptr(), address);
+        assert_eq!((in_flight.as_ptr(), slabs.taken_bytes()), (address, SLAB_BYTES as u64));
         assert_ne!(send(&slabs).as_ptr(), address);
     }
 

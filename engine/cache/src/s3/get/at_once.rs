@@ -1,0 +1,67 @@
+//! Small responses whose bytes are all at hand: leased with the mapping, or on this shard's device. They take one send,
+//! and none of the state with which `stream` reads ahead and follows its client.
+
+use std::rc::Rc;
+
+use nilas_base::ByteRange;
+use nilas_origin::Signer;
+
+use super::head::{self, Shape};
+use super::stream::note_request;
+use super::{Served, end, open_ended};
+use crate::call::{Found, Scarce};
+use crate::metrics::Tier;
+use crate::owner::disk::direct;
+use crate::owner::fill;
+use crate::s3::client::Client;
+use crate::s3::request::Request;
+use crate::shard::Shard;
+
+/// Sends the whole response. `None` if that is left to a stream, which continues with the leases in `found`.
+pub(super) async fn send(
+    shard: &Rc<Shard>,
+    client: &Client,
+    request: &Request<'_>,
+    (found, signer): (&mut Found, &Signer),
+    shape: Shape<'_>,
+) -> Option<Served> {
+    let Found { mapping, leases, .. } = found;
+    let bytes = shape.bytes(mapping.length);
+    if found.waited
+        || !(1..=fill::wait_queue::SMALL_ANSWER_BYTES_MAX).contains(&bytes.len())
+        || open_ended::applies(shard, mapping, bytes)
+    {
+        return None;
+    }
+    let (class, _) = mapping.first_of_a_class(bytes);
+    let (mut tier, mut owner) = (class.tier(), shard.id);
+    if leases.is_empty() {
+        let want = fill::block_want(shard, mapping, signer, bytes)?;
+        if want.range.len() < bytes.len() || !direct::read_here(shard, &want, leases).await {
+            return None;
+        }
+        tier = Tier::Disk;
+        shard.counters.miss(class.tier());
+    } else if leases.iter().map(|lease| lease.len() as u64).sum::<u64>() == bytes.len() {
+        shard.counters.hit(tier, 0);
+        if !found.is_replica {
+            owner = shard.geometry.home(mapping.home_hash);
+        }
+    } else {
+        return None;
+    }
+    note_request(shard, mapping, signer, bytes);
+    count(shard, request, found, (tier, bytes));
+    let mut parts = client.parts();
+    head::write(shard, request, (&found.mapping, signer), shape).push_to(&mut parts);
+    found.leases.drain(..).for_each(|lease| parts.push_lease(lease));
+    client.keep_ahead(Scarce::Leases { owner, class });
+    let sent = client.send(parts).await.map_err(|error| error.failure());
+    Some(end(shard, request, &found.mapping, (shape, tier), sent))
+}
+
+fn count(shard: &Shard, request: &Request<'_>, found: &Found, (tier, bytes): (Tier, ByteRange)) {
+    shard.counters.sent(tier, bytes.len());
+    request.notes.took(bytes.len());
+    shard.s3.samples.note(shard.id, &found.mapping.name, bytes);
+}

@@ -1,0 +1,99 @@
+//! Decides for one connection which sends go without a copy (`SEND_ZC`).
+//!
+//! Such a send completes when the socket has queued it, like any other. But the kernel goes on reading its memory until
+//! the peer has acknowledged the bytes, and only then *releases* it. So the ring keeps the send's parts until that
+//! moment, and with them the leases. Nothing waits for a release: a connection that holds too much is copied to instead.
+//!
+//! With each release, the kernel says whether it had to copy after all, as it does for a local peer or a card that cannot
+//! gather. A connection therefore tries one send, and continues only if that was not copied.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+/// Below this, pinning the pages and the second completion cost more than a copy.
+pub(crate) const BYTES_MIN: usize = 32 << 10;
+/// Unreleased bytes of one connection: one batch of leases, and a quarter of what its socket would hold as a copy.
+const HELD_BYTES_MAX: usize = 1 << 20;
+/// A socket without copies queues this much beyond what is in flight, so that a stream stays below [`HELD_BYTES_MAX`].
+pub(crate) const UNSENT_BYTES_MAX: u32 = 128 << 10;
+
+/// What is known of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Unknown,
+    NotCopied,
+    Copied,
+}
+
+/// The state of one connection.
+pub(crate) struct ZeroCopySends {
+    verdict: Cell<Verdict>,
+    held_bytes: Cell<usize>,
+}
+
+/// Counts a send against its connection's limit until it is dropped.
+pub(crate) struct Hold {
+    sends: Rc<ZeroCopySends>,
+    bytes: usize,
+}
+
+impl ZeroCopySends {
+    pub(crate) fn new(verdict: Verdict) -> Rc<ZeroCopySends> {
+        Rc::new(ZeroCopySends { verdict: verdict.into(), held_bytes: Cell::new(0) })
+    }
+
+    pub(crate) fn verdict(&self) -> Verdict {
+        self.verdict.get()
+    }
+
+    /// `None` if a send of this size is to be copied.
+    pub(crate) fn hold(self: &Rc<Self>, bytes: usize) -> Option<Hold> {
+        let held_bytes = self.held_bytes.get();
+        let may_hold = match self.verdict.get() {
+            Verdict::Unknown => held_bytes == 0,
+            Verdict::NotCopied => true,
+            Verdict::Copied => false,
+        };
+        if !may_hold || held_bytes + bytes > HELD_BYTES_MAX {
+            return None;
+        }
+        self.held_bytes.set(held_bytes + bytes);
+        Some(Hold { sends: Rc::clone(self), bytes })
+    }
+}
+
+impl Hold {
+    /// Passes on what the kernel said at the release. Releases come in any order, so one copy decides for good.
+    pub(crate) fn report(&self, was_copied: bool) {
+        let is_copying = was_copied || self.sends.verdict() == Verdict::Copied;
+        self.sends.verdict.set(if is_copying { Verdict::Copied } else { Verdict::NotCopied });
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.sends.held_bytes.update(|held| held - self.bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SEND_BYTES: usize = HELD_BYTES_MAX / 4;
+
+    #[test]
+    fn a_connection_tries_one_send_and_then_holds_up_to_its_limit_until_one_is_copied() {
+        let sends = ZeroCopySends::new(Verdict::Unknown);
+        let first = sends.hold(SEND_BYTES).unwrap();
+        assert!(sends.hold(SEND_BYTES).is_none());
+        first.report(false);
+        drop(first);
+        let held: Vec<Hold> = std::iter::from_fn(|| sends.hold(SEND_BYTES)).collect();
+        assert_eq!(held.len(), 4);
+        held[2].report(true);
+        held[1].report(false);
+        drop(held);
+        assert!(sends.hold(SEND_BYTES).is_none());
+    }
+}

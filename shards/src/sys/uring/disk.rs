@@ -1,0 +1,264 @@
+//! Cheaper reads of the cache devices.
+//!
+//! A registered device and registered memory spare the kernel its lookup of the file and the pinning of pages at each
+//! read. A drive with poll queues spares it the interrupt. A polling ring takes no socket operations, so polled reads go
+//! through a second ring, and the shard does not sleep while one is in flight. Writes use neither path.
+
+use std::io;
+use std::os::fd::RawFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::time::Duration;
+
+use io_uring::types::Fixed;
+use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
+
+use super::submission::room;
+use super::{Held, InFlight, is_passing};
+use crate::io::file::File;
+use crate::io::paths::{IoPath, IoPaths, PathRequest, PathState};
+use crate::ring::RingWait;
+use crate::sys::memory::ArenaRange;
+
+/// Polled reads in flight. Further ones go through the main ring.
+const POLLED_READS_MAX: u32 = 128;
+/// Polls in a row without a completion, some milliseconds' worth, after which the drive is taken to stall.
+const POLLS_IN_VAIN_MAX: u32 = 10_000;
+/// How long the shard may then sleep between two polls.
+const STALLED_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The paths that an operation has taken.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Route {
+    is_registered: bool,
+    is_polled: bool,
+}
+
+#[derive(Default)]
+pub(super) struct DiskPaths {
+    /// Of the main ring.
+    registered: Registered,
+    polled: Option<Box<PolledRing>>,
+}
+
+/// What one ring has registered.
+#[derive(Default)]
+struct Registered {
+    /// In the order of the ring's table. Holding them keeps their descriptors from naming other files.
+    devices: Vec<File>,
+    memory: Option<ArenaRange>,
+}
+
+struct PolledRing {
+    ring: IoUring,
+    registered: Registered,
+    devices: Vec<File>,
+    in_flight: u32,
+    polls_in_vain: u32,
+}
+
+impl DiskPaths {
+    pub(super) fn new(main: &IoUring, request: &PathRequest) -> DiskPaths {
+        let mut paths = DiskPaths::default();
+        if request.wants(IoPath::PolledRead) {
+            let polled = PolledRing::new(&request.devices);
+            let state = polled.as_ref().err().copied().unwrap_or(PathState::On);
+            request.paths.set_state(IoPath::PolledRead, state);
+            paths.polled = polled.ok();
+        }
+        if request.wants(IoPath::RegisteredRead) {
+            // Each registration counts as locked memory, so only the ring that gets most reads has one.
+            let result = match &mut paths.polled {
+                Some(polled) => polled.registered.add(&polled.ring, request),
+                None => paths.registered.add(main, request),
+            };
+            let state = result.map_or_else(|error| PathState::of_error(&error), |()| PathState::On);
+            request.paths.set_state(IoPath::RegisteredRead, state);
+        }
+        paths
+    }
+
+    /// Takes any operation's entry. Returns what to submit to the main ring, unless the polling ring has taken it.
+    #[inline]
+    pub(super) fn route(
+        &mut self,
+        held: &mut Held,
+        entry: squeue::Entry,
+        user_data: u64,
+    ) -> (Route, Option<squeue::Entry>) {
+        let Held::Read(file, ..) = held else {
+            return (Route::default(), Some(entry.user_data(user_data)));
+        };
+        let polled = self.polled.as_mut().filter(|polled| {
+            polled.in_flight < POLLED_READS_MAX && position(&polled.devices, file).is_some()
+        });
+        let registered = polled.as_ref().map_or(&self.registered, |polled| &polled.registered);
+        let (entry, is_registered) = registered.read(held).unwrap_or((entry, false));
+        let (entry, route) =
+            (entry.user_data(user_data), Route { is_registered, is_polled: polled.is_some() });
+        let Some(polled) = polled else { return (route, Some(entry)) };
+        // SAFETY: the caller keeps what the entry points at in `in_flight` until the completion has been seen.
+        unsafe { polled.ring.submission().push(&entry) }.expect("it has room for all in flight");
+        polled.in_flight += 1;
+        (route, None)
+    }
+
+    /// Counts a result. Returns true if it is that of a read which its device cannot poll after all.
+    #[inline]
+    pub(super) fn note_result(
+        &mut self,
+        known: &mut InFlight,
+        result: i32,
+        paths: &IoPaths,
+    ) -> bool {
+        let Held::Read(file, ..) = &known.held else { return false };
+        let Route { is_registered, is_polled } = std::mem::take(&mut known.route);
+        if is_registered && result > 0 {
+            paths.count(IoPath::RegisteredRead);
+        }
+        let Some(polled) = self.polled.as_mut().filter(|_| is_polled) else { return false };
+        if result > 0 {
+            paths.count(IoPath::PolledRead);
+        } else if result == -libc::EOPNOTSUPP {
+            polled.devices.retain(|device| descriptor(device) != descriptor(file));
+            if polled.devices.is_empty() {
+                paths.set_state(IoPath::PolledRead, PathState::NoPollQueues);
+            }
+            return true;
+        }
+        false
+    }
+
+    /// Submits and polls, if reads are in flight. Returns how long the main ring may then wait.
+    #[inline]
+    pub(super) fn poll(&mut self, wait: RingWait) -> io::Result<RingWait> {
+        match &mut self.polled {
+            Some(polled) if polled.in_flight > 0 => polled.poll(wait),
+            _ => Ok(wait),
+        }
+    }
+
+    pub(super) fn is_busy_polling(&self) -> bool {
+        self.polled.as_ref().is_some_and(|it| it.in_flight > 0 && !it.is_stalled())
+    }
+
+    /// Lets the next turn sleep, so that a count of turns bounds a wait.
+    pub(super) fn stop_busy_polling(&mut self) {
+        self.polled.iter_mut().for_each(|polled| polled.polls_in_vain = POLLS_IN_VAIN_MAX);
+    }
+
+    #[inline]
+    pub(super) fn next_completion(&mut self) -> Option<cqueue::Entry> {
+        let polled = self.polled.as_mut().filter(|polled| polled.in_flight > 0)?;
+        let entry = polled.ring.completion().next()?;
+        (polled.in_flight, polled.polls_in_vain) = (polled.in_flight - 1, 0);
+        Some(entry)
+    }
+
+    /// The kernel closes a ring in the background, and a device would stay locked until then.
+    pub(super) fn unregister(&self, main: &IoUring) {
+        let polled = self.polled.iter().map(|polled| (&polled.ring, &polled.registered));
+        for (ring, registered) in polled.chain([(main, &self.registered)]) {
+            if !registered.devices.is_empty() {
+                // At worst the next start waits for the device.
+                let _ = ring.submitter().unregister_files();
+            }
+        }
+    }
+}
+
+impl Registered {
+    /// After an error, the devices may be registered without the memory.
+    fn add(&mut self, ring: &IoUring, request: &PathRequest) -> io::Result<()> {
+        let descriptors: io::Result<Vec<RawFd>> =
+            request.devices.iter().map(File::descriptor).collect();
+        ring.submitter().register_files(&descriptors?)?;
+        self.devices.clone_from(&request.devices);
+        let Some(memory) = &request.read_memory else { return Ok(()) };
+        let addresses = memory.addresses();
+        let range = libc::iovec { iov_base: addresses.start as *mut _, iov_len: addresses.len() };
+        // SAFETY: the range stays mapped while `self.memory` holds it, and its pages are never replaced. The kernel
+        // writes only to the part of it that a read names, whose buffer that read holds.
+        unsafe { ring.submitter().register_buffers(&[range]) }?;
+        self.memory = Some(memory.clone());
+        Ok(())
+    }
+
+    /// The entry for a read of a registered device, and whether its memory is registered too.
+    fn read(&self, held: &mut Held) -> Option<(squeue::Entry, bool)> {
+        let Held::Read(file, buffers, rooms, offset) = held else { return None };
+        let device = Fixed(position(&self.devices, file)? as u32);
+        let [buffer] = &mut buffers[..] else {
+            let (pointer, count) = rooms.vector();
+            return Some((
+                opcode::Readv::new(device, pointer, count).offset(*offset).build(),
+                false,
+            ));
+        };
+        let (pointer, length) = room(buffer);
+        // A buffer lies within one slot, so its start tells.
+        if self.memory.as_ref().is_some_and(|it| it.addresses().contains(&pointer.addr())) {
+            return Some((
+                opcode::ReadFixed::new(device, pointer, length, 0).offset(*offset).build(),
+                true,
+            ));
+        }
+        Some((opcode::Read::new(device, pointer, length).offset(*offset).build(), false))
+    }
+}
+
+impl PolledRing {
+    fn new(devices: &[File]) -> Result<Box<PolledRing>, PathState> {
+        let devices: Vec<File> =
+            devices.iter().filter(|it| can_poll(it).unwrap_or(false)).cloned().collect();
+        if devices.is_empty() {
+            return Err(PathState::NoPollQueues);
+        }
+        let ring = IoUring::builder().setup_iopoll().build(POLLED_READS_MAX);
+        let ring = ring.map_err(|error| PathState::of_error(&error))?;
+        let registered = Registered::default();
+        Ok(Box::new(PolledRing { ring, registered, devices, in_flight: 0, polls_in_vain: 0 }))
+    }
+
+    fn poll(&mut self, wait: RingWait) -> io::Result<RingWait> {
+        let queued = self.ring.submission().len() as u32;
+        let flags = EnterFlags::GETEVENTS.bits();
+        // SAFETY: no argument is passed, and what the queued entries point at is held by the main ring.
+        match unsafe { self.ring.submitter().enter::<libc::sigset_t>(queued, 0, flags, None) } {
+            Err(error) if !is_passing(&error) => return Err(error),
+            _ => self.polls_in_vain = self.polls_in_vain.saturating_add(1),
+        }
+        Ok(match wait {
+            RingWait::UpTo(longest) if self.is_stalled() && self.ring.completion().is_empty() => {
+                RingWait::UpTo(Some(STALLED_POLL_INTERVAL.min(longest.unwrap_or(Duration::MAX))))
+            }
+            _ => RingWait::No,
+        })
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.polls_in_vain >= POLLS_IN_VAIN_MAX
+    }
+}
+
+fn descriptor(file: &File) -> Option<RawFd> {
+    file.descriptor().ok()
+}
+
+fn position(devices: &[File], file: &File) -> Option<usize> {
+    devices.iter().position(|device| descriptor(device) == descriptor(file))
+}
+
+/// Whether a file has direct I/O on a drive with poll queues. Newer kernels accept polled reads without those too, but
+/// complete them by interrupt, so the shard would spin for nothing.
+fn can_poll(file: &File) -> io::Result<bool> {
+    // SAFETY: this command takes no argument.
+    let flags = unsafe { libc::fcntl(file.descriptor()?, libc::F_GETFL) };
+    let metadata = file.as_std()?.metadata()?;
+    let is_block_device = metadata.file_type().is_block_device();
+    let number = if is_block_device { metadata.rdev() } else { metadata.dev() };
+    let folder = format!("/sys/dev/block/{}:{}", libc::major(number), libc::minor(number));
+    // A partition has the queue of its drive.
+    let polls = std::fs::read_to_string(format!("{folder}/queue/io_poll"))
+        .or_else(|_| std::fs::read_to_string(format!("{folder}/../queue/io_poll")))?;
+    Ok(flags >= 0 && flags & libc::O_DIRECT != 0 && polls.trim() == "1")
+}
