@@ -1,6 +1,8 @@
-//! The cases of the data path, which `bars` and `compare` share: presigned GETs of random, unaligned
-//! ranges of eight large objects, from memory, the disk or the origin. The objects do not fit in the
-//! processor's caches. A round fails unless its bytes came from the tier that its case names.
+//! The cases of the data path, which `bars` and `compare` share: GETs of random, unaligned ranges of
+//! eight large objects, from memory, the disk or the origin. The objects do not fit in the processor's
+//! caches. A round fails unless its bytes came from the tier that its case names.
+//!
+//! Hits are signed in their headers, with the range, as an engine's are. Cases with misses are presigned.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -28,9 +30,15 @@ pub(crate) const OBJECT_BYTES: u64 = 64 * MIB;
 /// Misses read the eight objects under so many keys, of which memory holds less than 1 %.
 const MISS_KEYS: u64 = 256;
 /// The least memory with which a node serves the connections of any case.
-const MEMORY_BYTES_MIN: u64 = 32 * MIB;
-/// Reads of every byte before hits from 64 KiB are measured: the node splices only what is read often.
-const HEATING_PASSES: u64 = 16;
+pub(crate) const MEMORY_BYTES_MIN: u64 = 32 * MIB;
+/// Reads of every byte before large hits are measured: the node splices only what is read often.
+pub(crate) const HEATING_PASSES: u64 = 16;
+/// Disk hits have memory for a sixteenth of the data, so at least this share must come from the disk.
+pub(crate) const DISK_SHARE_MIN: f64 = 0.9;
+/// The requests in a round's cycle of hits. At 4 KiB they read eight times the memory of a disk case.
+const SIGNED_RANGES_MAX: u64 = 1 << 16;
+/// A cycle of larger ranges is shorter, and reads so many times the size of all objects.
+const SIGNED_RANGES_PASSES: u64 = 4;
 /// A device that is slower than the origin does not take everything in one pass.
 const CACHING_PASSES_MAX: usize = 30;
 /// Hits and 1 MiB misses per second of [`Tier::MemoryBesideFills`].
@@ -72,7 +80,7 @@ const MISS: PathCase = PathCase::new("miss-1m", Tier::Origin, MIB, 1.2);
 impl PathCase {
     pub(crate) const ALL: [PathCase; 11] = [
         PathCase::new("memory-4k", Tier::Memory, 4 * KIB, 0.65),
-        PathCase::new("memory-64k", Tier::Memory, 64 * KIB, 0.9),
+        PathCase::new("memory-64k", Tier::Memory, 64 * KIB, 1.0),
         PathCase::new("memory-1m", Tier::Memory, MIB, 1.0),
         PathCase::new("tls-4k", Tier::MemoryOverTls, 4 * KIB, 0.9),
         PathCase::new("tls-64k", Tier::MemoryOverTls, 64 * KIB, 0.9),
@@ -101,6 +109,19 @@ impl PathCase {
 
     pub(crate) fn is_miss(&self) -> bool {
         matches!(self.tier, Tier::Origin | Tier::OriginOverTls)
+    }
+
+    fn is_presigned(&self) -> bool {
+        self.is_miss() || self.tier == Tier::MemoryBesideFills
+    }
+
+    /// The bound of its CPU time divided by the bare server's, where copying is the cheapest way to send.
+    pub(crate) fn bare_aim(&self) -> Option<f64> {
+        match self.tier {
+            Tier::Memory if self.range_bytes == 4 * KIB => Some(1.3),
+            Tier::Memory if self.range_bytes == 64 * KIB => Some(1.1),
+            _ => None,
+        }
     }
 
     pub(crate) fn connections(&self) -> usize {
@@ -132,7 +153,8 @@ impl DataPath {
             size: object_bytes,
             range: Some(case.range_bytes),
             distinct: Some(OBJECTS),
-            ..from_flags("--range 1 --unaligned --presign")
+            presign: case.is_presigned(),
+            ..from_flags("--range 1 --unaligned")
         };
         let (all, folder) = (Workload::new(options(&MISS))?, object_folder(&[])?);
         all.write_files(folder.path())?;
@@ -213,16 +235,7 @@ impl DataPath {
             each_object(&MISS, Operation::Head)?;
             self.stream(&MISS, node, 0).run_each(self.bytes() / 2 / MIB)
         };
-        let read_until_cached = || {
-            for _ in 0..CACHING_PASSES_MAX {
-                let before = node.origin_requests()?;
-                each_object(case, Operation::Get)?;
-                if node.origin_requests()? == before {
-                    return Ok(());
-                }
-            }
-            Err(Error::Failed(format!("the node does not keep the objects of {}", case.name)))
-        };
+        let read_until_cached = || read_until_cached(self.workload(case), node);
         match case.tier {
             Tier::Origin | Tier::OriginOverTls => fill_memory(),
             Tier::Disk => read_until_cached(),
@@ -234,7 +247,13 @@ impl DataPath {
                 fill_memory()?;
                 read_until_cached()
             }
-            Tier::Memory if case.range_bytes >= 64 * KIB => {
+            // Whole objects would be spliced, which these ranges need not be, and that splits huge pages.
+            Tier::Memory if case.range_bytes == 64 * KIB => {
+                each_object(case, Operation::Get)?;
+                self.stream(case, node, 0)
+                    .run_each(HEATING_PASSES * self.bytes() / case.range_bytes)
+            }
+            Tier::Memory if case.range_bytes > 64 * KIB => {
                 (0..HEATING_PASSES).try_for_each(|_| each_object(case, Operation::Get))
             }
             Tier::Memory | Tier::MemoryOverTls => each_object(case, Operation::Get),
@@ -249,13 +268,21 @@ impl DataPath {
     /// The requests of a round. Each round has its own, or misses would find their ranges in memory.
     pub(crate) fn stream(&self, case: &PathCase, server: &Server, round: usize) -> Stream {
         let is_paced = case.tier == Tier::MemoryBesideFills;
+        let (workload, first) = (self.workload(case), (round as u64) << 32);
+        let (to, requester) = (server.destination(), server.requester());
+        let requests = if case.is_presigned() {
+            workload.stream(&to, &requester)
+        } else {
+            let count = SIGNED_RANGES_PASSES * self.bytes() / case.range_bytes;
+            workload.signed_ranges(&to, &requester, first, count.min(SIGNED_RANGES_MAX))
+        };
         Stream {
-            first: (round as u64) << 32,
+            first,
             connections: case.connections(),
             pace: if is_paced { Pace::Constant(HIT_RATE) } else { Pace::Saturate },
             // A generator that copies every body is slower than a disk.
             discard: case.tier == Tier::Disk,
-            ..self.workload(case).stream(&server.destination(), &server.requester())
+            ..requests
         }
     }
 
@@ -295,12 +322,25 @@ impl DataPath {
     }
 }
 
+/// Reads all objects until a whole pass needs no request to the origin.
+pub(crate) fn read_until_cached(workload: &Arc<Workload>, node: &Server) -> Result<()> {
+    for _ in 0..CACHING_PASSES_MAX {
+        let before = node.origin_requests()?;
+        workload.for_each_object(&node.destination(), &node.requester(), Operation::Get)?;
+        if node.origin_requests()? == before {
+            return Ok(());
+        }
+    }
+    Err(Error::Failed(format!(
+        "the node has not cached the objects after {CACHING_PASSES_MAX} reads"
+    )))
+}
+
 fn check_tier(case: &PathCase, figures: &Figures) -> Result<()> {
     let (metric, allowed) = match case.tier {
         Tier::Memory | Tier::MemoryOverTls => (Metric::OriginRequests, 0.0..=0.0),
         Tier::MemoryBesideFills => (Metric::Evictions, 1.0..=f64::MAX),
-        // Memory holds a sixteenth.
-        Tier::Disk => (Metric::DiskShare, 0.9..=f64::MAX),
+        Tier::Disk => (Metric::DiskShare, DISK_SHARE_MIN..=f64::MAX),
         Tier::Origin | Tier::OriginOverTls => (Metric::OriginShare, 0.95..=f64::MAX),
     };
     match figures.get(&metric).copied().unwrap_or(0.0) {

@@ -1,6 +1,8 @@
 //! Prebuilt requests: one an object, made before a burst and sent as they are, so that signing
 //! costs the load nothing. A signature is valid for fifteen minutes, far longer than a burst.
 
+mod signed_range;
+
 use std::net::SocketAddr;
 
 use bytes::Bytes;

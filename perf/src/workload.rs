@@ -251,6 +251,46 @@ impl Workload {
         self.stream_of(to, requester, Workload::draw)
     }
 
+    /// A cycle of the `count` ranged GETs from number `first` on, each with a signature that covers its
+    /// range. They are signed before the load begins, so it is as fast as that of an unsigned server.
+    pub(crate) fn signed_ranges(
+        self: &Arc<Self>,
+        to: &Destination,
+        requester: &Requester,
+        first: u64,
+        count: u64,
+    ) -> Stream {
+        let shared = (Arc::clone(self), requester.clone());
+        Stream::new(to.clone(), move || {
+            let ((workload, requester), clock) = (shared.clone(), Clock::system());
+            let mut signed = Vec::new();
+            Box::new(move |number| {
+                let sign = |index: u64| -> Result<_> {
+                    let Draw { object, range, .. } = workload.draw(first + index);
+                    let (start, end) = range.expect("the workload has only ranged GETs");
+                    let (path, bytes) = (workload.path(object), workload.bytes(object));
+                    let range = ByteRange::new(start, end);
+                    let target = requester.get_signed_range(&path, bytes, range, clock.wall())?;
+                    Ok((Job::Request(Operation::Get, Rc::new(target)), clock.now()))
+                };
+                // A client asks for its first job before it starts the clock of its warm-up.
+                if signed.is_empty() {
+                    signed = (0..count).map(sign).collect::<Result<_>>()?;
+                }
+                let index = number % count;
+                let (job, signed_at) = &mut signed[index as usize];
+                if clock.now().since(*signed_at) >= SIGNED_AGE_MAX {
+                    (*job, *signed_at) = sign(index)?;
+                }
+                Ok(job.clone())
+            })
+        })
+    }
+
+    fn path(&self, object: u64) -> String {
+        format!("/{}/{}", self.options.bucket, self.key(object))
+    }
+
     fn stream_of(
         self: &Arc<Self>,
         to: &Destination,
@@ -288,7 +328,7 @@ impl Workload {
     }
 
     fn job(&self, draw: Draw, requester: &Requester, wall: UnixMillis) -> Result<Job> {
-        let path = format!("/{}/{}", self.options.bucket, self.key(draw.object));
+        let path = self.path(draw.object);
         let bytes = self.bytes(draw.object);
         let range = draw.range.map(|(start, end)| ByteRange::new(start, end));
         let target = match draw.operation {
