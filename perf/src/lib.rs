@@ -3,6 +3,7 @@
 
 pub mod answer;
 pub mod bake_off;
+pub mod bare;
 pub mod bars;
 pub mod baseline;
 pub mod cleanup;

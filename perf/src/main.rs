@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use nilas_base::Clock;
 use nilas_perf::bake_off::{self, serve_runtime};
+use nilas_perf::bare::{self, BareOptions};
 use nilas_perf::cleanup;
 use nilas_perf::cold_read::{self, ColdReadOptions, serve_origin};
 use nilas_perf::command::{Harness, say};
@@ -178,6 +179,9 @@ enum Action {
         #[command(flatten)]
         link: Link,
     },
+    /// Serves ranges of a folder's objects with the least work, for `bars`.
+    #[command(hide = true)]
+    BareServer(BareOptions),
     /// Serves a folder's objects from memory on one runtime, for `bake-off`.
     #[command(hide = true)]
     BakeOffServer {
@@ -265,6 +269,7 @@ fn run(action: Action) -> Result<()> {
         }
         Action::UploadOrigin { address, discard, link } => serve_uploads(address, link, discard),
         Action::ColdOrigin { address, root, link } => serve_origin(address, &root, link),
+        Action::BareServer(options) => bare::serve(&options),
         Action::BakeOffServer { runtime, address, root } => serve_runtime(runtime, address, &root),
     }
 }

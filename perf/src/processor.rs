@@ -107,6 +107,25 @@ pub fn resident_bytes_max(process: u32) -> Result<u64> {
     Ok(kibibytes * KIB)
 }
 
+/// The share of the anonymous memory of `process` that is on huge pages, if the kernel says.
+pub(crate) fn huge_page_share(process: u32) -> Option<f64> {
+    let rollup = fs::read_to_string(format!("/proc/{process}/smaps_rollup")).ok()?;
+    let kibibytes = |field: &str| {
+        let line = rollup.lines().find_map(|line| line.strip_prefix(field))?;
+        line.split_whitespace().next()?.parse::<f64>().ok()
+    };
+    Some(kibibytes("AnonHugePages:")? / kibibytes("Anonymous:")?)
+}
+
+/// The time that all cores have spent in programs, the kernel and interrupts, in steps of 10 ms.
+pub(crate) fn machine_busy_ns() -> Result<u64> {
+    /// The columns of `user`, `nice`, `system`, `irq` and `softirq`.
+    const BUSY: [usize; 5] = [1, 2, 3, 6, 7];
+    let stat = fs::read_to_string("/proc/stat").doing("reading the machine's CPU time")?;
+    let columns = BUSY.iter().filter_map(|column| stat.split_whitespace().nth(*column));
+    Ok(columns.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() * 10_000_000)
+}
+
 /// Bytes that `process` has sent to disks: `write_bytes`, to the moment.
 pub fn written_bytes(process: u32) -> Result<u64> {
     io_count(process, "write_bytes")

@@ -1,6 +1,7 @@
 //! A server under measurement: started on its cores from a folder of its own, asked until it
 //! listens, stopped by its process id. What each server is told is in `server/`, one file each.
 
+mod bare;
 mod metric;
 mod nginx;
 mod node;
@@ -22,17 +23,20 @@ use crate::cleanup::tracked;
 use crate::error::{Doing, Error, Result};
 use crate::load::Destination;
 use crate::object::Object;
-use crate::processor::{ProcessorTime, read_bytes, resident_bytes_max, spawn_on, written_bytes};
+use crate::processor::{
+    ProcessorTime, huge_page_share, read_bytes, resident_bytes_max, spawn_on, written_bytes,
+};
 use crate::request::{Access, Requester};
 use crate::round::Observer;
 use crate::tls::TlsPeer;
 
+pub(crate) use bare::start_bare_servers;
 pub(crate) use metric::{MetricsPage, ORIGIN_REQUESTS, admin_page, admin_post};
 pub use nginx::{start_nginx, start_slice_cache, start_warm_slice_cache};
 pub(crate) use nginx::{start_relay, start_tls_nginx, start_tls_relay};
 pub use node::{NodeOrigin, NodePlan, start_node, start_tls_node};
 pub(crate) use node::{
-    PROFILING, build, build_node, build_with_cache, is_profiling_build, launch_node,
+    PROFILING, build, build_node, build_with_cache, is_profiling_build, launch_node, start_node_at,
 };
 pub use origin::{start_origin, start_upload_origin};
 pub use runtime::{Runtime, start_runtime};
@@ -131,6 +135,11 @@ impl Server {
     /// The most memory that it has held, bytes: the kernel's high-water mark of its resident set.
     pub fn resident_bytes_max(&self) -> Result<u64> {
         resident_bytes_max(self.process.id())
+    }
+
+    /// The share of its anonymous memory that is on huge pages.
+    pub(crate) fn huge_page_share(&self) -> Option<f64> {
+        huge_page_share(self.process.id())
     }
 
     /// Bytes that it has sent to disks by now, as the kernel counts them: its own counters are a second old at worst.

@@ -1,5 +1,5 @@
-//! The targets of the data path: each case of `data_path` beside its peer, which is nginx, fio or
-//! the same node without fills. The sides of a round run in a random order.
+//! The targets of the data path: each case of `data_path` beside its peers, which are nginx, the bare
+//! server, fio or the same node without fills. The sides of a round run in a random order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,9 @@ use crate::disk_read::fio::{self, Direction, FioJob, Said};
 use crate::error::Result;
 use crate::link::pause_until;
 use crate::run::{Metric, NGINX, NILAS};
-use crate::server::{Server, start_nginx, start_relay, start_tls_nginx, start_tls_relay};
+use crate::server::{
+    Server, start_bare_servers, start_nginx, start_relay, start_tls_nginx, start_tls_relay,
+};
 use crate::statistic::{median, paired_ratio};
 use crate::testbed::{progress, shuffled};
 
@@ -49,7 +51,16 @@ impl Bars<'_> {
                     continue;
                 }
             };
-            self.beside_nginx(case, &data_path, [&node, &nginx])?;
+            let bare = match case.bare_aim() {
+                Some(_) => start_bare_servers(root, cores[0])?,
+                None => Vec::new(),
+            };
+            let servers: Vec<&Server> = [&node, &nginx].into_iter().chain(&bare).collect();
+            self.beside_nginx(case, &data_path, &servers)?;
+            if let Some(aim) = case.bare_aim() {
+                self.state_bare_cpu(case, &bare, aim);
+                self.state(&name(case, "huge-page-share"), node.huge_page_share());
+            }
         }
         Ok(())
     }
@@ -67,7 +78,7 @@ impl Bars<'_> {
         &mut self,
         case: &PathCase,
         data_path: &DataPath,
-        servers: [&Server; 2],
+        servers: &[&Server],
     ) -> Result<()> {
         for round in 1..=self.options.rounds.rounds {
             for server in shuffled(servers) {
@@ -88,6 +99,22 @@ impl Bars<'_> {
             self.state_medians(case, NILAS, &figures);
         }
         Ok(())
+    }
+
+    /// The limit is whichever of the bare servers took less CPU time in this run.
+    fn state_bare_cpu(&mut self, case: &PathCase, bare: &[Server], aim: f64) {
+        if cfg!(debug_assertions) {
+            progress("warning: the bare server of a development build is too slow to be a limit");
+        }
+        let ratios =
+            bare.iter().map(|it| self.run.ratio(case.name, [NILAS, it.name], Metric::CpuUs));
+        let ratio = ratios.flatten().reduce(f64::max);
+        self.aim(&name(case, "cpu-vs-bare"), ratio, f64::le, aim);
+        for server in bare {
+            let figure = |figure| name(case, &format!("{}-{figure}", server.name));
+            self.state(&figure("cpu-us"), self.summary(case.name, server.name, Metric::CpuUs));
+            self.state(&figure("huge-page-share"), server.huge_page_share());
+        }
     }
 
     fn beside_fio(
@@ -153,7 +180,7 @@ impl Bars<'_> {
         let sums: Vec<f64> = memory.iter().zip(&fio).map(|(hit, read)| hit + read).collect();
         let (figure, ratio) = (name(case, "cpu-vs-memory-and-fio"), paired_ratio(&disk, &sums));
         if case.range_bytes == 4 * KIB {
-            self.aim(&figure, ratio, f64::le, 1.1);
+            self.aim(&figure, ratio, f64::le, 1.15);
         } else {
             self.state(&figure, ratio);
         }

@@ -35,6 +35,27 @@ impl MetricsPage {
     pub(crate) fn sum(&self, family: &str) -> Result<f64> {
         sum_on(&self.0, family)
     }
+
+    /// The sum of a family's samples that have all of `labels`; zero if there are none.
+    pub(crate) fn sum_where(&self, family: &str, labels: &[(&str, &str)]) -> f64 {
+        let wanted: Vec<_> =
+            labels.iter().map(|(name, value)| format!("{name}=\"{value}\"")).collect();
+        let samples = self.0.lines().filter_map(|line| {
+            let (labels, value) =
+                line.strip_prefix(family)?.strip_prefix('{')?.rsplit_once("} ")?;
+            let has_all = wanted.iter().all(|label| labels.split(',').any(|it| it == label));
+            value.parse::<f64>().ok().filter(|_| has_all)
+        });
+        // An empty `sum` is a negative zero, which would be printed with its sign.
+        samples.fold(0.0, |sum, value| sum + value)
+    }
+}
+
+#[cfg(test)]
+impl From<String> for MetricsPage {
+    fn from(text: String) -> MetricsPage {
+        MetricsPage(text)
+    }
 }
 
 /// The body of a page of the admin port.

@@ -1,7 +1,10 @@
 //! `nilas-server`, on the same files that its rivals serve: a local-directory origin where every
 //! object is warm before a figure is taken, an origin that speaks S3 where none is.
 
+use std::fs::File;
+use std::io::Write;
 use std::net::SocketAddr;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -44,28 +47,48 @@ pub enum NodeOrigin {
 
 /// Starts the node by `plan`, and waits until it is ready.
 pub fn start_node(plan: &NodePlan) -> Result<Server> {
-    let node = launch_node(plan)?;
+    start_node_at(plan, free_address()?, Credential::for_measurement(), false)
+}
+
+/// The same at `address`, for clients that have `credential`.
+pub(crate) fn start_node_at(
+    plan: &NodePlan,
+    address: SocketAddr,
+    credential: Credential,
+    is_tls: bool,
+) -> Result<Server> {
+    let mut plan = plan.clone();
+    if is_tls {
+        plan.flags.extend(crate::tls::node_flags());
+    }
+    let mut node = launch_node_at(&plan, address, credential)?;
     node.wait_for_metric(ORIGIN_REQUESTS)?;
+    node.tls = is_tls.then(crate::tls::TlsPeer::of_node).transpose()?;
     Ok(node)
 }
 
 /// Starts it, and waits only until it listens.
 pub(crate) fn launch_node(plan: &NodePlan) -> Result<Server> {
+    launch_node_at(plan, free_address()?, Credential::for_measurement())
+}
+
+fn launch_node_at(plan: &NodePlan, address: SocketAddr, credential: Credential) -> Result<Server> {
     let binary = match &plan.binary {
         Some(binary) => binary.clone(),
         None => build_node()?,
     };
     let version = node_version(&binary)?;
     let folder = server_folder()?;
-    let address = free_address()?;
     let mut admin = address;
     while admin == address {
         admin = free_address()?;
     }
-    let credential = Credential::for_measurement();
     let config = folder.path().join("nilas.toml");
     let text = node_config(plan, address, admin, &credential);
-    std::fs::write(&config, text).doing("writing the node's configuration")?;
+    // It has the secret key.
+    let file = File::options().write(true).create_new(true).mode(0o600).open(&config);
+    file.and_then(|mut file| file.write_all(text.as_bytes()))
+        .doing("writing the node's configuration")?;
     let mut command = Command::new(binary);
     // No variable of this terminal may configure what is measured.
     command.env_clear().arg("--config").arg(&config).args(&plan.flags);
@@ -77,10 +100,7 @@ pub(crate) fn launch_node(plan: &NodePlan) -> Result<Server> {
 
 /// Starts the same node with TLS, under another name.
 pub fn start_tls_node(plan: &NodePlan, name: &'static str) -> Result<Server> {
-    let flags = [plan.flags.clone(), crate::tls::node_flags()].concat();
-    let mut server = start_node(&NodePlan { flags, ..plan.clone() })?;
-    (server.name, server.tls) = (name, Some(crate::tls::TlsPeer::of_node()?));
-    Ok(server)
+    Ok(start_node_at(plan, free_address()?, Credential::for_measurement(), true)?.named(name))
 }
 
 fn node_config(
