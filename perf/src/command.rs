@@ -188,7 +188,7 @@ fn finish_bars(run: &Run, keep: &Keep, json: bool, gate: bool) -> Result<()> {
     }
 }
 
-fn keep_run(run: &Run, keep: &Keep) -> Result<()> {
+pub(crate) fn keep_run(run: &Run, keep: &Keep) -> Result<()> {
     if let Some(path) = keep.write(&run.suite, "json", &run.to_json())? {
         progress(&format!("record: {}", path.display()));
     }

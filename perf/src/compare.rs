@@ -88,27 +88,34 @@ pub fn compare(options: &CompareOptions) -> Result<Compared> {
     let CompareOptions { a, b, tolerance, .. } = options;
     let kind =
         |path: &Path| ["json", "csv"].into_iter().find(|it| path.extension() == Some(it.as_ref()));
-    let (findings, run) = match (kind(a), kind(b)) {
+    match (kind(a), kind(b)) {
         (None, None) => {
             let mut run = Run::begin("compare", options);
             let samples = measure_binaries(options, &mut run)?;
-            (Design::Paired.judge(samples, tolerance.unwrap_or(BINARY_TOLERANCE))?, Some(run))
+            let findings = Design::Paired.judge(samples, tolerance.unwrap_or(BINARY_TOLERANCE))?;
+            Ok(conclude(&findings, Some(run)))
         }
-        (Some("json"), Some("json")) => {
-            let samples = record_samples(&read_run(a)?, &read_run(b)?)?;
-            (Design::Independent.judge(samples, tolerance.unwrap_or(JSON_TOLERANCE))?, None)
-        }
-        (Some("csv"), Some("csv")) => return compare_csv(a, b, tolerance.unwrap_or(CSV_TOLERANCE)),
+        (Some("json"), Some("json")) => compare_runs(&read_run(a)?, &read_run(b)?, *tolerance),
+        (Some("csv"), Some("csv")) => compare_csv(a, b, tolerance.unwrap_or(CSV_TOLERANCE)),
         _ => {
             let cure = "give two server binaries, two .json records or two .csv records";
-            return Err(Error::Failed(cure.to_owned()));
+            Err(Error::Failed(cure.to_owned()))
         }
-    };
-    let outcome = match named(&findings, &[Verdict::Worse]) {
+    }
+}
+
+/// Compares two JSON records.
+pub(crate) fn compare_runs(a: &Run, b: &Run, tolerance: Option<f64>) -> Result<Compared> {
+    let samples = record_samples(a, b)?;
+    Ok(conclude(&Design::Independent.judge(samples, tolerance.unwrap_or(JSON_TOLERANCE))?, None))
+}
+
+fn conclude(findings: &[Finding], run: Option<Run>) -> Compared {
+    let outcome = match named(findings, &[Verdict::Worse]) {
         Some(worse) => Err(Error::Failed(format!("regression: {worse}"))),
         None => Ok(()),
     };
-    Ok(Compared { text: findings_table(&findings).markdown(), run, outcome })
+    Compared { text: findings_table(findings).markdown(), run, outcome }
 }
 
 /// Compares a binary with itself; fails unless 19 trials in 20 find no difference either way.
@@ -185,7 +192,7 @@ fn paired_samples(run: &Run, case: &str) -> [Samples; METRICS.len()] {
     })
 }
 
-fn read_run(path: &Path) -> Result<Run> {
+pub(crate) fn read_run(path: &Path) -> Result<Run> {
     Run::read(path)?
         .ok_or_else(|| Error::Failed(format!("{} is no {FORMAT} record", path.display())))
 }

@@ -28,6 +28,7 @@ pub mod mapper;
 pub mod matrix;
 pub mod object;
 mod option;
+pub mod paths;
 pub mod peers;
 pub mod platform;
 pub mod processor;

@@ -21,6 +21,7 @@ use nilas_perf::large_node;
 use nilas_perf::link::Link;
 use nilas_perf::machine::machine_facts;
 use nilas_perf::mapper::{self, MapperOptions, mapper_table};
+use nilas_perf::paths::{self, PathsOptions};
 use nilas_perf::platform::PlatformCommand;
 use nilas_perf::record::{Record, RecordRow};
 use nilas_perf::recovery::{self, RecoveryOptions, RecoveryOutcome, recovery_table};
@@ -68,6 +69,16 @@ enum Action {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
+    /// Measures zero-copy sends, registered buffers and polled reads on this hardware, each on and off.
+    Paths {
+        #[command(flatten)]
+        options: PathsOptions,
+        #[command(flatten)]
+        keep: Keep,
+    },
+    /// Generates the load of one round, for `paths`.
+    #[command(hide = true)]
+    PathsLoad,
     /// Signed warm GETs through nilas-server beside nginx serving the same files unsigned.
     ServeMatrix {
         #[command(flatten)]
@@ -219,6 +230,8 @@ fn run(action: Action) -> Result<()> {
         Action::Day { arguments } => day::run(&arguments),
         Action::LargeNode { arguments } => large_node::run(&arguments),
         Action::Throttling { arguments } => nilas_perf::throttling::run(&arguments),
+        Action::Paths { options, keep } => paths::run(&options, &keep),
+        Action::PathsLoad => paths::generate_load(),
         Action::ServeMatrix { options, run, keep, gate } => {
             let facts = machine_facts(&Clock::system());
             let outcome = warm_get::measure(&options, &run, &mut stderr())?;

@@ -39,6 +39,12 @@ pub(crate) fn origin_flags(address: SocketAddr) -> Vec<String> {
     ]
 }
 
+/// The CA of the test certificate.
+pub(crate) fn authority_pem() -> Result<String> {
+    let path = Path::new(FOLDER).join("authority.pem");
+    std::fs::read_to_string(&path).doing(format!("reading {}", path.display()))
+}
+
 /// A TLS server's name and what its certificate is verified against.
 #[derive(Clone, Debug)]
 pub struct TlsPeer {
@@ -51,13 +57,23 @@ impl TlsPeer {
     pub(crate) fn new(host: &str, bundle: &Path) -> Result<TlsPeer> {
         let pem =
             std::fs::read(bundle).doing(format!("reading --ca-bundle {}", bundle.display()))?;
-        let config = Trust::from_pem(&pem).and_then(Trust::client_config).map_err(failed)?;
+        TlsPeer::from_pem(host, &pem)
+    }
+
+    fn from_pem(host: &str, pem: &[u8]) -> Result<TlsPeer> {
+        let config = Trust::from_pem(pem).and_then(Trust::client_config).map_err(failed)?;
         Ok(TlsPeer { config, host: host.to_owned() })
     }
 
     /// A node that was started with the test certificate.
     pub fn of_node() -> Result<TlsPeer> {
-        TlsPeer::new("127.0.0.1", &Path::new(FOLDER).join("authority.pem"))
+        TlsPeer::of_node_under(authority_pem()?.as_bytes())
+    }
+
+    /// The same on a machine without this checkout, given [`authority_pem`].
+    pub(crate) fn of_node_under(authority_pem: &[u8]) -> Result<TlsPeer> {
+        // The certificate has this name, whichever address the node listens on.
+        TlsPeer::from_pem("127.0.0.1", authority_pem)
     }
 
     /// The client's side of a new connection.
