@@ -3,6 +3,7 @@
 
 pub mod answer;
 pub mod bake_off;
+pub mod bare;
 pub mod bars;
 pub mod baseline;
 pub mod cleanup;
@@ -27,6 +28,7 @@ pub mod mapper;
 pub mod matrix;
 pub mod object;
 mod option;
+pub mod paths;
 pub mod peers;
 pub mod platform;
 pub mod processor;

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use nilas_base::Clock;
 use nilas_perf::bake_off::{self, serve_runtime};
+use nilas_perf::bare::{self, BareOptions};
 use nilas_perf::cleanup;
 use nilas_perf::cold_read::{self, ColdReadOptions, serve_origin};
 use nilas_perf::command::{Harness, say};
@@ -20,6 +21,7 @@ use nilas_perf::large_node;
 use nilas_perf::link::Link;
 use nilas_perf::machine::machine_facts;
 use nilas_perf::mapper::{self, MapperOptions, mapper_table};
+use nilas_perf::paths::{self, PathsOptions};
 use nilas_perf::platform::PlatformCommand;
 use nilas_perf::record::{Record, RecordRow};
 use nilas_perf::recovery::{self, RecoveryOptions, RecoveryOutcome, recovery_table};
@@ -67,6 +69,16 @@ enum Action {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
+    /// Measures zero-copy sends, registered buffers and polled reads on this hardware, each on and off.
+    Paths {
+        #[command(flatten)]
+        options: PathsOptions,
+        #[command(flatten)]
+        keep: Keep,
+    },
+    /// Generates the load of one round, for `paths`.
+    #[command(hide = true)]
+    PathsLoad,
     /// Signed warm GETs through nilas-server beside nginx serving the same files unsigned.
     ServeMatrix {
         #[command(flatten)]
@@ -178,6 +190,9 @@ enum Action {
         #[command(flatten)]
         link: Link,
     },
+    /// Serves ranges of a folder's objects with the least work, for `bars`.
+    #[command(hide = true)]
+    BareServer(BareOptions),
     /// Serves a folder's objects from memory on one runtime, for `bake-off`.
     #[command(hide = true)]
     BakeOffServer {
@@ -215,6 +230,8 @@ fn run(action: Action) -> Result<()> {
         Action::Day { arguments } => day::run(&arguments),
         Action::LargeNode { arguments } => large_node::run(&arguments),
         Action::Throttling { arguments } => nilas_perf::throttling::run(&arguments),
+        Action::Paths { options, keep } => paths::run(&options, &keep),
+        Action::PathsLoad => paths::generate_load(),
         Action::ServeMatrix { options, run, keep, gate } => {
             let facts = machine_facts(&Clock::system());
             let outcome = warm_get::measure(&options, &run, &mut stderr())?;
@@ -265,6 +282,7 @@ fn run(action: Action) -> Result<()> {
         }
         Action::UploadOrigin { address, discard, link } => serve_uploads(address, link, discard),
         Action::ColdOrigin { address, root, link } => serve_origin(address, &root, link),
+        Action::BareServer(options) => bare::serve(&options),
         Action::BakeOffServer { runtime, address, root } => serve_runtime(runtime, address, &root),
     }
 }
