@@ -14,7 +14,7 @@ image:
 existingSecret: ""
 
 # nilas.toml (docs/CONFIGURATION.md); a list is a [[section]]. The chart sets the addresses, the drain
-# times and the paths of its volumes.
+# times and the paths of its volumes. The Service also gets the ports of catalog.proxy_listen and block.listen (NBD).
 config:
   server:
     # Unless you set `shards`, there is one for each core of resources.requests.cpu.
@@ -119,6 +119,11 @@ tls:
 persistence:
   # false: memory only, and config.disk is ignored.
   enabled: true
+  # claim: a claim for each pod, which keeps the cache across updates, and ties the pod to its host.
+  # ephemeral: a claim that is deleted with its pod, so that the next pod may start on any host.
+  # emptyDir: the kubelet's own disk, for hosts that keep it on their instance store. It needs no storage class.
+  # The last two start empty in every new pod, and are refused with config.write_back.
+  type: claim
   # A class of local NVMe volumes with volumeBindingMode WaitForFirstConsumer. "": the default class.
   storageClass: local-nvme
   # More than the sum of the budgets in config.disk.

@@ -22,6 +22,36 @@
 {{- if and (include "nilas.startsPods" .) .Values.config.write_back }}true{{ end -}}
 {{- end -}}
 
+{{/* The kind of the cache's volume, or empty without one. `helm upgrade --reuse-values` may lack the value. */}}
+{{- define "nilas.volumeType" -}}
+{{- if .Values.persistence.enabled -}}
+  {{- $type := .Values.persistence.type | default "claim" -}}
+  {{- if not (has $type (list "claim" "ephemeral" "emptyDir")) -}}
+    {{- fail "set persistence.type to claim, ephemeral or emptyDir" -}}
+  {{- end -}}
+  {{- if and .Values.config.write_back (ne $type "claim") -}}
+    {{- fail "deleting a pod would erase the store of config.write_back: set persistence.type to claim" -}}
+  {{- end -}}
+  {{- $type -}}
+{{- end -}}
+{{- end -}}
+
+{{- define "nilas.claimSpec" -}}
+accessModes: [ReadWriteOnce]
+{{- with .Values.persistence.storageClass }}
+storageClassName: {{ quote . }}
+{{- end }}
+resources:
+  requests: {storage: {{ quote .Values.persistence.size }}}
+{{- end -}}
+
+{{/* Empty unless NBD listens beyond loopback. */}}
+{{- define "nilas.nbdPort" -}}
+{{- with (.Values.config.block).listen -}}
+  {{- if not (regexMatch "^(127\\.|\\[::1\\])" .) }}{{ splitList ":" . | last }}{{ end -}}
+{{- end -}}
+{{- end -}}
+
 {{- define "nilas.podNamespace" -}}
 {{- .Values.config.platform.kubernetes_namespace | default .Release.Namespace -}}
 {{- end -}}

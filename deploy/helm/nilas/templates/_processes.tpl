@@ -52,7 +52,7 @@ host: {{ include "nilas.name" . }}-platform.{{ .Release.Namespace }}.svc
 {{- $scheme := empty .Values.tls.existingSecret | ternary "http" "https" -}}
 {{- $host := printf "%s://%s" $scheme (include "nilas.name" .) -}}
 {{- $node := printf "%s.%s.svc:%v" $host .Release.Namespace .Values.service.port -}}
-{{- $config := deepCopy (omit .Values.config "cluster" "write_back") -}}
+{{- $config := deepCopy (omit .Values.config "cluster" "write_back" "block" "wal") -}}
 {{- $values := omit .Values "cluster" -}}
 {{- if and (eq .process "platform") (include "nilas.streamsWal" .) -}}
   {{- $node = printf "%s-internal.%s.svc:9000" $host .Release.Namespace -}}

@@ -38,6 +38,9 @@ spec:
       ports:
         - {port: 9000}
         - {port: 9001}
+        {{- with include "nilas.nbdPort" . }}
+        - {port: {{ . }}}
+        {{- end }}
         {{- range .Values.config.catalog }}
         {{- with .proxy_listen }}
         - {port: {{ splitList ":" . | last }}}

@@ -15,6 +15,9 @@ spec:
     - {name: catalog-{{ $index }}, port: {{ splitList ":" . | last }}}
     {{- end }}
     {{- end }}
+    {{- with include "nilas.nbdPort" . }}
+    - {name: nbd, port: {{ . }}, targetPort: nbd}
+    {{- end }}
 {{- if include "nilas.streamsWal" . }}
 ---
 # The platform looks for the admin port at the address of the S3 port, and needs a node that is ready.

@@ -2,6 +2,12 @@
 {{- $clusterSecret := include "nilas.clusterSecret" . -}}
 {{- $zoneLabel := include "nilas.zoneLabel" . -}}
 {{- $drainSeconds := add .Values.drain.delaySeconds .Values.drain.timeoutSeconds -}}
+{{- $volumeType := include "nilas.volumeType" . -}}
+{{- $resources := .Values.resources -}}
+{{- if eq $volumeType "emptyDir" -}}
+  {{- /* The scheduler ignores the size of an emptyDir. */ -}}
+  {{- $resources = merge (deepCopy ($resources | default dict)) (dict "requests" (dict "ephemeral-storage" .Values.persistence.size)) -}}
+{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {{- include "nilas.metadata" . | nindent 2 }}
@@ -81,13 +87,16 @@ spec:
           {{- with include "nilas.shardsEnv" . }}{{ $env = fromYamlArray . | concat $env }}{{ end }}
           {{- if $clusterSecret }}{{ $env = include "nilas.clusterEnv" . | fromYamlArray | concat $env }}{{ end }}
           env: {{ dict "name" "NILAS_SERVER_ADMIN_TOKEN_FILE" "value" "/etc/nilas/secrets/admin-token" | prepend $env | toJson }}
-          resources: {{ toJson .Values.resources }}
+          resources: {{ toJson $resources }}
           terminationMessagePolicy: FallbackToLogsOnError
           ports:
             - {name: s3, containerPort: 9000}
             - {name: admin, containerPort: 9001}
             {{- if $clusterSecret }}
             - {name: peer, containerPort: 9002}
+            {{- end }}
+            {{- with include "nilas.nbdPort" . }}
+            - {name: nbd, containerPort: {{ . }}}
             {{- end }}
           # Not /readyz: the kubelet would kill a node that is only cut off, while others need its store.
           startupProbe:
@@ -159,14 +168,17 @@ spec:
               - serviceAccountToken: {path: token, expirationSeconds: 600}
               - configMap: {name: kube-root-ca.crt}
         {{- end }}
-  {{- if .Values.persistence.enabled }}
+        {{- if eq $volumeType "emptyDir" }}
+        - name: cache
+          emptyDir: {sizeLimit: {{ quote .Values.persistence.size }}}
+        {{- else if eq $volumeType "ephemeral" }}
+        - name: cache
+          ephemeral:
+            volumeClaimTemplate:
+              spec: {{- include "nilas.claimSpec" . | nindent 16 }}
+        {{- end }}
+  {{- if eq $volumeType "claim" }}
   volumeClaimTemplates:
     - metadata: {name: cache}
-      spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.persistence.storageClass }}
-        storageClassName: {{ quote . }}
-        {{- end }}
-        resources:
-          requests: {storage: {{ quote .Values.persistence.size }}}
+      spec: {{- include "nilas.claimSpec" . | nindent 8 }}
   {{- end }}
