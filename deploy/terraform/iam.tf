@@ -4,7 +4,13 @@ locals {
   writes = ["s3:AbortMultipartUpload", "s3:DeleteObject", "s3:ListBucketMultipartUploads", "s3:ListMultipartUploadParts", "s3:PutObject"]
 
   # A new instance looks up its peers. This action cannot be limited to resources.
-  discovery = local.is_cluster ? [{ Effect = "Allow", Action = "ec2:DescribeInstances", Resource = "*" }] : []
+  discovery = local.is_cluster || local.has_dns ? [{ Effect = "Allow", Action = "ec2:DescribeInstances", Resource = "*" }] : []
+
+  registration = [for zone in aws_route53_zone.nodes : {
+    Effect   = "Allow"
+    Action   = ["route53:ChangeResourceRecordSets", "route53:ListResourceRecordSets"]
+    Resource = zone.arn
+  }]
 }
 
 resource "aws_iam_role" "node" {
@@ -27,7 +33,7 @@ resource "aws_iam_role_policy" "node" {
       },
       { Effect = "Allow", Action = "s3:GetObject", Resource = "${local.s3_arn}${var.package.bucket}/${var.package.key}" },
       { Effect = "Allow", Action = "secretsmanager:GetSecretValue", Resource = values(var.secret_arns) },
-    ], local.discovery)
+    ], local.discovery, local.registration)
   })
 }
 

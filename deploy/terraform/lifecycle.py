@@ -3,8 +3,8 @@
 Termination erases the instance store, and with it the node's write-back store. The group therefore ignores the load
 balancer's health check, and waits for this program in two lifecycle hooks:
 
-- `launch` ends when the node is ready and redundancy is complete. An instance refresh waits for that before it
-  terminates an old instance, so a package that does not start replaces nothing.
+- `launch` ends when the node is ready, is in DNS if it should be, and redundancy is complete. An instance refresh waits
+  for that before it terminates an old instance, so a package that does not start replaces nothing.
 - `terminate` ends only on evidence that the store is not needed. Either the node said so when it stopped, or another
   member reports complete redundancy without this store. An error or a missing response is never evidence.
 
@@ -145,8 +145,9 @@ class Node:
 class Lifecycle:
     """The decisions. Times are those of the monotonic clock."""
 
-    def __init__(self, instance: Instance, broken_seconds_max: float) -> None:
+    def __init__(self, instance: Instance, broken_seconds_max: float, registered_file: pathlib.Path | None) -> None:
         self._instance = instance
+        self._registered_file = registered_file
         self._broken_seconds_max = broken_seconds_max
         self._has_launched = False
         self._last_unready = time.monotonic()
@@ -165,6 +166,8 @@ class Lifecycle:
     def _launch(self, node: Node) -> None:
         if not node.admin("GET", "/readyz"):
             self._last_unready = time.monotonic()
+        elif self._registered_file and not self._registered_file.exists():
+            print("the node is ready, but not in DNS yet; see `journalctl -u nilas-dns`")
         else:
             is_overdue = time.monotonic() - self._last_unready > LAUNCH_REDUNDANCY_SECONDS_MAX
             if not node.has_store or is_overdue or node.status().get("is_redundancy_complete"):
@@ -228,8 +231,10 @@ def main() -> None:
     parser.add_argument("--security-group", required=True, help="the ID of the nodes' security group")
     parser.add_argument("--interval-seconds", type=float, default=10, help="the pause between rounds")
     parser.add_argument("--broken-seconds-max", type=float, default=600, help="how long a broken node has to recover")
+    parser.add_argument("--registered-file", type=pathlib.Path, help="exists once register.py has put the instance into DNS")
     arguments = parser.parse_args()
-    lifecycle = Lifecycle(Instance(arguments.metadata_url, arguments.security_group), arguments.broken_seconds_max)
+    instance = Instance(arguments.metadata_url, arguments.security_group)
+    lifecycle = Lifecycle(instance, arguments.broken_seconds_max, arguments.registered_file)
     while not lifecycle.has_ended:
         try:
             # The files are read again, because the token may have been rotated.

@@ -1,4 +1,5 @@
-# An Auto Scaling group of Nilas nodes on instance-store NVMe behind an internal Network Load Balancer.
+# An Auto Scaling group of Nilas nodes on instance-store NVMe. Clients reach them by DNS names (dns.tf) or through a
+# load balancer (balancer.tf).
 
 terraform {
   required_version = ">= 1.7"
@@ -13,6 +14,28 @@ terraform {
 locals {
   is_cluster = contains(keys(var.secret_arns), "cluster-secret")
   has_store  = strcontains(var.extra_config, "write_back")
+  has_dns    = var.dns_domain != null
+
+  programs = concat(["configure.py", "lifecycle.py"], local.has_dns ? ["register.py"] : [])
+  user_data = templatefile("${path.module}/user-data.sh.tftpl", {
+    region              = data.aws_region.current.region
+    endpoint            = "https://s3.${data.aws_region.current.region}.${data.aws_partition.current.dns_suffix}"
+    memory_mib          = data.aws_ec2_instance_type.node.memory_size
+    vcpus               = data.aws_ec2_instance_type.node.default_vcpus
+    storage_gb          = data.aws_ec2_instance_type.node.total_instance_storage
+    buckets             = var.buckets
+    read_only           = var.read_only
+    package             = var.package
+    secret_arns         = var.secret_arns
+    extra_config        = var.extra_config
+    is_cluster          = local.is_cluster
+    node_group          = aws_security_group.node.id
+    dns                 = one([for zone in aws_route53_zone.nodes : { domain = var.dns_domain, hosted_zone = zone.zone_id }])
+    balancer_host       = local.has_dns ? "" : join("", aws_lb.s3[*].dns_name)
+    catalog_proxy_ports = var.catalog_proxy_ports
+    nbd_port            = var.nbd ? local.nbd_port : null
+    programs            = { for name in local.programs : name => file("${path.module}/${name}") }
+  })
 }
 
 data "aws_region" "current" {}
@@ -36,22 +59,8 @@ resource "aws_launch_template" "node" {
   instance_type          = var.instance_type
   vpc_security_group_ids = [aws_security_group.node.id]
 
-  user_data = base64encode(templatefile("${path.module}/user-data.sh.tftpl", {
-    region       = data.aws_region.current.region
-    endpoint     = "https://s3.${data.aws_region.current.region}.${data.aws_partition.current.dns_suffix}"
-    memory_mib   = data.aws_ec2_instance_type.node.memory_size
-    vcpus        = data.aws_ec2_instance_type.node.default_vcpus
-    storage_gb   = data.aws_ec2_instance_type.node.total_instance_storage
-    buckets      = var.buckets
-    read_only    = var.read_only
-    package      = var.package
-    secret_arns  = var.secret_arns
-    extra_config = var.extra_config
-    is_cluster   = local.is_cluster
-    node_group   = aws_security_group.node.id
-    # User data is limited to 16 KiB.
-    lifecycle_program = base64gzip(file("${path.module}/lifecycle.py"))
-  }))
+  # User data is limited to 16 KiB, and cloud-init decompresses it.
+  user_data = base64gzip(local.user_data)
 
   iam_instance_profile {
     arn = aws_iam_instance_profile.node.arn
@@ -70,6 +79,21 @@ resource "aws_launch_template" "node" {
       volume_type = "gp3"
     }
   }
+
+  lifecycle {
+    precondition {
+      condition     = length(base64gzip(local.user_data)) * 3 / 4 <= 16384
+      error_message = "Shorten extra_config: the compressed user data exceeds the 16 KiB that EC2 allows."
+    }
+    precondition {
+      condition     = length(var.catalog_proxy_ports) == 0 || local.is_cluster || can(var.secret_arns["session-secret"]) || strcontains(var.extra_config, "session_secret")
+      error_message = "Add cluster-secret or session-secret to secret_arns: every node must accept the sessions that a catalog proxy issues."
+    }
+    precondition {
+      condition     = !var.nbd || (local.has_store && strcontains(var.extra_config, "client_ca_bundle"))
+      error_message = "For nbd, set [write_back], [tls], block.location and block.client_ca_bundle in extra_config: NBD has no authentication but client certificates."
+    }
+  }
 }
 
 resource "aws_autoscaling_group" "node" {
@@ -78,7 +102,7 @@ resource "aws_autoscaling_group" "node" {
   desired_capacity    = var.instance_count
   max_size            = var.instance_count + 1
   vpc_zone_identifier = var.subnet_ids
-  target_group_arns   = [aws_lb_target_group.s3.arn]
+  target_group_arns   = [for group in aws_lb_target_group.port : group.arn]
 
   # Not "ELB": a node that drains or is cut off fails /readyz while its store is still needed. See lifecycle.py.
   health_check_type         = "EC2"
@@ -116,6 +140,10 @@ resource "aws_autoscaling_group" "node" {
     precondition {
       condition     = !local.is_cluster || var.instance_count <= 58
       error_message = "Set instance_count to 58 or less: a cluster has at most 64 members, and a refresh adds 10%."
+    }
+    precondition {
+      condition     = !local.has_dns || var.instance_count <= 90
+      error_message = "Set instance_count to 90 or less: Route 53 allows 100 records of one name, and a refresh adds 10%."
     }
   }
 }

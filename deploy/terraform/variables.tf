@@ -10,13 +10,52 @@ variable "vpc_id" {
 }
 
 variable "subnet_ids" {
-  description = "Private subnets, one in each zone that has clients. They must reach S3, Secrets Manager, the Auto Scaling API, the Debian mirrors and, for a cluster, the EC2 API."
+  description = "Private subnets, one in each zone that has clients. They must reach S3, Secrets Manager, the Auto Scaling API, the Debian mirrors, for a cluster the EC2 API, and with dns_domain the EC2 and Route 53 APIs."
   type        = list(string)
 }
 
 variable "client_cidrs" {
-  description = "Networks that may use the S3 endpoint."
+  description = "Networks that may use the S3 endpoint, the catalog proxies and NBD."
   type        = list(string)
+}
+
+variable "dns_domain" {
+  description = "A domain for this deployment alone, such as nilas.internal. The module creates a private hosted zone in which ZONE.DOMAIN lists the ready nodes of each availability zone."
+  type        = string
+  default     = null
+
+  validation {
+    condition     = var.dns_domain == null || can(regex("^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\\.)+[a-z][a-z0-9-]{0,61}[a-z0-9]$", var.dns_domain))
+    error_message = "Set dns_domain to a name in lower case with at least two labels and no final dot, such as nilas.internal."
+  }
+}
+
+variable "load_balancer" {
+  description = "Whether there is a Network Load Balancer, whose charge for a hit above 70 KiB exceeds the GET that the hit saves. New deployments should set false, and dns_domain. The default keeps the balancer of existing ones."
+  type        = bool
+  default     = true
+  nullable    = false
+}
+
+variable "catalog_proxy_ports" {
+  description = "The port of a catalog proxy, by the name of a [[catalog]] in extra_config. A proxy speaks plain HTTP."
+  type        = map(number)
+  default     = {}
+  nullable    = false
+
+  validation {
+    condition = length(distinct(values(var.catalog_proxy_ports))) == length(var.catalog_proxy_ports) && alltrue([
+      for port in values(var.catalog_proxy_ports) : port >= 1024 && port <= 65535 && port == floor(port) && !contains([9000, 9001, 9002, 10809], port)
+    ])
+    error_message = "Give each catalog a port of its own from 1024 to 65535, other than 9000, 9001, 9002 and 10809."
+  }
+}
+
+variable "nbd" {
+  description = "Whether block devices are served on port 10809. Needs [write_back], [tls] and [block] with client certificates in extra_config."
+  type        = bool
+  default     = false
+  nullable    = false
 }
 
 variable "admin_cidrs" {
@@ -79,7 +118,7 @@ variable "secret_arns" {
 }
 
 variable "extra_config" {
-  description = "Further TOML sections, such as [tls] or [[catalog]]. It is stored in user data: name secrets by file."
+  description = "Further settings as TOML, such as [tls] or [[catalog]]. Its tables are merged with the module's, and its keys win. It is stored in user data: name secrets by file."
   type        = string
   default     = ""
 }

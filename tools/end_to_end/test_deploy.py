@@ -1,16 +1,12 @@
 """The files in deploy/, checked by their own tools and by starting the node from them; privileges; releases."""
 
-import base64
 import contextlib
 import errno
-import gzip
-import hashlib
 import json
 import os
 import pathlib
 import pwd
 import re
-import shutil
 import subprocess
 import sys
 import tomllib
@@ -37,7 +33,7 @@ from lakehouse.deployment import (
 from lakehouse.node import SERVER, Node, quiet_environment, run
 from lakehouse.process import Child, accepts
 from lakehouse.recorder import REPOSITORY
-from lakehouse.seaweed import OBJECT_BUCKET
+from lakehouse.user_data import Ec2Host
 
 VALUES = {"existingSecret": "keys", "config": {"origin": {"endpoint": "https://s3.example.com"}}}
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason=machine.NEEDS_ROOT)
@@ -315,55 +311,22 @@ def test_a_pod_with_tls_reloads_what_does_not_roll_it(tmp_path, origin):
         assert pod.stats()["reload"]["restart_required"] == {}
 
 
-# What user data does to EC2 and to the machine is recorded instead.
-INSTANCE = """
-for name in apt-get mkfs.xfs mount systemctl; do eval "$name() { echo $name \\$*; }"; done
-lsblk() { echo '/dev/ebs Amazon Elastic Block Store'; printf '%s Amazon EC2 NVMe Instance Storage\\n' $DISKS; }
-cloud-init() { echo i-1; }
-aws() {
-  case $1 in
-    s3) printf $PACKAGE >$4 ;;
-    ec2) printf 'i-2\\t127.0.0.2\\tus-east-1a\\ni-1\\t127.0.0.1\\tus-east-1b\\ni-3\\tNone\\tus-east-1c\\n' ;;
-    *) cat store/$4 ;;
-  esac
-}
-"""
-
-
 @pytest.mark.parametrize(("disks", "data_bytes", "is_cluster"), [("/dev/a", "796GB", False), ("/dev/a /dev/b", "398GB", True)])
 def test_terraform_user_data_configures_a_working_node(tmp_path, origin, disks, data_bytes, is_cluster):
     secrets = CLUSTER_SECRETS if is_cluster else SECRETS
     output(tool("tofu"), "fmt", "-check", "-recursive", DEPLOY / "terraform")
     program = (DEPLOY / "terraform" / "lifecycle.py").read_bytes()
-    variables = {
-        **{"region": "us-east-1", "endpoint": origin.url, "memory_mib": 32768, "vcpus": 4, "storage_gb": 937},
-        **{"buckets": [OBJECT_BUCKET], "read_only": False, "extra_config": '[limits]\nheader_timeout = "9s"'},
-        "package": {"bucket": "b", "key": "k", "sha256": hashlib.sha256(b"genuine").hexdigest()},
-        "secret_arns": {name: name for name in secrets},
-        "is_cluster": is_cluster,
-        "node_group": "sg-1",
-        "lifecycle_program": base64.b64encode(gzip.compress(program)).decode(),
-    }
-    shutil.copy(DEPLOY / "terraform" / "user-data.sh.tftpl", tmp_path / "template")
-    expression = f'jsonencode(templatefile("template", {json.dumps(variables)}))'
-    rendered = output(tool("tofu"), "console", "-no-color", input=expression, cwd=tmp_path).splitlines()[-1]
-    script = json.loads(json.loads(rendered)).replace("$${", "${")
-    with Host(tmp_path) as host:
-        host.mount("store", secrets)
-        config = host.mount("/etc/nilas") / "nilas.toml"
-
-        def boot(package):
-            environment = {**os.environ, "DISKS": disks, "PACKAGE": package, "TMPDIR": str(tmp_path)}
-            return output("bash", "-c", INSTANCE + host.relocate(script), cwd=tmp_path, env=environment)
-
+    with Ec2Host(tmp_path) as host:
+        host.render(secrets, endpoint=origin.url, extra_config='[limits]\nheader_timeout = "9s"')
+        config = host.config
         with pytest.raises(AssertionError, match="sha256sum"):
-            boot("tampered")
-        commands = boot("genuine")
+            host.boot(disks, package="tampered")
+        commands = host.boot(disks)
         assert re.findall(r"mkfs.xfs -K -L \S+ (\S+)", commands) == disks.split() and "/dev/ebs" not in commands
         assert run(["--config", config, "--validate"])[0] == 0
-        assert config.with_name("lifecycle.py").read_bytes() == program and "enable --now nilas-lifecycle" in commands
-        output(tool("systemd-analyze", "systemd"), "verify", "--recursive-errors=no", *tmp_path.glob("etc/systemd/system/*.service"))
-        settings = tomllib.loads(config.read_text())
+        assert config.with_name("lifecycle.py").read_bytes() == program and "enable --now nilas-lifecycle nilas\n" in commands
+        host.verify_units()
+        settings = host.settings()
         assert settings["disk"]["data_bytes"] == data_bytes and len(settings["disk"]["devices"]) == len(disks.split())
         assert settings.get("cluster", {}).get("seeds") == (["127.0.0.2", "127.0.0.1"] if is_cluster else None)
         role = {"AWS_ACCESS_KEY_ID": origin.access_key, "AWS_SECRET_ACCESS_KEY": origin.secret_key}

@@ -51,16 +51,18 @@ def test_the_group_ignores_readiness_and_has_the_hooks_and_rights_that_the_progr
 
 
 @pytest.mark.long
-def test_a_cache_enters_service_when_it_is_ready_and_is_replaced_when_it_stays_down(tmp_path):
+def test_a_cache_enters_service_when_it_is_ready_and_in_dns_and_is_replaced_when_it_stays_down(tmp_path):
     settings = {"server.listen": "127.0.0.1:9000", "server.admin": "127.0.0.1:9001", "origin.path": tmp_path}
     settings["server.admin_token_file"] = "/etc/nilas/admin-token"
     with Host(tmp_path) as host:
         config = host.mount("/etc/nilas", SECRETS | {"nilas.toml": configuration_text(settings, [])}) / "nilas.toml"
         host.start(["false"], ready=lambda: True)
-        with GroupInstance(host, config, "Pending:Wait") as instance:
+        with GroupInstance(host, config, "Pending:Wait", f"--registered-file={tmp_path}/registered") as instance:
             instance.assert_stays("Pending:Wait")
             assert HEARTBEAT not in instance.calls
             host.start([SERVER, "--config=/etc/nilas/nilas.toml"], SMALL | {"NILAS_DISK_PATH": str(tmp_path)})
+            instance.assert_stays("Pending:Wait")
+            (tmp_path / "registered").touch()
             instance.wait_for_state("InService")
             instance.assert_stays("InService")
             host.stop()

@@ -20,7 +20,7 @@ HOOKS = {"Pending:Wait": "launch", "Terminating:Wait": "terminate"}
 class GroupInstance:
     """The instance of `node`, whose configuration is `config`. Tests change `state` and `peers`, and read `calls`."""
 
-    def __init__(self, node: Node, config: pathlib.Path, state: str) -> None:
+    def __init__(self, node: Node, config: pathlib.Path, state: str, *flags: str) -> None:
         self.node, self.state = node, state
         self.peers: list[str] = []
         self.calls: list[str] = []
@@ -41,7 +41,7 @@ class GroupInstance:
             "AWS_ACCESS_KEY_ID": "role",
             "AWS_SECRET_ACCESS_KEY": "secret",
         }
-        command = [sys.executable, "-I", "-u", DEPLOY / "terraform" / "lifecycle.py", f"--config={config}"]
+        command = [sys.executable, "-I", "-u", DEPLOY / "terraform" / "lifecycle.py", f"--config={config}", *flags]
         command += [f"--metadata-url={url}", f"--security-group={SECURITY_GROUP}", "--interval-seconds=0.3", "--broken-seconds-max=0"]
         self._program = Child("the lifecycle program", command, folder / "lifecycle.log", environment)
 
