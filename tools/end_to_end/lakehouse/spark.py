@@ -95,7 +95,7 @@ def installation():
     }
 
 
-def session(properties):
+def session(properties, further_settings=None):
     import pyspark.sql
 
     catalog = {"type": "rest", **properties}
@@ -106,6 +106,7 @@ def session(properties):
         "spark.sql.defaultCatalog": CATALOG,
         f"spark.sql.catalog.{CATALOG}": "org.apache.iceberg.spark.SparkCatalog",
         **{f"spark.sql.catalog.{CATALOG}.{name}": value for name, value in catalog.items()},
+        **(further_settings or {}),
     }
     return pyspark.sql.SparkSession.builder.config(map=settings).getOrCreate()
 
