@@ -3,6 +3,7 @@ files lie in several folders. The catalog is scripted; the origin checks every k
 
 import contextlib
 import json
+import re
 import threading
 import uuid
 
@@ -200,3 +201,54 @@ def test_a_listing_that_began_before_a_table_was_created_does_not_drop_it_after_
         lake.is_released.set()
         until("the listing has ended", lambda: watch.catalog_status(node)["listing"]["at"] != before, WAIT_SECONDS_MAX)
         assert watch.catalog_status(node)["tables_watched"] == 1
+
+
+def watched(node):
+    return status(node)["tables_watched"]
+
+
+def test_a_uri_on_the_same_server_is_followed_by_the_watcher_and_the_proxy_as_nessie_needs(origin, lake, tmp_path):
+    put_table(lake, origin)
+    lake.play("/main/v1/config", body=json.dumps({"overrides": {"uri": f"{lake.url}/"}}).encode())
+    with ProxyNode(origin, tmp_path, {"name": "lake", "url": f"{lake.url}/main"}, rewrites=False) as node:
+        until("the table is watched", lambda: watched(node) == 1, WAIT_SECONDS_MAX)
+        # As an engine that has read the configuration before this node started.
+        assert node.ask(f"{TABLES}/t").status_code == 200
+        assert node.ask("/v1/config").json()["overrides"] == {}
+
+
+def test_a_uri_of_another_server_is_not_followed(origin, lake, start):
+    put_table(lake, origin)
+    with ScriptedCatalog() as other:
+        lake.play("/v1/config", body=json.dumps({"overrides": {"uri": other.url}}).encode())
+        node = start()
+        until("the table is watched", lambda: watched(node) == 1, WAIT_SECONDS_MAX)
+        assert not other.requests
+
+
+@pytest.mark.parametrize(
+    ("status_code", "kind", "words"),
+    [(400, "ThrottlingException:http://internal/", "is throttling requests"), (403, "AccessDeniedException", "was rejected")],
+)
+def test_an_error_that_aws_names_in_a_header_is_understood(origin, lake, start, status_code, kind, words):
+    put_table(lake, origin)
+    lake.play("*/tables/t", status_code, b'{"message": "as Glue says"}', {"x-amzn-ErrorType": kind})
+    node = start()
+    until("the error is shown", lambda: "Exception: as Glue says" in json.dumps(status(node)), WAIT_SECONDS_MAX)
+    assert words in json.dumps(status(node))
+
+
+def test_the_page_token_of_s3_tables_is_followed(origin, lake, start):
+    put_table(lake, origin)
+    lake.play("*/db/tables", body=b'{"identifiers": [], "nextPageToken": "0"}', times=1)
+    node = start(listing_interval="1h")
+    until("the table is watched", lambda: watched(node) == 1, WAIT_SECONDS_MAX)
+    assert "pageToken=0" in lake.asked("*/db/tables")[1].query
+
+
+def test_only_namespaces_that_include_can_match_are_listed(origin, lake, start):
+    for namespace in ("sales.eu.daily", "sales.us", "salesforce", "other"):
+        put_table(lake, origin, namespace)
+    node = start(include=["sales.eu.*"])
+    until("the table is watched", lambda: watched(node) == 1, WAIT_SECONDS_MAX)
+    assert not [each.path for each in lake.requests if re.search("us\\b|salesforce|other", each.path + each.query)]

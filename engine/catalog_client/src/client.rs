@@ -45,6 +45,13 @@ impl Root {
         Root { endpoint: self.endpoint.clone(), path: format!("{}{path}", self.path) }
     }
 
+    /// Where the routes lie if `/v1/config` of this root has the override `uri`. Another scheme, host or port is not
+    /// followed, because credentials would go there.
+    pub fn moved_to(&self, uri: Option<&str>) -> Root {
+        let moved = uri.and_then(|uri| Root::parse(uri).ok());
+        moved.filter(|moved| moved.endpoint == self.endpoint).unwrap_or_else(|| self.clone())
+    }
+
     /// What a request to a path below it asks for.
     pub fn target(&self, path: &str, query: &str) -> String {
         let mark = if query.is_empty() { "" } else { "?" };
@@ -61,7 +68,10 @@ impl fmt::Display for Root {
 
 /// Asks one catalog.
 pub struct Client {
+    /// The configured URL, which serves `/v1/config`.
     root: Root,
+    /// What serves all other routes, by the latest `/v1/config`.
+    routes_root: Mutex<Root>,
     wants_credentials: bool,
     /// The configured headers, merged with those of the latest `/v1/config`.
     headers: Mutex<HeaderMap>,
@@ -84,13 +94,15 @@ impl Client {
         let transport = Arc::new(Transport::new(connector, Bounds { time_max, bytes_max }, clock));
         let wants_credentials = settings.vended_credentials;
         let headers = Mutex::new(settings.headers.to_map());
-        Ok(Client { root, wants_credentials, headers, transport, proof, counts })
+        let routes_root = Mutex::new(root.clone());
+        Ok(Client { root, routes_root, wants_credentials, headers, transport, proof, counts })
     }
 
     /// A client for the owner of `token`, on the same connections. It asks for vended credentials.
     pub fn with_token(&self, token: Secret) -> Client {
         Client {
             root: self.root.clone(),
+            routes_root: Mutex::new(self.routes_root()),
             wants_credentials: true,
             headers: Mutex::default(),
             transport: Arc::clone(&self.transport),
@@ -106,7 +118,7 @@ impl Client {
 
     /// Asks the server where it has things.
     pub async fn routes(&self, settings: &CatalogSettings) -> Result<Routes, Trouble> {
-        let call = self.call(&Routes::config(settings.warehouse.as_deref()))?;
+        let call = self.call_at(&self.root, &Routes::config(settings.warehouse.as_deref()))?;
         // Without the headers of an earlier response, which may be outdated.
         let config = self.send(Call { headers: settings.headers.to_map(), ..call }).await?;
         let config = ServerConfig::read(&config).map_err(|error| match error {
@@ -118,7 +130,14 @@ impl Client {
             error => error,
         })?;
         *self.headers() = settings.headers.with_server_config(&config);
+        let moved = self.root.moved_to(config.property("uri", Some(&settings.url)));
+        *self.routes_root.lock().unwrap_or_else(PoisonError::into_inner) = moved;
         Ok(Routes::of(&config, settings.prefix.as_deref()))
+    }
+
+    /// What serves the routes that [`Client::routes`] gave last.
+    pub fn routes_root(&self) -> Root {
+        self.routes_root.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn headers(&self) -> MutexGuard<'_, HeaderMap> {
@@ -170,7 +189,11 @@ impl Client {
     }
 
     fn call(&self, question: &Question) -> Result<Call, Trouble> {
-        let target = self.root.target(&question.path, &question.query);
+        self.call_at(&self.routes_root(), question)
+    }
+
+    fn call_at(&self, root: &Root, question: &Question) -> Result<Call, Trouble> {
+        let target = root.target(&question.path, &question.query);
         if target.parse::<Uri>().is_err() {
             // Of a name or a prefix beyond what an HTTP request may hold.
             let cause = format!(

@@ -22,6 +22,21 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(8);
 /// The longest time that a catalog is left alone for because it asks for that.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
 
+const AWS_ERROR_TYPE: HeaderName = HeaderName::from_static("x-amzn-errortype");
+
+/// Glue and S3 Tables name some errors in a header, and have only a message in the body. Returns such an error in the
+/// form of the specification; `None` if the body has that already, or is no JSON object.
+fn iceberg_error(kind: &str, body: &[u8]) -> Option<Bytes> {
+    let body: serde_json::Map<_, _> = serde_json::from_slice(body).ok()?;
+    if body.contains_key("error") {
+        return None;
+    }
+    // A URL may follow the name.
+    let kind = kind.split(':').next()?;
+    let message = body.get("message").or(body.get("Message"));
+    Some(serde_json::json!({"error": {"type": kind, "message": message}}).to_string().into())
+}
+
 /// A request.
 #[derive(Clone)]
 pub struct Call {
@@ -110,8 +125,11 @@ impl Transport {
         let text = |name: HeaderName| {
             head.headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned)
         };
-        let body = self.read(body).await?;
+        let mut body = self.read(body).await?;
         self.keep(call, sender);
+        if let Some(kind) = text(AWS_ERROR_TYPE).filter(|_| !head.status.is_success()) {
+            body = iceberg_error(&kind, &body).unwrap_or(body);
+        }
         Ok(Answer {
             status: head.status.as_u16(),
             etag: text(ETAG),

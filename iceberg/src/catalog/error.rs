@@ -77,6 +77,10 @@ impl CatalogError {
             401 | 419 => CatalogError::Unauthorised { status, said },
             404 => CatalogError::Missing { said },
             429 | 503 => CatalogError::Busy { status, retry_after: answer.retry_after, said },
+            // AWS's services throttle with 400.
+            400 if said.starts_with("Throttling") => {
+                CatalogError::Busy { status, retry_after: answer.retry_after, said }
+            }
             500.. => CatalogError::Failed { status, said },
             _ => CatalogError::Refused { status, said },
         }

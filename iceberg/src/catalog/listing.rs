@@ -86,12 +86,16 @@ struct Page {
     identifiers: Vec<Identifier>,
     #[serde(rename = "next-page-token")]
     next_page_token: Option<String>,
+    /// The spelling of S3 Tables. As an alias, a page with both would be refused.
+    #[serde(rename = "nextPageToken")]
+    aws_page_token: Option<String>,
     error: Option<IgnoredAny>,
 }
 
 impl Page {
     fn read(answer: &Answer) -> Result<Page, CatalogError> {
-        let page: Page = answer.json_or_default()?;
+        let mut page: Page = answer.json_or_default()?;
+        page.next_page_token = page.next_page_token.or(page.aws_page_token.take());
         match page.error {
             // Taken for an empty list, it would drop every table.
             Some(_) => Err(CatalogError::of(answer)),
@@ -129,8 +133,8 @@ impl Listing {
         listing
     }
 
-    /// Declares that wanted tables are only in or below these namespaces. They are listed directly if the namespace
-    /// above them cannot be listed, and failures outside them are not reported.
+    /// Declares that wanted tables are only in or below these namespaces. No others are visited, except those above
+    /// them. They are listed directly if one of those cannot be listed, and failures outside them are not reported.
     pub fn with_scopes(self, scopes: BTreeSet<Namespace>) -> Listing {
         Listing { scopes, ..self }
     }
@@ -191,7 +195,7 @@ impl Listing {
             // A server that does not know `parent` gives the outermost ones again.
             let is_within =
                 namespace.0.len() > step.within.0.len() && step.within.holds(&namespace);
-            if !is_within || self.known.contains(&namespace) {
+            if !is_within || self.known.contains(&namespace) || !self.leads_to_scope(&namespace) {
                 continue;
             }
             if self.known.len() >= self.limits.namespaces_max || namespace.0.len() > LEVELS_MAX {
@@ -243,17 +247,18 @@ impl Listing {
             return;
         }
         let what = if step.what == What::Tables { "tables" } else { "namespaces" };
-        // Compared as text, like patterns: a level may contain dots.
-        let within = step.within.to_string();
-        let dotted = format!("{within}.");
-        let holds = |it: &Namespace| it.0.is_empty() || dotted.starts_with(&format!("{it}."));
-        if self.scopes.iter().any(holds) {
+        if self.scopes.iter().any(|scope| holds_by_text(scope, &step.within)) {
+            let within = step.within.to_string();
             self.tell(format!("the {what} in {within:?} cannot be listed: {cause}"));
         }
         self.listed.unsure.push(step.within.clone());
         if step.what == What::Namespaces {
             self.list_scopes_below(&step.within);
         }
+    }
+
+    fn leads_to_scope(&self, namespace: &Namespace) -> bool {
+        self.scopes.iter().any(|it| holds_by_text(it, namespace) || holds_by_text(namespace, it))
     }
 
     fn list_scopes_below(&mut self, parent: &Namespace) {
@@ -284,6 +289,11 @@ impl Listing {
             self.listed.troubles.push(trouble);
         }
     }
+}
+
+/// Compared as text, like patterns: a level may contain dots.
+fn holds_by_text(outer: &Namespace, inner: &Namespace) -> bool {
+    outer.0.is_empty() || format!("{inner}.").starts_with(&format!("{outer}."))
 }
 
 /// Whether an error of a list says only that there is none: a server without namespaces in namespaces, a namespace that

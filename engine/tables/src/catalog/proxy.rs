@@ -129,7 +129,12 @@ impl Proxy {
         if self.rewriter.is_some() {
             rewrite::prefer_vending(&mut headers);
         }
-        let target = self.root.target(head.uri.path(), head.uri.query().unwrap_or_default());
+        let root = if matches!(resource, Resource::Config) {
+            self.root.clone()
+        } else {
+            self.routes_root()
+        };
+        let target = root.target(head.uri.path(), head.uri.query().unwrap_or_default());
         let body = self.receive(body).await?;
         let call = Call {
             method: head.method,
@@ -156,6 +161,10 @@ impl Proxy {
             message::apply_condition(&head.headers, &mut entry.reply);
         }
         Ok((entry.reply, outcome))
+    }
+
+    fn routes_root(&self) -> Root {
+        lock(&self.status.proxy.routes_root).as_ref().unwrap_or(&self.root).clone()
     }
 
     /// A GET from this caller's part of the cache, revalidated or fetched as needed.
@@ -306,6 +315,10 @@ impl Proxy {
         }
         match (resource, &self.rewriter) {
             (Resource::Config, rewriter) => {
+                let moved = self
+                    .root
+                    .moved_to(envelope.properties("overrides")?.get("uri").map(String::as_str));
+                lock(&self.status.proxy.routes_root).get_or_insert(moved);
                 *lock(&self.separator) =
                     rewrite::catalog_config(&mut envelope, rewriter.is_some())?;
             }
@@ -330,7 +343,7 @@ impl Proxy {
 
     /// The folders of a table, as the caller of `call` is shown them.
     async fn locate(&self, call: &Call, table_path: &str) -> Result<TableFolders, ProxyError> {
-        let target = self.root.target(table_path, "snapshots=refs");
+        let target = self.routes_root().target(table_path, "snapshots=refs");
         let load = Call { method: Method::GET, target, body: Bytes::new(), ..call.clone() };
         let reply = self.send(&load).await?;
         Envelope::parse(reply.body())?.table_folders().ok_or(ProxyError::NoLocation(reply.status()))

@@ -76,6 +76,9 @@ pub(super) struct Schedule {
     rng: Rng,
     tasks: HashMap<Task, Entry>,
     due: BTreeSet<(Monotonic, Task)>,
+    /// Tasks that were hastened and have not begun since. They take turns with the others, however overdue those are.
+    hastened: BTreeSet<Task>,
+    was_last_hastened: bool,
     in_flight: usize,
     paused_until: Option<Monotonic>,
     pauses: u32,
@@ -90,6 +93,8 @@ impl Schedule {
             rng,
             tasks: HashMap::default(),
             due: BTreeSet::default(),
+            hastened: BTreeSet::default(),
+            was_last_hastened: false,
             in_flight: 0,
             paused_until: None,
             pauses: 0,
@@ -104,14 +109,22 @@ impl Schedule {
         if self.pause(now).is_some() || self.in_flight >= self.room() {
             return None;
         }
-        if self.due.first()?.0 > now {
-            return None;
-        }
-        let (_, task) = self.due.pop_first().expect("just seen");
+        let first = self.due.first().filter(|(at, _)| *at <= now)?.clone();
+        let hastened = self.first_hastened(now).filter(|_| !self.was_last_hastened);
+        self.was_last_hastened = hastened.is_some();
+        let (_, task) = self.due.take(&hastened.unwrap_or(first)).expect("just seen");
+        self.hastened.remove(&task);
         let entry = self.tasks.get_mut(&task).expect("what is due is known");
         entry.when = When::UnderWay { is_wanted_again: false, is_forgotten: false };
         self.in_flight += 1;
         Some(task)
+    }
+
+    fn first_hastened(&self, now: Monotonic) -> Option<(Monotonic, Task)> {
+        self.hastened.iter().find_map(|task| match self.tasks.get(task)?.when {
+            When::At(at) if at <= now => Some((at, task.clone())),
+            _ => None,
+        })
     }
 
     /// When [`Schedule::next`] is to be asked again, if nothing ends before.
@@ -159,6 +172,7 @@ impl Schedule {
 
     /// Does a task as soon as may be, though not too soon after its last time.
     pub(super) fn hasten(&mut self, task: Task, now: Monotonic) {
+        self.hastened.insert(task.clone());
         let entry = self.tasks.get(&task);
         let last = entry.and_then(|entry| entry.ended).map(|at| at.after(HINT_INTERVAL_MIN));
         let at = last.map_or(now, |earliest| earliest.max(now));
@@ -170,6 +184,7 @@ impl Schedule {
 
     /// Drops a task; one that is under way ends without consequence.
     pub(super) fn forget(&mut self, task: &Task) {
+        self.hastened.remove(task);
         let Some(entry) = self.tasks.get_mut(task) else { return };
         match &mut entry.when {
             When::UnderWay { is_forgotten, .. } => *is_forgotten = true,
@@ -414,6 +429,14 @@ mod tests {
         assert_eq!(drain(&mut schedule, again), [load("a")]);
         schedule.done(&load("a"), Ended::Well, again);
         assert!(schedule.wake_at().expect("later").since(again) > POLL / 2);
+    }
+
+    #[test]
+    fn hinted_tables_take_turns_with_overdue_ones() {
+        let mut schedule = schedule();
+        ["a", "b", "y", "z"].into_iter().for_each(|it| schedule.set(load(it), at(Duration::ZERO)));
+        ["y", "z"].into_iter().for_each(|it| schedule.hasten(load(it), at(POLL)));
+        assert_eq!(drain(&mut schedule, at(POLL)), [load("y"), Task::List, load("z"), load("a")]);
     }
 
     #[test]

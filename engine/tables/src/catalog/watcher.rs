@@ -194,6 +194,11 @@ impl Watcher {
     }
 
     async fn found(&mut self, task: Task, found: Found) -> Result<(), NobodyListens> {
+        if matches!(found, Found::Routes(_) | Found::Listed { .. }) {
+            let routes_root = self.status.proxy.routes_root.lock();
+            *routes_root.unwrap_or_else(std::sync::PoisonError::into_inner) =
+                Some(self.client.routes_root());
+        }
         match (task, found) {
             (_, Found::Routes(routes)) => self.start_named(routes).await,
             (_, Found::Listed { routes, listed }) => self.listed(routes, listed).await,

@@ -1,10 +1,13 @@
 //! What a proxy shares with the watcher and the admin port: invalidation epochs and counters.
 //! Invalidation increments a number, so it costs the same however many callers have a table cached.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use nilas_iceberg::catalog::{Resource, TableName};
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::catalog::client::Root;
 
 /// Tables share this many epochs; a collision costs a revalidation.
 const TABLE_EPOCHS: usize = 1024;
@@ -47,6 +50,9 @@ pub(in crate::catalog) struct ProxyStatus {
     catalog_epoch: AtomicU64,
     listing_epoch: AtomicU64,
     table_epochs: [AtomicU64; TABLE_EPOCHS],
+    /// What serves the routes other than `/v1/config`. Engines ask for that only once, so after a restart the proxy
+    /// learns it from the watcher.
+    pub(in crate::catalog) routes_root: Mutex<Option<Root>>,
 }
 
 impl ProxyStatus {
@@ -57,6 +63,7 @@ impl ProxyStatus {
             cache_bytes: AtomicUsize::new(0),
             catalog_epoch: AtomicU64::new(0),
             listing_epoch: AtomicU64::new(0),
+            routes_root: Mutex::default(),
             table_epochs: [const { AtomicU64::new(0) }; TABLE_EPOCHS],
         }
     }
