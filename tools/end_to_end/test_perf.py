@@ -312,7 +312,7 @@ def test_bars_prints_one_line_and_goes_on_after_a_group_fails(tmp_path):
     (line,) = map(json.loads, done.stdout.splitlines())
     *measured, disk, last = line["ratios"]
     assert (disk, last) == ({"name": "disk", "value": None, "aim": None, "met": False}, wave)
-    assert [ratio["aim"] for ratio in measured] == [0.65, 0.9, 1, 0.65, 1, *with_spare_cores(5, 1.1, 1.1), 0.01], done.stderr
+    assert [ratio["aim"] for ratio in measured] == [0.65, 1.3, 1, 1.1, 1, 0.65, 1, *with_spare_cores(5, 1.1, 1.1), 0.01], done.stderr
     assert all(ratio["met"] == (ratio["aim"] is None or ratio["value"] <= ratio["aim"]) for ratio in measured)
     assert 0.2 < line["figures"]["shards/spread-4k-c64/hop-share"] < 0.8
     floors = ["shards/spread-4k-c64/nginx-cpu-two-vs-one", "tail/get-64k-half-load/nginx-p99.9-vs-p50", "tail/machine-stalls/p99.9-us"]
@@ -329,7 +329,7 @@ def test_every_data_path_is_measured_on_its_own_tier_beside_its_peer(tmp_path):
     needs("fio")
     cases = "--cases=tls-4k,miss-1m,miss-https-1m,fills-64k,disk-4k"
     record = recorded(tmp_path, "bars", NODE, cases, "--rounds=1", "--duration-ms=500", f"--folder={tmp_path}")
-    assert [ratio["aim"] for ratio in record["ratios"]] == [0.9, 1.2, 1, *with_spare_cores(2), 1.1, 0.45]
+    assert [ratio["aim"] for ratio in record["ratios"]] == [0.9, 1.2, 1, *with_spare_cores(2), 1.15, 0.45]
     assert record["figures"]["miss/miss-1m/origin-share"] >= 0.95
     assert record["figures"]["miss/miss-https-1m/origin-share"] >= 0.95
     assert record["figures"]["disk/disk-4k/device-bytes-per-byte"] >= 1

@@ -20,8 +20,7 @@ MIB = 1 << 20
 # More than it takes for a sector to be hot.
 READS = 16
 RINGS = ["io_uring", "epoll"]
-IS_INTEL = "GenuineIntel" in pathlib.Path("/proc/cpuinfo").read_text()
-SPLICED_BYTES_MIN = (64 if IS_INTEL else 128) << 10
+SPLICED_BYTES_MIN = 128 << 10
 
 
 @pytest.fixture()
@@ -100,7 +99,8 @@ def test_only_large_hot_ranges_are_spliced(start, tmp_path, ring, zero_copy):
         until("strace has attached", lambda: "attached" in strace.text(), 60)
         read_often(node, tmp_path, "small", 64 << 10)
         body = read_often(node, tmp_path, "cool", MIB, reads=3)
-        for length in [SPLICED_BYTES_MIN - 1, SPLICED_BYTES_MIN]:
+        # The response's head counts too.
+        for length in [SPLICED_BYTES_MIN - 1024, SPLICED_BYTES_MIN]:
             assert "vmsplice" not in strace.text()
             for _ in range(READS):
                 assert rest(stalled_reader(node, "cool", unaligned(length))) == body[1001:][:length]
@@ -141,13 +141,20 @@ def test_a_half_closed_reader_is_waited_for_without_spinning(start, tmp_path):
     assert rest(reader) == body
 
 
-def test_spliced_sectors_are_not_in_huge_pages_which_a_stalled_reader_would_pin_whole(start, tmp_path):
+def test_spliced_sectors_leave_their_huge_pages_when_they_are_replaced(start, tmp_path):
+    """A stalled reader would otherwise pin one huge page after another."""
     node = start()
+
+    def unmerged_bytes():
+        mappings = pathlib.Path(f"/proc/{node.pid}/smaps").read_text()
+        if " hg " not in mappings and " nh " not in mappings:
+            pytest.skip("this kernel has no transparent huge pages")
+        # Stacks may be marked too, but hardly any of their pages are resident.
+        ranges = re.findall(r"\nRss: +(\d+).*?VmFlags:([^\n]*)", mappings, re.DOTALL)
+        return max((int(kib) << 10 for kib, flags in ranges if " nh " in flags), default=0)
+
     read_often(node, tmp_path, "large", 12 * MIB)
-    mappings = pathlib.Path(f"/proc/{node.pid}/smaps").read_text()
-    if " hg " not in mappings:
-        pytest.skip("this kernel has no transparent huge pages")
-    ranges = re.findall(r"\nSize: +(\d+).*?AnonHugePages: +(\d+).*?VmFlags:([^\n]*)", mappings, re.DOTALL)
-    size_kib, huge_kib = max((int(size), int(huge)) for size, huge, flags in ranges if " nh " in flags)
-    # All but one of the file's sectors are spliced. The kernel may merge the rest of the arena at any time.
-    assert size_kib << 10 >= 12 * MIB - (64 << 10) and huge_kib == 0
+    assert unmerged_bytes() < 2 * MIB
+    for number in range(20):
+        read_often(node, tmp_path, f"other-{number}", MIB, reads=1)
+    assert unmerged_bytes() >= 8 * MIB

@@ -197,7 +197,7 @@ fn pages_are_replaced_only_for_slots_of_whole_pages() {
     for page_bytes in [4 << 10, 16 << 10, 64 << 10] {
         let probe = |slot_bytes| {
             let memory = SlotMemory::new(2, slot_bytes, 1, Doorbell::unattached());
-            memory.expect("it can be mapped").probe_replacing(page_bytes).map_err(|it| it.kind())
+            memory.expect("it can be mapped").enable_splicing(page_bytes).map_err(|it| it.kind())
         };
         assert_eq!(probe(64 << 10), Ok(()), "a data sector, with pages of {page_bytes}");
         assert_eq!(probe(page_bytes as u32 / 2), Err(io::ErrorKind::Unsupported));
