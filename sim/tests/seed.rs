@@ -116,6 +116,13 @@ fn one_seed_gives_one_run_and_another_seed_another() {
 }
 
 #[test]
+fn failed_reads_whose_hedges_wait_for_a_place_do_not_stall_healthy_ones() {
+    let (outcome, coverage) = never_worse::run(416, DeviceShare::Half, None, false);
+    assert_eq!(outcome.violations, Vec::<String>::new());
+    assert!(coverage.throttled > 1000, "{coverage}");
+}
+
+#[test]
 fn the_workloads_of_never_worse_repeat_and_cover_what_the_promise_names() {
     let run = |seed| {
         let (outcome, coverage) = never_worse::run(seed, DeviceShare::Half, None, false);

@@ -23,6 +23,11 @@ CLIENT_ADDRESS = "192.0.2.7"
 OBJECTS, OBJECT_BYTES = 12, 4 * MIB
 
 
+def device_keys(folder):
+    (folder / "device").mkdir()
+    return {"disk.path": folder / "device", "disk.data_bytes": "128MiB", "disk.metadata_bytes": "32MiB", "disk.mapping_bytes": "16MiB"}
+
+
 def start(folder, **keys):
     (folder / "origin/lake").mkdir(parents=True)
     for number in range(OBJECTS):
@@ -70,11 +75,24 @@ def test_a_connection_stops_zero_copy_sends_once_the_kernel_copies_and_a_stalled
             assert node.stop() == 0
 
 
+def test_an_unreleased_send_of_a_killed_node_does_not_keep_the_next_one_from_its_device(tmp_path):
+    with private_network():
+        mount.run(programs.debian("ip", "iproute2"), "address", "add", CLIENT_ADDRESS, "dev", "lo")
+        node = start(tmp_path, **device_keys(tmp_path))
+        try:
+            assert rest(request(node, 0, "127.0.0.1")) == body(0)
+            # Its window takes only a part of the first send.
+            with request(node, 0, CLIENT_ADDRESS):
+                node.kill()
+                node.start_again()
+                assert rest(request(node, 0, CLIENT_ADDRESS)) == body(0)
+        finally:
+            assert node.stop() == 0
+
+
 @pytest.mark.parametrize("registers", [True, False])
 def test_small_disk_hits_use_registered_memory_and_the_doctor_says_so(tmp_path, registers):
-    (tmp_path / "device").mkdir()
-    sizes = {"disk.data_bytes": "128MiB", "disk.metadata_bytes": "32MiB", "disk.mapping_bytes": "16MiB"}
-    node = start(tmp_path, **sizes, **{"disk.path": tmp_path / "device", "disk.register": registers})
+    node = start(tmp_path, **device_keys(tmp_path), **{"disk.register": registers})
     try:
         until("the device is ready", lambda: device.is_recovered(node), 60)
         for number in range(OBJECTS):
@@ -86,11 +104,11 @@ def test_small_disk_hits_use_registered_memory_and_the_doctor_says_so(tmp_path, 
             assert wire.ask(question).body == bodies[number][at : at + 4096]
         wire.close()
         assert metric(node, "nilas_disk_hits_total") > 0
-        if registers and node.stats()["io_paths"]["registered_read"]["shards"] == {"locked_memory": 1}:
+        if registers and node.stats()["io_paths"]["registered_read"]["shards"]["locked_memory"]:
             pytest.skip(f"{resource.getrlimit(resource.RLIMIT_MEMLOCK)[0]} bytes of locked memory are in use")
         assert (operations(node, "registered_read") > 0) == registers
         report = nilas("doctor", "--config", tmp_path / "nilas.toml", status=None).stdout
-        (line,) = [line for line in report.splitlines() if "registered reads" in line]
+        (line,) = [line for line in report.splitlines() if " registration " in line]
         assert ("reads so far" if registers else "set disk.register = true") in line
     finally:
         assert node.stop() == 0

@@ -9,6 +9,9 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
+
+use crate::io::paths::{IoPath, IoPaths, PathState};
 
 /// Below this, pinning the pages and the second completion cost more than a copy.
 pub(crate) const BYTES_MIN: usize = 32 << 10;
@@ -25,21 +28,39 @@ pub(crate) enum Verdict {
     Copied,
 }
 
+/// What the unreleased sends of a shard may hold. It counts as locked memory of the user, even after the node has ended.
+pub(crate) struct LockedBudget {
+    left_bytes: Cell<usize>,
+    paths: Arc<IoPaths>,
+}
+
+impl LockedBudget {
+    pub(crate) fn new(bytes: u64, paths: Arc<IoPaths>) -> Rc<LockedBudget> {
+        let left_bytes = Cell::new(usize::try_from(bytes).unwrap_or(usize::MAX));
+        Rc::new(LockedBudget { left_bytes, paths })
+    }
+
+    pub(crate) fn unlimited() -> Rc<LockedBudget> {
+        LockedBudget::new(u64::MAX, Arc::default())
+    }
+}
+
 /// The state of one connection.
 pub(crate) struct ZeroCopySends {
+    budget: Rc<LockedBudget>,
     verdict: Cell<Verdict>,
     held_bytes: Cell<usize>,
 }
 
-/// Counts a send against its connection's limit until it is dropped.
+/// Counts a send against the limits of its connection and shard until it is dropped.
 pub(crate) struct Hold {
     sends: Rc<ZeroCopySends>,
     bytes: usize,
 }
 
 impl ZeroCopySends {
-    pub(crate) fn new(verdict: Verdict) -> Rc<ZeroCopySends> {
-        Rc::new(ZeroCopySends { verdict: verdict.into(), held_bytes: Cell::new(0) })
+    pub(crate) fn new(verdict: Verdict, budget: Rc<LockedBudget>) -> Rc<ZeroCopySends> {
+        Rc::new(ZeroCopySends { budget, verdict: verdict.into(), held_bytes: Cell::new(0) })
     }
 
     pub(crate) fn verdict(&self) -> Verdict {
@@ -57,6 +78,11 @@ impl ZeroCopySends {
         if !may_hold || held_bytes + bytes > HELD_BYTES_MAX {
             return None;
         }
+        let Some(left_bytes) = self.budget.left_bytes.get().checked_sub(bytes) else {
+            self.budget.paths.set_state(IoPath::SendZc, PathState::LockedMemory);
+            return None;
+        };
+        self.budget.left_bytes.set(left_bytes);
         self.held_bytes.set(held_bytes + bytes);
         Some(Hold { sends: Rc::clone(self), bytes })
     }
@@ -73,6 +99,7 @@ impl Hold {
 impl Drop for Hold {
     fn drop(&mut self) {
         self.sends.held_bytes.update(|held| held - self.bytes);
+        self.sends.budget.left_bytes.update(|left| left + self.bytes);
     }
 }
 
@@ -83,8 +110,20 @@ mod tests {
     const SEND_BYTES: usize = HELD_BYTES_MAX / 4;
 
     #[test]
+    fn the_connections_of_a_shard_share_its_locked_memory() {
+        let budget = LockedBudget::new(SEND_BYTES as u64, Arc::default());
+        let [one, other] =
+            [(); 2].map(|()| ZeroCopySends::new(Verdict::Unknown, Rc::clone(&budget)));
+        let held = one.hold(SEND_BYTES);
+        assert!(held.is_some() && other.hold(SEND_BYTES).is_none());
+        assert_eq!(budget.paths.state(IoPath::SendZc), PathState::LockedMemory);
+        drop(held);
+        assert!(other.hold(SEND_BYTES).is_some());
+    }
+
+    #[test]
     fn a_connection_tries_one_send_and_then_holds_up_to_its_limit_until_one_is_copied() {
-        let sends = ZeroCopySends::new(Verdict::Unknown);
+        let sends = ZeroCopySends::new(Verdict::Unknown, LockedBudget::unlimited());
         let first = sends.hold(SEND_BYTES).unwrap();
         assert!(sends.hold(SEND_BYTES).is_none());
         first.report(false);

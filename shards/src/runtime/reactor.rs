@@ -26,6 +26,7 @@ use crate::io::endpoint::{DetachedSocket, Endpoint};
 use crate::io::file::File;
 use crate::io::gather::GatherList;
 use crate::io::parts::{HeadBuffer, Parts, Pools};
+use crate::io::zero_copy::LockedBudget;
 use crate::ring::{Completion, Operation, Outcome, Ring, RingBody, Token};
 use crate::runtime::executor::Executor;
 use crate::runtime::listener::Listener;
@@ -50,6 +51,7 @@ pub(crate) struct Core {
     executor: Executor,
     timers: RefCell<Timers>,
     pools: Rc<Pools>,
+    locked_budget: RefCell<Rc<LockedBudget>>,
     /// Replaced as a whole, since a running hook may add another.
     hooks: RefCell<Rc<[Hook]>>,
     completions: Cell<Vec<Completion>>,
@@ -76,6 +78,7 @@ impl Reactor {
             clock,
             timers: RefCell::default(),
             pools: Rc::default(),
+            locked_budget: RefCell::new(LockedBudget::unlimited()),
             hooks: RefCell::default(),
             completions: Cell::default(),
             starved: RefCell::default(),

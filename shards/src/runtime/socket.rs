@@ -165,15 +165,18 @@ impl Socket {
         let core = &*self.core;
         if self.reactor.zero_copy_bytes_min().is_some_and(|min| parts.len() >= min) {
             let sends = core.zero_copy.get_or_init(|| {
-                let is_local = core.endpoint.is_local();
-                ZeroCopySends::new(if is_local { Verdict::Copied } else { Verdict::Unknown })
+                let verdict =
+                    if core.endpoint.is_local() { Verdict::Copied } else { Verdict::Unknown };
+                ZeroCopySends::new(verdict, self.reactor.locked_budget())
             });
             if sends.verdict() == Verdict::NotCopied {
                 // Without the limit, more sends are copied.
                 let _ = self.limit_unsent(zero_copy::UNSENT_BYTES_MAX);
             }
             if sends.verdict() != Verdict::Copied {
-                if let Some(hold) = sends.hold(parts.len()).filter(|_| parts.may_outlive_send()) {
+                if parts.may_outlive_send()
+                    && let Some(hold) = sends.hold(parts.len())
+                {
                     parts.set_path(SendPath::ZeroCopy(hold));
                 }
                 return Ok(());

@@ -14,6 +14,8 @@ use crate::sys::splice;
 
 /// One part in so many of each ceiling on leases is kept for small reads.
 const SMALL_SHARE_DIVISOR: u32 = 4;
+/// A lease may outlive its send while at most one part in so many of the ceiling for large reads is leased.
+const OUTLIVING_DIVISOR: u32 = 4;
 
 /// What a slot is used for. Each slot is in exactly one use, so the four together are the budget.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -177,8 +179,10 @@ impl Arena {
         }
         let mut lease = self.memory.lease(slot, range)?;
         self.counts.leased += u32::from(first);
-        // So whatever stalled clients keep after their sends leaves the others far from the ceilings.
-        if self.has_ample_leases(0) {
+        // No send is under way that could be cut to get such a lease back, so they stay far below the ceilings.
+        if self.counts.leased <= self.slots_leased_max(ReadKind::Large) / OUTLIVING_DIVISOR
+            && self.has_ample_leases(0)
+        {
             lease.allow_outliving_send();
         }
         Some(lease)

@@ -46,12 +46,21 @@ impl Scratch {
 }
 
 impl Store {
-    /// Offers scratch slots of an unused store to `register`, unless it is too small to spare any. If that returns true,
-    /// they leave the budget.
-    pub(crate) fn register_scratch(&mut self, register: impl FnOnce(ArenaRange) -> bool) {
+    pub(crate) fn sector_bytes(&self) -> u64 {
+        self.geometry.sector_bytes.into()
+    }
+
+    /// Offers up to `bytes_max` of an unused store's slots to `register`, unless it is too small to spare any. If that
+    /// returns true, they leave the budget.
+    pub(crate) fn register_scratch(
+        &mut self,
+        bytes_max: u64,
+        register: impl FnOnce(ArenaRange) -> bool,
+    ) {
         let slots = self.arena.counts().all();
         let count = REGISTERED_SLOTS_MAX.min(slots / REGISTERED_DIVISOR);
-        let block_slots = self.geometry.block_bytes / u64::from(self.geometry.sector_bytes);
+        let count = u64::from(count).min(bytes_max / self.sector_bytes()) as u32;
+        let block_slots = self.geometry.block_bytes / self.sector_bytes();
         if count > 0 && u64::from((slots - count) / IN_FLIGHT_DIVISOR) >= block_slots {
             self.arena.register(count as usize, register);
         }

@@ -19,6 +19,17 @@ pub(crate) fn locked_memory() -> io::Result<Limit> {
     read(libc::RLIMIT_MEMLOCK)
 }
 
+/// The bytes that this process's user may lock. `CAP_IPC_LOCK` lifts the limit.
+pub(crate) fn lockable_bytes() -> u64 {
+    const CAP_IPC_LOCK: u64 = 1 << 14;
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let capabilities = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
+    match capabilities.and_then(|it| u64::from_str_radix(it.trim(), 16).ok()) {
+        Some(capabilities) if capabilities & CAP_IPC_LOCK != 0 => u64::MAX,
+        _ => locked_memory().map_or(0, |limit| limit.soft),
+    }
+}
+
 /// Raises the limit of open files as far as this process may.
 pub(crate) fn raise_open_files() -> io::Result<Limit> {
     let Limit { hard, .. } = open_files()?;

@@ -1,6 +1,7 @@
 //! The doctor's check of the optional I/O paths: which the running node uses, and what would give it the others.
 //! The node is correct without any of them, so nothing here is a warning.
 
+use nilas_base::counted;
 use nilas_engine::startup::diagnosis::Check;
 use nilas_shards::{IoPath, PathState};
 use serde_json::Value;
@@ -28,10 +29,10 @@ pub(super) async fn check(node: Result<AdminPort, &'static str>) -> Vec<Check> {
 
 fn of_path(path: IoPath, report: &Value) -> Option<Check> {
     let (title, unit) = match path {
-        IoPath::SendZc => ("zero-copy sends", "sends"),
+        IoPath::SendZc => ("zero-copy", "sends"),
         IoPath::Splice => ("splicing", "sends"),
-        IoPath::RegisteredRead => ("registered reads", "reads"),
-        IoPath::PolledRead => ("polled reads", "reads"),
+        IoPath::RegisteredRead => ("registration", "reads"),
+        IoPath::PolledRead => ("polling", "reads"),
         _ => return None,
     };
     let shards = |state: PathState| number(&report["shards"][state.name()]);
@@ -45,9 +46,15 @@ fn of_path(path: IoPath, report: &Value) -> Option<Check> {
         Some(state) if taken == 0 && shards(PathState::On) == 0 => {
             Check::skipped(title, &format!("not in use: {}", remedy(path, state)))
         }
-        Some(state) => {
-            Check::new(title, None, format!("{usage}, but not all: {}", remedy(path, state)))
-        }
+        Some(state) => Check::new(
+            title,
+            None,
+            format!(
+                "{usage}, but {} lacked it at times or always: {}",
+                counted(shards(state), "shard"),
+                remedy(path, state)
+            ),
+        ),
         None if copied > taken => {
             let cause =
                 "the clients are on this machine, or the card lacks scatter-gather (`ethtool -k`)";
@@ -70,8 +77,8 @@ fn remedy(path: IoPath, state: PathState) -> &'static str {
             "it needs direct I/O on an NVMe drive, and the kernel parameter nvme.poll_queues set to \
              the number of shards"
         }
-        (IoPath::SendZc, _) => "it needs io_uring, and Linux 6.2 or a late 6.1",
+        (IoPath::SendZc, _) => "the node must run on io_uring, of Linux 6.2 or a late 6.1",
         (IoPath::Splice, _) => "allow vmsplice and splice",
-        _ => "it needs io_uring",
+        _ => "the node must run on io_uring",
     }
 }

@@ -39,9 +39,8 @@ fn copied_sends(metrics: &Metrics) -> u64 {
     metrics.io_paths().iter().map(|shard| shard.copied_sends()).sum()
 }
 
-/// The number of shards in each state that any is in.
+/// The number of shards in each state.
 fn shards(metrics: &Metrics, path: IoPath) -> impl Iterator<Item = (&'static str, u64)> {
     let count = move |state| metrics.io_paths().iter().filter(|it| it.state(path) == state).count();
-    let counts = PathState::ALL.iter().map(move |&state| (state.name(), count(state) as u64));
-    counts.filter(|(_, count)| *count > 0)
+    PathState::ALL.iter().map(move |&state| (state.name(), count(state) as u64))
 }

@@ -12,6 +12,7 @@ use super::Plan;
 #[derive(Clone)]
 pub(super) struct PathPlan {
     off: Vec<IoPath>,
+    shards: u16,
     /// Of each shard.
     spare_memory_bytes: u64,
 }
@@ -35,7 +36,7 @@ impl PathPlan {
             (IoPath::PolledRead, config.polls_devices()),
         ];
         let off = allowed.into_iter().filter_map(|(path, is_on)| (!is_on).then_some(path));
-        PathPlan { off: off.collect(), spare_memory_bytes: 0 }
+        PathPlan { off: off.collect(), shards: server.shard_count, spare_memory_bytes: 0 }
     }
 
     /// `store` is the shard's data store, still empty.
@@ -61,6 +62,6 @@ impl PathPlan {
             }
         }
         let devices = devices.iter().map(|device| device.file.clone()).collect();
-        reactor.enable_paths(paths, devices, store);
+        reactor.enable_paths(paths, devices, store, self.shards);
     }
 }

@@ -5,11 +5,11 @@
 //! through a second ring, and the shard does not sleep while one is in flight. Writes use neither path.
 
 use std::io;
-use std::os::fd::RawFd;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::time::Duration;
 
-use io_uring::types::Fixed;
+use io_uring::types::Fd;
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
 
 use super::submission::room;
@@ -154,13 +154,14 @@ impl DiskPaths {
         Some(entry)
     }
 
-    /// The kernel closes a ring in the background, and a device would stay locked until then.
+    /// The kernel closes a ring in the background. Until then the filesystem would be busy, and the memory locked.
     pub(super) fn unregister(&self, main: &IoUring) {
         let polled = self.polled.iter().map(|polled| (&polled.ring, &polled.registered));
         for (ring, registered) in polled.chain([(main, &self.registered)]) {
-            if !registered.devices.is_empty() {
-                // At worst the next start waits for the device.
+            if !registered.devices.is_empty() || registered.memory.is_some() {
+                // What fails here happens a moment later.
                 let _ = ring.submitter().unregister_files();
+                let _ = ring.submitter().unregister_buffers();
             }
         }
     }
@@ -169,10 +170,14 @@ impl DiskPaths {
 impl Registered {
     /// After an error, the devices may be registered without the memory.
     fn add(&mut self, ring: &IoUring, request: &PathRequest) -> io::Result<()> {
-        let descriptors: io::Result<Vec<RawFd>> =
-            request.devices.iter().map(File::descriptor).collect();
-        ring.submitter().register_files(&descriptors?)?;
-        self.devices.clone_from(&request.devices);
+        // A node that has changed its user may not open its devices again. Its reads then name their descriptors.
+        if let Ok(copies) =
+            request.devices.iter().map(open_unlocked).collect::<io::Result<Vec<_>>>()
+        {
+            ring.submitter()
+                .register_files(&Vec::from_iter(copies.iter().map(AsRawFd::as_raw_fd)))?;
+            self.devices.clone_from(&request.devices);
+        }
         let Some(memory) = &request.read_memory else { return Ok(()) };
         let addresses = memory.addresses();
         let range = libc::iovec { iov_base: addresses.start as *mut _, iov_len: addresses.len() };
@@ -183,26 +188,28 @@ impl Registered {
         Ok(())
     }
 
-    /// The entry for a read of a registered device, and whether its memory is registered too.
+    /// The entry for a read that can use a registration, and whether its memory is registered.
     fn read(&self, held: &mut Held) -> Option<(squeue::Entry, bool)> {
         let Held::Read(file, buffers, rooms, offset) = held else { return None };
-        let device = Fixed(position(&self.devices, file)? as u32);
+        let (target, flags) = match position(&self.devices, file) {
+            Some(index) => (Fd(index as RawFd), squeue::Flags::FIXED_FILE),
+            None if self.memory.is_some() => (Fd(descriptor(file)?), squeue::Flags::empty()),
+            None => return None,
+        };
         let [buffer] = &mut buffers[..] else {
             let (pointer, count) = rooms.vector();
-            return Some((
-                opcode::Readv::new(device, pointer, count).offset(*offset).build(),
-                false,
-            ));
+            let entry = opcode::Readv::new(target, pointer, count).offset(*offset).build();
+            return Some((entry.flags(flags), false));
         };
         let (pointer, length) = room(buffer);
         // A buffer lies within one slot, so its start tells.
-        if self.memory.as_ref().is_some_and(|it| it.addresses().contains(&pointer.addr())) {
-            return Some((
-                opcode::ReadFixed::new(device, pointer, length, 0).offset(*offset).build(),
-                true,
-            ));
-        }
-        Some((opcode::Read::new(device, pointer, length).offset(*offset).build(), false))
+        let is_registered =
+            self.memory.as_ref().is_some_and(|it| it.addresses().contains(&pointer.addr()));
+        let entry = match is_registered {
+            true => opcode::ReadFixed::new(target, pointer, length, 0).offset(*offset).build(),
+            false => opcode::Read::new(target, pointer, length).offset(*offset).build(),
+        };
+        Some((entry.flags(flags), is_registered))
     }
 }
 
@@ -240,6 +247,23 @@ impl PolledRing {
     }
 }
 
+/// Opens a device again for reading, without its lock. An unreleased send keeps the ring of a killed node alive for
+/// minutes, and with it the registered files, which must not keep the next node out.
+fn open_unlocked(file: &File) -> io::Result<std::fs::File> {
+    let flags = if is_direct(file)? { libc::O_DIRECT } else { 0 };
+    let path = format!("/proc/self/fd/{}", file.descriptor()?);
+    std::fs::File::options().read(true).custom_flags(flags).open(path)
+}
+
+fn is_direct(file: &File) -> io::Result<bool> {
+    // SAFETY: this command takes no argument.
+    let flags = unsafe { libc::fcntl(file.descriptor()?, libc::F_GETFL) };
+    if flags < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(flags & libc::O_DIRECT != 0)
+}
+
 fn descriptor(file: &File) -> Option<RawFd> {
     file.descriptor().ok()
 }
@@ -251,8 +275,6 @@ fn position(devices: &[File], file: &File) -> Option<usize> {
 /// Whether a file has direct I/O on a drive with poll queues. Newer kernels accept polled reads without those too, but
 /// complete them by interrupt, so the shard would spin for nothing.
 fn can_poll(file: &File) -> io::Result<bool> {
-    // SAFETY: this command takes no argument.
-    let flags = unsafe { libc::fcntl(file.descriptor()?, libc::F_GETFL) };
     let metadata = file.as_std()?.metadata()?;
     let is_block_device = metadata.file_type().is_block_device();
     let number = if is_block_device { metadata.rdev() } else { metadata.dev() };
@@ -260,5 +282,5 @@ fn can_poll(file: &File) -> io::Result<bool> {
     // A partition has the queue of its drive.
     let polls = std::fs::read_to_string(format!("{folder}/queue/io_poll"))
         .or_else(|_| std::fs::read_to_string(format!("{folder}/../queue/io_poll")))?;
-    Ok(flags >= 0 && flags & libc::O_DIRECT != 0 && polls.trim() == "1")
+    Ok(is_direct(file)? && polls.trim() == "1")
 }

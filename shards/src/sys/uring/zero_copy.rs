@@ -150,7 +150,7 @@ mod tests {
 
     use super::*;
     use crate::io::parts::Pools;
-    use crate::io::zero_copy::{Verdict, ZeroCopySends};
+    use crate::io::zero_copy::{LockedBudget, Verdict, ZeroCopySends};
     use crate::ring::{Operation, Outcome, RingOptions, RingWait, Token};
 
     /// More than the peer's window, so that the socket keeps the rest until the peer reads.
@@ -163,7 +163,10 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (stream, _) = listener.accept().unwrap();
-        let (bytes, sends) = (Bytes::from(vec![7; BYTES]), ZeroCopySends::new(Verdict::Unknown));
+        let (bytes, sends) = (
+            Bytes::from(vec![7; BYTES]),
+            ZeroCopySends::new(Verdict::Unknown, LockedBudget::unlimited()),
+        );
         let mut parts = Rc::new(Pools::default()).parts();
         parts.push_spare_bytes(bytes.clone());
         parts.set_path(SendPath::ZeroCopy(sends.hold(BYTES).unwrap()));
