@@ -83,7 +83,7 @@ def test_an_unreleased_send_of_a_killed_node_does_not_keep_the_next_one_from_its
             assert rest(request(node, 0, "127.0.0.1")) == body(0)
             # Its window takes only a part of the first send.
             with request(node, 0, CLIENT_ADDRESS):
-                node.kill()
+                device.kill(node)
                 node.start_again()
                 assert rest(request(node, 0, CLIENT_ADDRESS)) == body(0)
         finally:
