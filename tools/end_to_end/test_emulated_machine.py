@@ -266,8 +266,8 @@ def abort_readers(node):
         StalledReader(node, rng.choice([*COLD, *WARM]), closes=rng.random() < 0.5).abort(rng.randrange(300 * KIB))
 
 
-def evict_under_stalled_and_aborting_readers(node):
-    """After `fill`."""
+def evict_under_stalled_and_aborting_readers(node, is_memory_limited=False):
+    """After `fill`. Under a limit on locked memory, the first stalled readers use up what zero-copy sends may hold."""
     meter = Meter(node)
     # The short responses come first, since the node copies once long ones have leased much memory.
     readers = stall_readers(node, WARM[-1], COLD[-1])
@@ -288,7 +288,7 @@ def evict_under_stalled_and_aborting_readers(node):
     # A zero-copy send is counted at its release, so this shows that the kernel held memory throughout the eviction.
     for reader in abandoned:
         reader.abort()
-    assert meter.growth("resets of stalled readers")["send_zc"] > 0
+    assert meter.growth("resets of stalled readers")["send_zc"] > 0 or is_memory_limited
     for reader in readers:
         reader.finish()
 
@@ -364,7 +364,7 @@ def test_everything_works_without_root_and_with_8_mib_of_locked_memory(start):
     assert re.search(r"CapEff:\s+0+\n", process) and re.search(rf"Max locked memory +{8 * MIB} +{8 * MIB} ", process)
     fill(node)
     assert_paths_are_taken(node)
-    evict_under_stalled_and_aborting_readers(node)
+    evict_under_stalled_and_aborting_readers(node, is_memory_limited=True)
     assert_stops_in_good_order(node)
 
 

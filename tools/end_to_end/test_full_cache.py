@@ -137,7 +137,9 @@ def test_what_was_warmed_prefetched_or_written_survives_a_scan(policy, tier, lak
     file, body = parquet_file(), os.urandom(4 * MIB)
     hot_column = file.chunks
     warmed, old = lake.commit("warmed", body, 3), lake.commit("compacted", file.body, form="PARQUET")
-    lake.start(tier, {"cache.eviction": policy})
+    # The uploads exceed their share of a device's small memory, and this policy alone rejects the rest before it is written.
+    memory = {"cache.data_bytes": "64MiB"} if policy == "w-tinylfu" and TIERS[tier] else {}
+    lake.start(tier, {"cache.eviction": policy} | memory)
     for _ in range(2):
         lake.read(old, file.body, hot_column)
     lake.fill()

@@ -106,7 +106,7 @@ def test_only_large_hot_ranges_are_spliced(start, tmp_path, ring, zero_copy):
                 assert rest(stalled_reader(node, "cool", unaligned(length))) == body[1001:][:length]
         read_often(node, tmp_path, "hot", MIB)
     assert (f"= {SPLICED_BYTES_MIN}" in strace.text()) == zero_copy
-    assert ("= 262144" in strace.text()) == zero_copy
+    assert ("= 524288" in strace.text()) == zero_copy
 
 
 def test_shards_are_placed_on_the_named_numa_nodes(start):

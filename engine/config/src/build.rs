@@ -344,6 +344,9 @@ fn heat(reader: &Reader<'_>, disk: Option<&DiskConfig>, shards: u16) -> HeatSett
 fn disk(reader: &Reader<'_>) -> Option<DiskConfig> {
     let [data_bytes, metadata_bytes, mapping_bytes] =
         ["data_bytes", "metadata_bytes", "mapping_bytes"].map(|name| reader.size("disk", name));
+    // These two have no field; `Config` has methods for them.
+    reader.value("disk", "register");
+    reader.value("disk", "poll");
     let [admission, carry_over] = ["admission", "carry_over"].map(|name| reader.text("disk", name));
     let policies = AreaPolicies {
         admission: AdmissionKind::named(&admission).expect("the table has its names"),

@@ -72,6 +72,8 @@ pub struct Listing {
     listed: Listed,
     /// The namespaces that can hold wanted tables.
     scopes: BTreeSet<Namespace>,
+    /// Namespaces that are visited, with those above them, although they lie in no scope.
+    visited: BTreeSet<Namespace>,
     /// Scopes that are listed directly, because listing a namespace above them failed.
     direct: HashSet<Namespace>,
 }
@@ -127,6 +129,7 @@ impl Listing {
             known: HashSet::default(),
             listed: Listed::default(),
             scopes: BTreeSet::from([Namespace::default()]),
+            visited: BTreeSet::new(),
             direct: HashSet::default(),
         };
         listing.begin(What::Namespaces, Namespace::default());
@@ -137,6 +140,12 @@ impl Listing {
     /// them. They are listed directly if one of those cannot be listed, and failures outside them are not reported.
     pub fn with_scopes(self, scopes: BTreeSet<Namespace>) -> Listing {
         Listing { scopes, ..self }
+    }
+
+    /// Also visits these namespaces and those above them, where a table may have dots in its name. Failures there are
+    /// not reported.
+    pub fn also_visiting(self, visited: BTreeSet<Namespace>) -> Listing {
+        Listing { visited, ..self }
     }
 
     /// What to ask next; `None` at the end.
@@ -258,7 +267,8 @@ impl Listing {
     }
 
     fn leads_to_scope(&self, namespace: &Namespace) -> bool {
-        self.scopes.iter().any(|it| holds_by_text(it, namespace) || holds_by_text(namespace, it))
+        self.scopes.iter().any(|scope| holds_by_text(scope, namespace))
+            || self.scopes.iter().chain(&self.visited).any(|it| holds_by_text(namespace, it))
     }
 
     fn list_scopes_below(&mut self, parent: &Namespace) {

@@ -268,12 +268,12 @@ mod tests {
             session_token: None,
             region: "r",
         };
-        let headers = &[("range", range.as_bytes()), ("x-amz-te", b"t"), ("amz-sdk-request", b"1")];
+        let headers = &[("range", range.as_bytes()), ("x-amz-te", b"t"), ("content-type", b"1")];
         let payload = PayloadHash::empty();
         let to_sign = ToSign { method: "GET", host: "h", path_raw, query_raw, headers, payload };
         let mut text = format!(
             "GET {path_raw}?{query_raw} HTTP/1.1\r\nHost: h\r\nAccept: */*\r\nRange: {range}\r\n\
-             x-amz-te: t\r\namz-sdk-request: 1\r\n"
+             x-amz-te: t\r\ncontent-type: 1\r\n"
         );
         for (name, value) in sign(&identity, &to_sign, now).unwrap().headers {
             text += &format!("{name}: {value}\r\n");
@@ -314,7 +314,7 @@ mod tests {
         assert!(accepts(text.as_bytes(), &KEY, NOW));
         for (old, new) in [
             ("Accept: */*", "Range: bytes=5-6"),
-            ("Accept: */*", "amz-sdk-request: 2"),
+            ("Accept: */*", "content-type: 2"),
             ("Accept: */*", "x-amz-acl: a"),
             ("Accept: */*", "Accept: */*\r\nx-amz-acl: a"),
             ("x-amz-te: t", "x-amz-acl: t"),

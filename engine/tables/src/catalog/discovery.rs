@@ -50,7 +50,8 @@ pub(super) async fn list(
     let limits = ListingLimits { tables_max: settings.tables_max, namespaces_max: NAMESPACES_MAX };
     let wants = Arc::clone(settings);
     let mut listing = Listing::new(routes.clone(), limits, Box::new(move |name| wants.wants(name)))
-        .with_scopes(scopes(settings));
+        .with_scopes(scopes(settings))
+        .also_visiting(named_tables(settings).into_iter().map(|table| table.namespace).collect());
     let mut waits_left = BUSY_WAITS_MAX;
     let mut unauthorised_left =
         if named_tables(settings).is_empty() { 0 } else { UNAUTHORISED_MAX };
