@@ -58,7 +58,7 @@ pub struct PathsOptions {
     /// The loads to run.
     #[arg(long, value_delimiter = ',', default_value = "memory-1m,disk-4k,disk-1m")]
     cases: Vec<Case>,
-    /// Compare with this record of an earlier run, and fail on a regression.
+    /// Compare with this saved record, and fail on a regression.
     #[arg(long, value_name = "RECORD")]
     #[serde(skip)]
     compare: Option<PathBuf>,
@@ -242,7 +242,7 @@ fn measure(
     })
 }
 
-/// The node's metrics, once they count everything that it has done so far.
+/// Waits until the node has published its counters, then reads its metrics.
 fn settled_metrics(node: &Server) -> Result<MetricsPage> {
     let clock = Clock::system();
     pause_until(&clock, clock.now().after(COUNTERS_AGE_MAX));

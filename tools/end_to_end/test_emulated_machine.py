@@ -89,7 +89,7 @@ def start(guest, proxy):
 
 
 class StalledReader:
-    """A client that has read the head of its response, and reads no more until it is told to."""
+    """A client that reads the response headers and leaves the body unread in its socket."""
 
     def __init__(self, node, number, first=0, length=OBJECT_BYTES, closes=False):
         self.name, self._expected = f"{length} bytes at {first} of {key(number)}", body(number)[first : first + length]
