@@ -100,6 +100,16 @@ def test_a_manifest_is_cached_before_its_first_read(cluster, s3):
     assert methods_at_origin(cluster, upload).count("GET") == 1
 
 
+@pytest.mark.parametrize("parts", [[b"small"], [LARGE, LARGE[::-1], b"end"]], ids=["small", "large"])
+def test_a_data_file_is_cached_without_a_read_from_the_origin(parts, cluster, s3):
+    upload = Upload(s3, DATA).add(*parts)
+    upload.complete()
+    cluster.flush()
+    for client in s3:
+        assert client.get_object(**upload.object)["Body"].read() == b"".join(parts)
+    assert "GET" not in methods_at_origin(cluster, upload)
+
+
 @by_file
 def test_a_checksum_of_the_whole_object_is_kept(file, cluster, s3, direct):
     upload = Upload(s3, file, ChecksumAlgorithm="CRC32", ChecksumType="FULL_OBJECT")

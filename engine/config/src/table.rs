@@ -381,7 +381,7 @@ const NODE_KEYS: &[Key] = &[
         "How long after cache.mutable_ttl a mutable object is still served while the origin is failing. 0s: never."),
     key("cache", "write_allocate", Kind::Choice(&["off", "metadata", "all"]), Some("metadata"),
         "Which uploads are cached as they pass through the node: none, Iceberg metadata, or all. While it is not set, \
-         relayed data files are cached too: Parquet, ORC, Avro and Puffin files, and all keys under a `data/` folder."),
+         data files are cached too: Parquet, ORC, Avro and Puffin files, and all keys under a `data/` folder."),
     key("cache", "prefetch", Kind::Boolean, Some("true"),
         "Whether the node reads ahead of Parquet scans and block devices, and revalidates keys in use before they expire."),
     key("cache", "immutable_globs", Kind::Globs, Some(""),

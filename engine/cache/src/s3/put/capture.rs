@@ -10,7 +10,7 @@ use nilas_origin::OriginAnswer;
 use serde::Deserialize;
 
 use super::Upload;
-use super::write_allocate::{WriteAllocateBuffer, accepted_etag, is_plain, takes};
+use super::write_allocate::{WriteAllocateBuffer, accepted_etag, is_plain, is_read_back, takes};
 use crate::home::open::class_of;
 use crate::metrics::WriteAllocation;
 use crate::object::identity::{Digest16, NameRef};
@@ -179,13 +179,13 @@ impl<'a> NewObject<'a> {
     }
 }
 
-/// Whether uploads to a key may be staged. Under a write-back policy they are read back from the log instead.
+/// Whether uploads to a key may be staged. Under a write-back policy, metadata is read back instead.
 fn is_staged(shard: &Shard, name: NameRef<'_>) -> bool {
     let is_selected = shard.uploads().is_some_and(|uploads| {
         takes(shard.settings.write_allocate, name.key)
             || (uploads.node.caches_data_files && is_data_file(name.key))
     });
-    is_selected && !shard.judge.borrow().is_strict(name)
+    is_selected && !is_read_back(shard, name)
 }
 
 fn is_data_file(key: &str) -> bool {

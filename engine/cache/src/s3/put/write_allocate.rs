@@ -11,6 +11,7 @@ use nilas_origin::{OriginAnswer, Signer};
 use crate::call::Brought;
 use crate::home::open::{FIRST_BODY_BYTES_MAX, class_of};
 use crate::home::written;
+use crate::object::identity::NameRef;
 use crate::object::mapping::{StoreClass, strong_etag};
 use crate::s3::buffers::OfShare;
 use crate::s3::request::Request;
@@ -42,14 +43,19 @@ pub(super) fn takes(setting: WriteAllocate, key: &str) -> bool {
     }
 }
 
-/// Caches the object of a multipart upload that was completed under a write-back policy. Its parts may have come through
+/// Whether the key is table metadata under a write-back policy, whose multipart uploads are cached by a read.
+pub(super) fn is_read_back(shard: &Shard, name: NameRef<'_>) -> bool {
+    class_of(name.key) == StoreClass::Metadata && shard.judge.borrow().is_strict(name)
+}
+
+/// Caches metadata whose multipart upload was completed under a write-back policy. Its parts may have come through
 /// other nodes, so it is read back. The write must be settled, or its end would invalidate the read.
 pub(crate) fn allocate_completed(shard: &Rc<Shard>, request: &Request<'_>) {
     if request.classified.operation == Operation::CompleteMultipartUpload
         && request.sender.grant.signer == Signer::Node
         && let Some(name) = request.name()
         && takes(shard.settings.write_allocate, name.key)
-        && shard.judge.borrow().is_strict(name)
+        && is_read_back(shard, name)
     {
         written::read_back(shard, name);
     }
