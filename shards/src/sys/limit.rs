@@ -19,13 +19,17 @@ pub(crate) fn locked_memory() -> io::Result<Limit> {
     read(libc::RLIMIT_MEMLOCK)
 }
 
-/// The bytes that this process's user may lock. `CAP_IPC_LOCK` lifts the limit.
+/// The bytes that this process's user may lock. `CAP_IPC_LOCK` lifts the limit, except in a user namespace.
 pub(crate) fn lockable_bytes() -> u64 {
     const CAP_IPC_LOCK: u64 = 1 << 14;
+    /// The kernel gives the initial user namespace this inode number on every machine.
+    const INITIAL_NAMESPACE: &str = "user:[4026531837]";
+    let is_in_namespace = std::fs::read_link("/proc/self/ns/user")
+        .is_ok_and(|namespace| namespace.as_os_str() != INITIAL_NAMESPACE);
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let capabilities = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
     match capabilities.and_then(|it| u64::from_str_radix(it.trim(), 16).ok()) {
-        Some(capabilities) if capabilities & CAP_IPC_LOCK != 0 => u64::MAX,
+        Some(capabilities) if capabilities & CAP_IPC_LOCK != 0 && !is_in_namespace => u64::MAX,
         _ => locked_memory().map_or(0, |limit| limit.soft),
     }
 }
