@@ -19,6 +19,7 @@ use crate::store::arena::Arena;
 use config::Geometry;
 use fill::Fill;
 use index::{BlockNumber, Index};
+use repeats::Repeats;
 use scratch::Scratch;
 
 mod arena;
@@ -27,6 +28,7 @@ mod config;
 mod fill;
 mod index;
 mod protection;
+mod repeats;
 mod scratch;
 mod sector;
 #[cfg(test)]
@@ -84,6 +86,12 @@ pub enum ReadKind {
 
 /// The parts of one read, in order and without gaps.
 pub type Leases = ArrayVec<Lease, LEASES_PER_READ_MAX>;
+
+/// The bytes of some leases together.
+#[inline]
+pub fn leased_bytes(leases: &[Lease]) -> u64 {
+    leases.iter().map(|lease| lease.len() as u64).sum()
+}
 
 /// What a read found.
 #[expect(clippy::large_enum_variant, reason = "a hit is the usual case and allocates nothing")]
@@ -143,6 +151,7 @@ pub struct Store {
     index: Index,
     eviction: Box<dyn Eviction>,
     protections: Protections,
+    repeats: Repeats,
     /// Fills whose permit was dropped before its end, not settled yet.
     abandoned: Rc<RefCell<Vec<Fill>>>,
     /// Slots that eviction keeps free, to stand in for evicted ones that a write still leases.
@@ -169,6 +178,7 @@ impl Store {
             index: Index::new(),
             eviction,
             protections,
+            repeats: Repeats::default(),
             abandoned: Rc::default(),
             spare_slots: 0,
             scratch: Scratch::default(),
@@ -230,11 +240,13 @@ impl Store {
             return stop.without_bytes();
         }
         self.hits += 1;
-        let bytes: usize = leases.iter().map(|lease| lease.len()).sum();
-        let read = ByteRange { start: want.start, end: want.start + bytes as u64 };
+        let read = ByteRange { start: want.start, end: want.start + leased_bytes(&leases) };
         let is_repeated = block.note_read(read);
-        if is_repeated && let Some(place) = block.place {
-            self.eviction.touch(place);
+        if is_repeated {
+            self.repeats.note(block, read);
+            if let Some(place) = block.place {
+                self.eviction.touch(place);
+            }
         }
         if block.is_protected
             && self.protections.note_read(id, read, is_repeated && block.place.is_none())

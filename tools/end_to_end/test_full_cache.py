@@ -231,6 +231,20 @@ def test_unread_uploads_of_three_times_the_cache_leave_the_hot_set(tier, lake):
     assert lake.read(hot, body) == 0
 
 
+def test_the_device_keeps_what_only_memory_has_served_and_the_latest_of_many_uploads(lake):
+    # Uploads flush a memory with this policy.
+    lake.start("device", {"cache.eviction": "fifo"})
+    body = os.urandom(4 * MIB)
+    hot = lake.add(body, 2)
+    assert lake.read(hot, body) == 8 * MIB
+    until("the device has the bytes", lambda: metric(lake.node, "nilas_disk_written_bytes_total") >= 8 * MIB, SECONDS_MAX)
+    assert lake.read(hot, body) == 0 and metric(lake.node, "nilas_disk_hits_total") == 0
+    latest = [lake.upload(FILLER)[0] for _ in range(2 * CACHE_MIB // FILLER_MIB)][-3:]
+    lake.scan(CACHE_MIB)
+    assert lake.read(hot, body) == 0
+    assert lake.read(latest, FILLER) == 0 or metric(lake.node, "nilas_disk_refused_total")
+
+
 @pytest.mark.parametrize("tier", ["memory", "device"])
 def test_a_job_for_a_table_larger_than_the_cache_reports_only_what_is_resident(tier, lake):
     body = os.urandom(4 * MIB)

@@ -12,7 +12,7 @@ use crate::home::persist::{self, Persist};
 use crate::home::replica;
 use crate::metrics::{DiskCount, Resource, Tier};
 use crate::owner::disk::DiskTier;
-use crate::owner::protect;
+use crate::owner::{disk, protect};
 use crate::shard::Shard;
 
 /// How old a gauge may be.
@@ -153,6 +153,7 @@ pub(crate) async fn repeat(shard: Weak<Shard>) {
     while let Some(shard) = shard.upgrade() {
         replica::sweep(&shard);
         protect::expire(&shard);
+        disk::report_memory_hits(&shard);
         shard.counters.evicted(Tier::Mapping, shard.mappings.borrow_mut().take_evicted());
         shard.report_use();
         // Not in `report_use`, which every fill calls: this reads the floors of all shards.

@@ -274,6 +274,9 @@ impl AreaStore {
     pub fn admits(&self, block: BlockId, bytes: ByteRange) -> bool {
         // It is to have seen what came while there was room.
         let is_worth_it = self.0.admission.borrow_mut().admits(block, bytes);
+        if is_worth_it {
+            self.0.note_refetched(bytes.len());
+        }
         self.admits_if(is_worth_it, bytes)
     }
 

@@ -174,12 +174,6 @@ impl Protections {
         Some(entry)
     }
 
-    /// Whether so many more written bytes would displace no others.
-    pub(crate) fn has_room_for_written(&self, bytes: u64) -> bool {
-        self.weights_bytes[Protection::Written as usize] + bytes
-            <= self.capacity_bytes / WRITTEN_DIVISOR
-    }
-
     /// A block whose protection has to end: the oldest of a kind that is over its share, or one whose time is up.
     pub(crate) fn excess(&self) -> Option<BlockId> {
         let [ahead_bytes, written_bytes, warmed_bytes] = self.weights_bytes;
@@ -187,7 +181,7 @@ impl Protections {
         if ahead_bytes > self.capacity_bytes / AHEAD_DIVISOR {
             return oldest(Protection::Ahead);
         }
-        if !self.has_room_for_written(0) {
+        if written_bytes > self.capacity_bytes / WRITTEN_DIVISOR {
             return oldest(Protection::Written);
         }
         if written_bytes + warmed_bytes > self.capacity_bytes / LOADED_DIVISOR {

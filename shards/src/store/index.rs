@@ -29,6 +29,8 @@ pub(super) struct Block {
     read_end: Option<u32>,
     /// From the lowest to the highest byte that has been read.
     read_span: Range<u32>,
+    /// Of its entry among the store's repeated reads.
+    pub(super) repeat_position: Option<u16>,
     /// It has an entry in the store's table of protected blocks.
     pub(super) is_protected: bool,
     /// To leave before all others; a read takes that back.
@@ -114,6 +116,7 @@ impl Index {
                 sectors: SectorTable::new(),
                 read_end: None,
                 read_span: 0..0,
+                repeat_position: None,
                 is_protected: false,
                 is_demoted: false,
                 is_queued: false,
@@ -122,6 +125,7 @@ impl Index {
         });
         let block = self.get_mut(number);
         (block.id, block.linked, block.read_end, block.read_span) = (id, true, None, 0..0);
+        block.repeat_position = None;
         self.numbers.insert(id, number);
         number
     }

@@ -51,6 +51,29 @@ fn fill(store: &mut Store, index: u32, run: ByteRange) {
     store.end_fill(permit);
 }
 
+#[test]
+fn repeated_reads_are_reported_once_for_each_block_even_after_its_removal() {
+    let mut store = store(4);
+    let take = |store: &mut Store| {
+        let mut reads = Vec::new();
+        store.take_repeated_reads(|id, read| reads.push((id.index, read)));
+        reads
+    };
+    assert_eq!(take(&mut store), []);
+    for index in 0..2 {
+        fill(&mut store, index, range(0, BLOCK));
+        check_hit(&mut store, index, range(0, BLOCK), range(0, BLOCK));
+    }
+    assert_eq!(take(&mut store), []);
+    for (index, read) in [(0, range(50, 60)), (1, range(5, 6)), (0, range(10, 20))] {
+        check_hit(&mut store, index, read, read);
+    }
+    store.remove(id(1));
+    assert_eq!(take(&mut store), [(0, range(10, 60)), (1, range(5, 6))]);
+    check_hit(&mut store, 0, range(1, 2), range(1, 2));
+    assert_eq!(take(&mut store), [(0, range(1, 2))]);
+}
+
 #[track_caller]
 fn check_hit(store: &mut Store, index: u32, want: ByteRange, got: ByteRange) -> Leases {
     let Read::Hit(leases) = store.read(id(index), want, ReadKind::Large) else {

@@ -63,7 +63,7 @@ fn protected_blocks_survive_three_times_the_area_until_their_time_is_up() {
         full.life.keep_all(100..280);
         assert_eq!(full.held(0..24), 24, "{carry_over}");
         full.set.expire_protections(Monotonic(0).after(Protection::Written.duration()));
-        full.life.keep_all(300..360);
+        full.life.bring_all(300..360);
         // Block 14 shares its segment with warmed ones.
         assert_eq!((full.life.hits(0..14), full.held(15..24)), (14, 0), "{carry_over}");
         full.end();
@@ -71,13 +71,13 @@ fn protected_blocks_survive_three_times_the_area_until_their_time_is_up() {
 }
 
 #[test]
-fn warming_displaces_older_warming_and_uploads_stop_at_their_share() {
+fn warming_and_uploads_each_displace_their_oldest() {
     let mut full = Full::new(CarryOverKind::Never, Ceilings::WIDE);
-    assert_eq!(full.load(0..40, Protection::Written), 13);
+    assert_eq!(full.load(0..40, Protection::Written), 40);
     assert_eq!(full.load(100..160, Protection::Warmed), 60);
-    full.life.keep_all(200..280);
-    // Blocks 100 and 101 share their segment with uploads.
-    assert_eq!([0..40, 102..147, 147..160].map(|it| full.held(it)), [13, 0, 13]);
+    full.life.bring_all(200..280);
+    // Blocks 25, 26, 145 and 146 share their segments with protected ones.
+    assert_eq!([0..25, 27..40, 100..145, 147..160].map(|it| full.held(it)), [0, 13, 0, 13]);
     full.end();
 }
 
@@ -90,6 +90,18 @@ fn a_block_that_was_read_often_outlasts_several_rounds_of_the_log() {
     assert_eq!(full.held(0..1), 1);
     full.life.keep_all(300..420);
     assert_eq!(full.held(0..1), 0);
+    full.end();
+}
+
+#[test]
+fn reads_from_memory_keep_a_segment_through_any_scan_but_not_while_data_is_fetched_again() {
+    let mut full = Full::new(CarryOverKind::Touched, Ceilings::WIDE);
+    full.life.keep_all(0..10);
+    (0..5).for_each(|number| full.set.note_use(block(number), RANGE));
+    full.life.keep_all(100..400);
+    assert_eq!([0..5, 5..10].map(|it| full.held(it)), [5, 0]);
+    full.life.bring_all(400..430);
+    assert_eq!(full.held(0..5), 0);
     full.end();
 }
 

@@ -15,7 +15,7 @@ use nilas_base::ByteRange;
 use nilas_net::peer::Lifetime;
 use nilas_net::range::Resolved;
 use nilas_origin::{IdentityId, Signer};
-use nilas_shards::store::{Leases, ReadKind};
+use nilas_shards::store::{Leases, ReadKind, leased_bytes};
 
 use crate::call::{Call, Found, OpenWant, Permit, ReplicateCall, Validity};
 use crate::mutation::Mutation;
@@ -160,8 +160,7 @@ fn small_slice(mapping: &Mapping, want: &OpenWant) -> Option<ByteRange> {
 
 /// Whether a small read was opened without all of its bytes.
 pub(super) fn lacks_bytes(found: &Found, want: &OpenWant) -> bool {
-    let leased_bytes: u64 = found.leases.iter().map(|lease| lease.len() as u64).sum();
-    small_slice(&found.mapping, want).is_some_and(|slice| leased_bytes < slice.len())
+    small_slice(&found.mapping, want).is_some_and(|slice| leased_bytes(&found.leases) < slice.len())
 }
 
 /// Counts a client's read that this shard could not serve alone, and starts to replicate it once it is hot.

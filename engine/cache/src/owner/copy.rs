@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use nilas_base::{ByteRange, HashMap};
 use nilas_origin::Signer;
-use nilas_shards::store::{BlockId, ReadKind};
+use nilas_shards::store::{BlockId, ReadKind, leased_bytes};
 
 use crate::call::{BlockWant, Call, CopyCall};
 use crate::object::hot::HotTable;
@@ -95,7 +95,7 @@ pub(crate) fn serve(shard: &Shard, call: &mut CopyCall) {
 /// Puts the whole sectors of a reply into the store, and returns their length. No other task adds copies meanwhile.
 fn keep(shard: &Shard, CopyCall { want, leases, pin }: CopyCall) -> u64 {
     let sector_bytes = shard.settings.sector_bytes(want.class);
-    let bytes = match leases.iter().map(|lease| lease.len() as u64).sum::<u64>() {
+    let bytes = match leased_bytes(&leases) {
         all if all == want.range.len() => all,
         some => some / sector_bytes * sector_bytes,
     };

@@ -21,7 +21,7 @@ use nilas_shards::area::{
     RECORD_DATA_BYTES_MAX,
 };
 use nilas_shards::disk::{AreaKind, AreaPlace, PAGE_BYTES};
-use nilas_shards::store::{BlockId, FillPermit};
+use nilas_shards::store::{BlockId, FillPermit, leased_bytes};
 use nilas_shards::{Delivered, LocalSemaphore, Reactor};
 
 pub use budget::{DiskBudget, StoreBudget};
@@ -331,15 +331,16 @@ pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
     if run.is_empty() {
         return;
     }
+    // Before this run makes the device evict anything.
+    report_memory_hits(shard);
     let areas = disk.of(want.class);
     let number = areas.choose(want.id());
     let is_protected = areas.is_protected(want.id(), run);
-    if is_replica(shard, want) {
-        if !admits_replica(shard, disk, want, run) {
-            return;
-        }
-        areas.get(number).admit(run);
-    } else if is_protected {
+    let is_replica = is_replica(shard, want);
+    if is_replica && !admits_replica(shard, disk, want, run) {
+        return;
+    }
+    if is_replica || is_protected {
         areas.get(number).admit(run);
     } else if !areas.admits(number, want.id(), run) {
         return note_unwritten(shard, disk, want, run);
@@ -360,6 +361,15 @@ pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
     backlog.push_back((want.clone(), rest, number));
     if backlog.len() == 1 {
         shard.spawn(keep_backlog(Rc::clone(shard)));
+    }
+}
+
+/// Tells the device what was read again from memory.
+pub(crate) fn report_memory_hits(shard: &Shard) {
+    let Some(disk) = &shard.disk else { return };
+    let mut stores = shard.stores.borrow_mut();
+    for class in [StoreClass::Metadata, StoreClass::Data] {
+        stores.of(class).take_repeated_reads(|block, read| disk.of(class).note_use(block, read));
     }
 }
 
@@ -433,7 +443,7 @@ fn offer(
         // Cut at the same places always, so that a record is made needless by the next one of its piece.
         let end = (at + 1).next_multiple_of(longest).min(run.end);
         let leases = store.lease_for_write(block, ByteRange::new(at, end));
-        let leased_end = at + leases.iter().map(|lease| lease.len() as u64).sum::<u64>();
+        let leased_end = at + leased_bytes(&leases);
         let pieces = store.pieces(block, ByteRange::new(leased_end, end));
         if leases.is_empty() && pieces.is_empty() {
             area.note_lost();

@@ -15,7 +15,9 @@ use std::sync::Arc;
 
 use nilas_base::ByteRange;
 use nilas_shards::protection::Protection;
-use nilas_shards::store::{BlockId, FillPermit, Leases, Read, ReadKind, Store, Usage};
+use nilas_shards::store::{
+    BlockId, FillPermit, Leases, Read, ReadKind, Store, Usage, leased_bytes,
+};
 use nilas_shards::{Buffer, Delivered};
 
 pub use adopt::serve_adopt;
@@ -155,7 +157,7 @@ fn attempt(
     let is_short = match read {
         Read::Hit(leases) => {
             shard.counters.leased(leases.len() as u64);
-            let held: u64 = leases.iter().map(|lease| lease.len() as u64).sum();
+            let held = leased_bytes(&leases);
             if held < want.range.len() {
                 begin_rest(shard, want);
             }

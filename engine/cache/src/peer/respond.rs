@@ -9,7 +9,7 @@ use nilas_base::ByteRange;
 use nilas_net::peer::{Body, Description, Fill, Open, Operation, Request, Response, Span};
 use nilas_net::range::{RangeForm, Resolved, SingleRange};
 use nilas_origin::{OriginAnswer, Signer};
-use nilas_shards::store::Leases;
+use nilas_shards::store::{Leases, leased_bytes};
 
 use super::serve::Responder;
 use crate::call::{BlockWant, Call, Found, OpenAnswer, OpenWant, ReadAnswer, Requester};
@@ -307,10 +307,6 @@ impl Serving<'_> {
             }
         }
     }
-}
-
-fn leased_bytes(leases: &Leases) -> u64 {
-    leases.iter().map(|lease| lease.len() as u64).sum()
 }
 
 fn is_version(mapping: &Mapping, request: &Fill) -> bool {

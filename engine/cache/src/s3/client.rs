@@ -226,10 +226,8 @@ impl Client {
 
     /// From now on, keeps few bytes queued for a client that may hang up without taking them.
     pub(crate) fn limit_unsent(&self) {
-        if !self.link.is_unsent_limited.replace(true) {
-            // Without the limit, the node only copies more.
-            let _ = self.link.socket.limit_unsent(UNSENT_BYTES_MAX);
-        }
+        // Without the limit, the node only copies more.
+        let _ = self.link.socket.limit_unsent(UNSENT_BYTES_MAX);
     }
 
     /// Sends the interim response to `Expect: 100-continue`.

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use nilas_base::{ByteRange, ShardId};
 use nilas_shards::protection::Protection;
-use nilas_shards::store::{BlockId, FillPermit, Read, ReadKind};
+use nilas_shards::store::{BlockId, FillPermit, Read, ReadKind, leased_bytes};
 
 use super::parts::{Body, Part, Tag, UploadId};
 use super::{ShardUploads, Uploads};
@@ -157,7 +157,7 @@ impl PartWriter {
             return;
         }
         let Read::Hit(leases) = store.peek(id, run, ReadKind::Large) else { return };
-        let is_whole = leases.iter().map(|lease| lease.len() as u64).sum::<u64>() == run.len();
+        let is_whole = leased_bytes(&leases) == run.len();
         let receive = move |shard: &Rc<Shard>| {
             insert(shard, StoreClass::Data, id, run, leases.iter().map(|lease| &lease[..]));
         };

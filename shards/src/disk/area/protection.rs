@@ -20,9 +20,6 @@ impl AreaSet {
     }
 
     /// Protects a range of a block, whether or not it has been written yet. Returns whether that is new for any of it.
-    ///
-    /// Written bytes are refused once their share is full. If they displaced older ones, a long job of uploads would be
-    /// admitted in full and overwrite the whole device.
     pub fn protect(
         &self,
         id: BlockId,
@@ -31,9 +28,6 @@ impl AreaSet {
         kind: Protection,
     ) -> bool {
         let mut table = self.protections.borrow_mut();
-        if kind == Protection::Written && !table.has_room_for_written(range.len()) {
-            return false;
-        }
         let weight_bytes = table.weight_as(id, kind);
         let added_bytes = table.add(id, (range, block_bytes), kind, 0);
         if added_bytes > 0 {

@@ -149,6 +149,15 @@ impl AreaStore {
 }
 
 impl Area {
+    #[inline]
+    pub(super) fn note_use(&self, block: BlockId, run: Run) {
+        if run.uses == 0 {
+            self.earn_trial(run.data_bytes.into());
+        }
+        self.index.borrow_mut().note_use(block, run.place);
+        self.carry_over.borrow_mut().touch(block);
+    }
+
     /// As [`AreaStore::read`], with the record's header.
     pub(super) async fn read_checked(
         self: &Rc<Self>,
@@ -168,11 +177,7 @@ impl Area {
         }
         let _pin = self.pin(run.place.segment);
         if class == IoClass::Read {
-            if run.uses == 0 {
-                self.earn_trial(run.data_bytes.into());
-            }
-            self.index.borrow_mut().note_use(block, run.place);
-            self.carry_over.borrow_mut().touch(block);
+            self.note_use(block, run);
         }
         let part = Part { block, run, life, wanted: held };
         match self.reactor.timeout(READ_PATIENCE, self.read_part(part, reading)).await {

@@ -1,6 +1,6 @@
-//! Room: the oldest segment is emptied and becomes free. Protected records are carried over into the open segment. So are
+//! Room: the segment whose turn it is becomes free. Protected records are carried over into the open segment. So are
 //! those that a policy of `carry_over` thinks worth it, merged with their neighbours in the block; the others are
-//! forgotten. A segment with much that is worth keeping goes to the end of the log as it is, without a write.
+//! forgotten. A segment with much that is worth keeping is requeued as it is, without a write.
 //! Reclaim goes before room is needed, one segment at a time, behind whatever clients wait for.
 
 use std::rc::Rc;
@@ -138,8 +138,8 @@ impl Area {
         }
     }
 
-    /// Keeps a segment for another round if much of it is worth keeping, and takes one use from each record. Copying a
-    /// series of such segments would keep new records waiting until memory evicts them.
+    /// Keeps a segment for another round if much of it is worth keeping, and takes one use from each record if it has
+    /// been kept before. Copying a series of such segments would keep new records waiting until memory evicts them.
     fn requeue(&self, segment: u32, blocks: &HashSet<BlockId>) -> bool {
         let runs = self.all_runs_in(segment, blocks);
         let kept = runs.iter().filter(|(block, run)| {
@@ -149,11 +149,10 @@ impl Area {
         if kept_bytes < u64::from(self.place.segment_bytes) / REQUEUED_DIVISOR {
             return false;
         }
-        let mut index = self.index.borrow_mut();
-        for (block, run) in runs {
-            index.age(block, run.place);
+        if self.segments.borrow_mut().requeue(segment) {
+            let mut index = self.index.borrow_mut();
+            runs.into_iter().for_each(|(block, run)| index.age(block, run.place));
         }
-        self.segments.borrow_mut().requeue(segment);
         true
     }
 

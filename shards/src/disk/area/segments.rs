@@ -1,5 +1,9 @@
 //! What is known of an area's segments: which are free, which one is open, which are sealed, from when; and who still
 //! reads or writes one. No I/O, and no choice of what to keep.
+//!
+//! Sealed segments wait in two queues, as blocks do in S3-FIFO. A new segment that was not worth keeping makes room for
+//! the next, so a scan passes through a third of the area. The requeued segments take their turns only if that third
+//! shrinks, or if data has to be fetched again, which shows that the third is too small.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -11,8 +15,8 @@ use crate::disk::format::{
 
 /// Free segments that are left to what reclaim carries over.
 const RESERVED: usize = 1;
-/// One part in so many of the sealed segments, the last written, is never reclaimed. It is the newcomers' share in memory.
-const NEWEST_DIVISOR: u64 = 3;
+/// New segments are reclaimed first while they are one part in so many of all. It is the newcomers' share in memory.
+const NEW_DIVISOR: usize = 3;
 
 /// What a segment is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,8 +47,13 @@ pub(super) struct Segments {
     /// Operations in flight on each.
     pins: Vec<u32>,
     free: VecDeque<u32>,
-    /// In the order in which they are reclaimed.
-    sealed: VecDeque<u32>,
+    /// Sealed segments that have not had a turn, the oldest first.
+    new: VecDeque<u32>,
+    /// Those that were kept at their last turn.
+    requeued: VecDeque<u32>,
+    /// Each segment's worth of these gives a requeued segment a turn.
+    refetched_bytes: u64,
+    is_taken_from_requeued: bool,
     /// For each segment, `seals` after its own seal; 0 if that was before the start.
     sealed_at: Vec<u64>,
     /// Segments sealed since the start.
@@ -71,7 +80,10 @@ impl Segments {
             uses: vec![SegmentUse::Unknown; count],
             pins: vec![0; count],
             free: VecDeque::new(),
-            sealed: VecDeque::new(),
+            new: VecDeque::new(),
+            requeued: VecDeque::new(),
+            refetched_bytes: 0,
+            is_taken_from_requeued: false,
             sealed_at: vec![0; count],
             seals: 0,
             open: None,
@@ -149,7 +161,7 @@ impl Segments {
         used.sort_unstable();
         let highest = used.last().map_or(0, |(generation, _)| generation.0);
         self.next_generation = Generation(highest + u64::from(self.count()) + 1);
-        self.sealed = used.into_iter().map(|(_, number)| number).collect();
+        self.new = used.into_iter().map(|(_, number)| number).collect();
     }
 
     /// Whether the open segment has room for a record.
@@ -175,7 +187,7 @@ impl Segments {
     /// Ends the open segment, which becomes the youngest of the sealed.
     pub(super) fn seal(&mut self) -> Option<OpenSegment> {
         let open = self.open.take()?;
-        self.sealed.push_back(open.number);
+        self.new.push_back(open.number);
         self.seals += 1;
         self.sealed_at[open.number as usize] = self.seals;
         Some(open)
@@ -188,23 +200,36 @@ impl Segments {
 
     /// Whether the segment that is emptied next was already sealed when [`Segments::seals`] had this value.
     pub(super) fn oldest_precedes(&self, seals: u64) -> bool {
-        self.sealed.front().is_some_and(|&next| self.sealed_at[next as usize] <= seals)
+        let queue = if self.is_turn_of_requeued() { &self.requeued } else { &self.new };
+        queue.front().is_some_and(|&next| self.sealed_at[next as usize] <= seals)
     }
 
-    /// Takes the next sealed segment out of the line, to be emptied. Those that were written last go to the line's end
-    /// instead: requeued segments must not push out new records before their second read.
+    /// Takes the segment whose turn it is, to be emptied or requeued.
     pub(super) fn take_oldest(&mut self) -> Option<u32> {
-        let newest = self.sealed.len() as u64 / NEWEST_DIVISOR;
-        let is_old =
-            |&segment: &u32| self.sealed_at[segment as usize] <= self.seals.saturating_sub(newest);
-        let first_old = self.sealed.iter().position(is_old)?;
-        self.sealed.rotate_left(first_old);
-        self.sealed.pop_front()
+        self.is_taken_from_requeued = self.is_turn_of_requeued();
+        if !self.is_taken_from_requeued {
+            return self.new.pop_front();
+        }
+        self.refetched_bytes = self.refetched_bytes.saturating_sub(self.place.segment_bytes.into());
+        self.requeued.pop_front()
     }
 
-    /// Puts the segment that was taken at the end of the line. A restart forgets that.
-    pub(super) fn requeue(&mut self, segment: u32) {
-        self.sealed.push_back(segment);
+    fn is_turn_of_requeued(&self) -> bool {
+        let is_new_short = self.new.len() * NEW_DIVISOR <= self.new.len() + self.requeued.len();
+        let is_due = self.refetched_bytes >= self.place.segment_bytes.into();
+        !self.requeued.is_empty() && (is_new_short || is_due)
+    }
+
+    /// Keeps the segment that was taken, and returns whether it was kept before. A restart forgets that.
+    pub(super) fn requeue(&mut self, segment: u32) -> bool {
+        self.requeued.push_back(segment);
+        self.is_taken_from_requeued
+    }
+
+    /// Notes bytes that were fetched for the second time. They are worth at most one round of the requeued segments.
+    pub(super) fn note_refetched(&mut self, bytes: u64) {
+        let round_bytes = self.requeued.len() as u64 * u64::from(self.place.segment_bytes);
+        self.refetched_bytes = round_bytes.min(self.refetched_bytes + bytes);
     }
 
     /// An emptied segment can be opened again. Nobody reads or writes it.
@@ -288,18 +313,45 @@ mod tests {
         assert_eq!(segments.free(), 1);
     }
 
-    #[test]
-    fn requeued_segments_do_not_push_out_the_newest_third() {
-        let mut segments = segments(9);
-        (0..9).for_each(|segment| segments.found(segment, None));
+    fn full(count: u32) -> Segments {
+        let mut segments = segments(count.into());
+        (0..count).for_each(|segment| segments.found(segment, None));
         segments.all_found();
         while segments.open_next(true) {
             segments.seal();
         }
+        segments
+    }
+
+    /// Takes the next segment, and fills it again.
+    fn overwrite(segments: &mut Segments) -> u32 {
+        let segment = segments.take_oldest().unwrap();
+        segments.release(segment);
+        assert!(segments.open_next(true));
+        segments.seal();
+        segment
+    }
+
+    #[test]
+    fn requeued_segments_do_not_push_out_the_newest_third() {
+        let mut segments = full(9);
         for expected in (0..6).cycle().take(20) {
             assert_eq!(segments.take_oldest(), Some(expected));
             segments.requeue(expected);
         }
+    }
+
+    #[test]
+    fn requeued_segments_have_a_turn_for_refetched_bytes_but_not_for_a_scan() {
+        let mut segments = full(9);
+        for _ in 0..4 {
+            let segment = segments.take_oldest().unwrap();
+            segments.requeue(segment);
+        }
+        assert!((0..100).all(|_| overwrite(&mut segments) >= 4));
+        segments.note_refetched(2 << 20);
+        assert_eq!([(); 2].map(|()| overwrite(&mut segments)), [0, 1]);
+        assert!((0..100).all(|_| ![2, 3].contains(&overwrite(&mut segments))));
     }
 
     #[test]

@@ -177,9 +177,19 @@ impl AreaSet {
         let is_worth_it = policy.borrow_mut().admits(block, bytes);
         let area = self.get(number);
         if is_worth_it {
-            area.0.earn_trial(bytes.len());
+            area.0.note_refetched(bytes.len());
         }
         area.admits_if(is_worth_it || area.0.admits_on_trial(bytes), bytes)
+    }
+
+    /// Counts a read that memory has served as a use of the records that hold those bytes.
+    pub fn note_use(&self, block: BlockId, read: ByteRange) {
+        for area in self.iter() {
+            let runs = area.0.index.borrow().runs(block).to_vec();
+            for run in runs.into_iter().filter(|run| run.range().intersection(read).is_some()) {
+                area.0.note_use(block, run);
+            }
+        }
     }
 
     /// Counts bytes towards the share of an area.

@@ -15,6 +15,12 @@ const OVERDRAFT_DIVISOR: i64 = 12;
 const EARNED_PER_BYTE: i64 = 2;
 
 impl Area {
+    /// Notes bytes that the admission policy takes for a second fetch.
+    pub(super) fn note_refetched(&self, bytes: u64) {
+        self.earn_trial(bytes);
+        self.segments.borrow_mut().note_refetched(bytes);
+    }
+
     /// Notes bytes that were fetched for the second time, or read for the first time since they were written.
     pub(super) fn earn_trial(&self, bytes: u64) {
         self.change_allowance(EARNED_PER_BYTE * bytes.cast_signed());

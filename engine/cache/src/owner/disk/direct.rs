@@ -6,7 +6,7 @@ use std::rc::Rc;
 use nilas_base::ByteRange;
 use nilas_shards::Delivered;
 use nilas_shards::disk::PAGE_BYTES;
-use nilas_shards::store::{Leases, READ_BYTES_MAX, ReadKind};
+use nilas_shards::store::{Leases, READ_BYTES_MAX, ReadKind, leased_bytes};
 
 use super::{DiskTier, held_bytes};
 use crate::call::{BlockWant, Call, ReadAnswer};
@@ -52,7 +52,7 @@ pub(crate) async fn read_here(shard: &Shard, want: &BlockWant, leases: &mut Leas
         return false;
     }
     read(shard, disk, want, ReadKind::Small, leases).await;
-    if leases.iter().map(|lease| lease.len() as u64).sum::<u64>() < want.range.len() {
+    if leased_bytes(&leases) < want.range.len() {
         leases.clear();
     }
     note_read(shard, disk, leases);

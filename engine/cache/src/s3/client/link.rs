@@ -31,7 +31,6 @@ pub struct Link {
     /// Set when a TLS handshake begins. Boxed, so that a plain connection stays small.
     pub(super) tls: OnceCell<Box<TlsLayer>>,
     pub(super) is_idle: Cell<bool>,
-    pub(super) is_unsent_limited: Cell<bool>,
     /// Whether it is to end with a reset.
     pub(super) is_reset: Cell<bool>,
     /// What the send under way keeps.
@@ -81,7 +80,6 @@ impl Link {
             socket,
             tls: OnceCell::new(),
             is_idle: Cell::new(true),
-            is_unsent_limited: Cell::new(false),
             is_reset: Cell::new(false),
             sending: Cell::default(),
             ahead: Cell::default(),

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use nilas_base::ByteRange;
 use nilas_origin::Signer;
+use nilas_shards::store::leased_bytes;
 
 use super::head::{self, Shape};
 use super::stream::note_request;
@@ -42,7 +43,7 @@ pub(super) async fn send(
         }
         tier = Tier::Disk;
         shard.counters.miss(class.tier());
-    } else if leases.iter().map(|lease| lease.len() as u64).sum::<u64>() == bytes.len() {
+    } else if leased_bytes(leases) == bytes.len() {
         shard.counters.hit(tier, 0);
         if !found.is_replica {
             owner = shard.geometry.home(mapping.home_hash);

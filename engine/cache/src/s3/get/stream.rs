@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use nilas_base::{ByteRange, ShardId};
 use nilas_origin::{OriginError, Signer};
-use nilas_shards::store::{Leases, ReadKind, take_send};
+use nilas_shards::store::{Leases, ReadKind, leased_bytes, take_send};
 
 use super::Served;
 use super::eviction::EvictionWatch;
@@ -131,7 +131,7 @@ impl<'a> Stream<'a> {
         let mut head = Some(head::write(self.shard, request, (&self.mapping, self.signer), shape));
         loop {
             if self.kind == ReadKind::Large && !self.is_just_received {
-                self.shard.reactor.pace(piece.iter().map(|lease| lease.len() as u64).sum()).await;
+                self.shard.reactor.pace(leased_bytes(&piece)).await;
             }
             let mut parts = client.parts();
             if let Some(head) = head.take() {
@@ -313,7 +313,7 @@ impl<'a> Stream<'a> {
     fn take(&mut self, client: &Client, owner: ShardId, leases: &Leases) {
         let (class, _) = self.mapping.first_of_a_class(self.rest);
         client.keep_ahead(Scarce::Leases { owner, class });
-        let bytes: u64 = leases.iter().map(|lease| lease.len() as u64).sum();
+        let bytes = leased_bytes(&leases);
         self.rest.start += bytes;
         let tier = class.tier();
         let served_bytes = if matches!(self.tier, Tier::Disk | Tier::Peer | Tier::Origin) {
