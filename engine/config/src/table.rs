@@ -455,8 +455,8 @@ const NODE_KEYS: &[Key] = &[
          before, and a limited amount of new data on trial. Table metadata, footers and protected data, such as warmed \
          files, are always written."),
     key("disk", "carry_over", Kind::Choice(CarryOverKind::NAMES), Some(AreaPolicies::DEFAULT.carry_over.name()),
-        "Which data is retained when the oldest segment is reclaimed. never: none. touched: data that was read, once \
-         for each of up to three reads. frequent: data read more than once recently."),
+        "Which data is retained when the oldest segment is reclaimed. never: none. touched: data that was read, the \
+         longer the more often. frequent: data read more than once recently."),
     key("disk", "register", Kind::Boolean, Some("true"),
         "Whether the devices, and up to 4 MiB of memory per shard for small reads, are registered with io_uring."),
     key("disk", "poll", Kind::Boolean, Some("true"),

@@ -14,7 +14,7 @@ pub trait CarryOver {
     /// A record of the block was read.
     fn touch(&mut self, block: BlockId);
 
-    /// What a record of the block is worth, which has `uses` reads: up to three, less one for each carry-over.
+    /// What a record of the block is worth, which has `uses` reads: up to three, less those that age has taken.
     /// Nothing: it goes. Else those that are worth most for their bytes are carried over first, as far as there is room.
     fn worth(&self, block: BlockId, uses: u8) -> u8;
 

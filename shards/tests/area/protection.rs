@@ -86,9 +86,10 @@ fn a_block_that_was_read_often_outlasts_several_rounds_of_the_log() {
     let mut full = Full::new(CarryOverKind::Touched, Ceilings::WIDE);
     full.life.keep_all(0..1);
     (0..3).for_each(|_| assert_eq!(full.life.hits(0..1), 1));
-    full.life.keep_all(100..250);
+    full.life.keep_all(500..800);
+    full.life.bring_all(100..250);
     assert_eq!(full.held(0..1), 1);
-    full.life.keep_all(300..420);
+    full.life.bring_all(300..420);
     assert_eq!(full.held(0..1), 0);
     full.end();
 }
@@ -100,7 +101,7 @@ fn reads_from_memory_keep_a_segment_through_any_scan_but_not_while_data_is_fetch
     (0..5).for_each(|number| full.set.note_use(block(number), RANGE));
     full.life.keep_all(100..400);
     assert_eq!([0..5, 5..10].map(|it| full.held(it)), [5, 0]);
-    full.life.bring_all(400..430);
+    full.life.bring_all(400..470);
     assert_eq!(full.held(0..5), 0);
     full.end();
 }

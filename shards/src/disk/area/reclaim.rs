@@ -107,14 +107,16 @@ impl Area {
         // Inherited records are not carried over: other shards own their blocks.
         if !self.release_slot(segment) {
             let blocks = self.blocks_of(segment).await;
-            if may_requeue && keeps_protected && self.requeue(segment, &blocks) {
+            let runs = self.all_runs_in(segment, &blocks);
+            let lost_uses = u8::from(self.segments.borrow_mut().renew(segment));
+            if may_requeue && keeps_protected && self.requeue(segment, &runs, lost_uses) {
                 return false;
             }
             let protected_bytes = match keeps_protected {
-                true => self.carry_protected(segment, &blocks).await,
+                true => self.carry_protected(&runs, lost_uses).await,
                 false => 0,
             };
-            self.carry_over(segment, &blocks, protected_bytes).await;
+            self.carry_over(&runs, protected_bytes, lost_uses).await;
             self.forget(segment, &blocks);
         }
         while self.segments.borrow().is_pinned(segment) && !is_reused_early() {
@@ -138,10 +140,9 @@ impl Area {
         }
     }
 
-    /// Keeps a segment for another round if much of it is worth keeping, and takes one use from each record if it has
-    /// been kept before. Copying a series of such segments would keep new records waiting until memory evicts them.
-    fn requeue(&self, segment: u32, blocks: &HashSet<BlockId>) -> bool {
-        let runs = self.all_runs_in(segment, blocks);
+    /// Keeps a segment for another round if much of it is worth keeping. Copying a series of such segments would keep new
+    /// records waiting until memory evicts them.
+    fn requeue(&self, segment: u32, runs: &[(BlockId, Run)], lost_uses: u8) -> bool {
         let kept = runs.iter().filter(|(block, run)| {
             self.worth(*block, *run) > 0 || self.is_protected(*block, run.range())
         });
@@ -149,16 +150,17 @@ impl Area {
         if kept_bytes < u64::from(self.place.segment_bytes) / REQUEUED_DIVISOR {
             return false;
         }
-        if self.segments.borrow_mut().requeue(segment) {
+        if lost_uses > 0 {
             let mut index = self.index.borrow_mut();
-            runs.into_iter().for_each(|(block, run)| index.age(block, run.place));
+            runs.iter().for_each(|(block, run)| index.age(*block, run.place));
         }
+        self.segments.borrow_mut().requeue(segment);
         true
     }
 
     /// Returns the bytes that it has written. They are at most a segment, which the reserved one has room for.
-    async fn carry_protected(self: &Rc<Self>, segment: u32, blocks: &HashSet<BlockId>) -> u64 {
-        let mut runs = self.all_runs_in(segment, blocks);
+    async fn carry_protected(self: &Rc<Self>, runs: &[(BlockId, Run)], lost_uses: u8) -> u64 {
+        let mut runs = runs.to_vec();
         runs.retain(|(block, run)| self.is_protected(*block, run.range()));
         runs.sort_unstable_by_key(|(_, run)| run.place);
         if runs.is_empty() {
@@ -166,7 +168,7 @@ impl Area {
         }
         self.is_reserved_for_reclaim.set(true);
         for (block, run) in &runs {
-            self.carry(*block, run.range(), run.uses).await;
+            self.carry(*block, run.range(), run.uses.saturating_sub(lost_uses)).await;
         }
         // A record can be found only once it is written, and the old ones are about to be forgotten.
         AreaStore(Rc::clone(self)).flush().await;
@@ -175,12 +177,11 @@ impl Area {
 
     async fn carry_over(
         self: &Rc<Self>,
-        segment: u32,
-        blocks: &HashSet<BlockId>,
+        runs: &[(BlockId, Run)],
         protected_bytes: u64,
+        lost_uses: u8,
     ) {
-        let runs = self.all_runs_in(segment, blocks);
-        let with_worth = runs.into_iter().map(|(block, run)| (self.worth(block, run), block, run));
+        let with_worth = runs.iter().map(|&(block, run)| (self.worth(block, run), block, run));
         let mut hot: Vec<(u8, BlockId, Run)> =
             with_worth.filter(|(worth, ..)| *worth > 0).collect();
         // What spares most questions to the origin for each byte that is written.
@@ -197,7 +198,7 @@ impl Area {
             let bytes = range.len() + PAGE_BYTES as u64;
             if bytes <= bytes_left && is_still_there {
                 bytes_left -= bytes;
-                self.carry(block, range, run.uses).await;
+                self.carry(block, range, run.uses.saturating_sub(lost_uses)).await;
             }
         }
     }
@@ -231,7 +232,6 @@ impl Area {
     }
 
     /// Writes bytes of a block anew, as one record. Whatever fails on the way, they are only kept no more.
-    /// Each round of the log costs one of their `uses`, so hot data outlasts a scan during which nobody reads it.
     async fn carry(self: &Rc<Self>, block: BlockId, range: ByteRange, uses: u8) {
         let mut pieces = Vec::new();
         let mut header = None;
@@ -258,7 +258,7 @@ impl Area {
             first_byte,
             pieces: &slices,
             leases: Vec::new(),
-            carried_uses: Some(uses.saturating_sub(1)),
+            carried_uses: Some(uses),
         };
         loop {
             match self.append(&mut offer) {

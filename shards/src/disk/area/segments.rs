@@ -3,7 +3,8 @@
 //!
 //! Sealed segments wait in two queues, as blocks do in S3-FIFO. A new segment that was not worth keeping makes room for
 //! the next, so a scan passes through a third of the area. The requeued segments take their turns only if that third
-//! shrinks, or if data has to be fetched again, which shows that the third is too small.
+//! shrinks, or if data has to be fetched again, which shows that the third is too small. The same two events, and no
+//! others, make records lose their uses: they advance the *epoch*.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -17,6 +18,9 @@ use crate::disk::format::{
 const RESERVED: usize = 1;
 /// New segments are reclaimed first while they are one part in so many of all. It is the newcomers' share in memory.
 const NEW_DIVISOR: usize = 3;
+/// An epoch ends when reused data has asked for one part in so many of the area. That is less than a round of the
+/// requeued segments at their most, so such a round always takes a use.
+const EPOCH_DIVISOR: u64 = 2;
 
 /// What a segment is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +57,10 @@ pub(super) struct Segments {
     requeued: VecDeque<u32>,
     /// Each segment's worth of these gives a requeued segment a turn.
     refetched_bytes: u64,
-    is_taken_from_requeued: bool,
+    /// The room that reused data has asked for since the start.
+    demand_bytes: u64,
+    /// For each segment, the epoch in which it was sealed or had its last turn.
+    epochs: Vec<u64>,
     /// For each segment, `seals` after its own seal; 0 if that was before the start.
     sealed_at: Vec<u64>,
     /// Segments sealed since the start.
@@ -83,7 +90,8 @@ impl Segments {
             new: VecDeque::new(),
             requeued: VecDeque::new(),
             refetched_bytes: 0,
-            is_taken_from_requeued: false,
+            demand_bytes: 0,
+            epochs: vec![0; count],
             sealed_at: vec![0; count],
             seals: 0,
             open: None,
@@ -190,6 +198,7 @@ impl Segments {
         self.new.push_back(open.number);
         self.seals += 1;
         self.sealed_at[open.number as usize] = self.seals;
+        self.renew(open.number);
         Some(open)
     }
 
@@ -206,12 +215,21 @@ impl Segments {
 
     /// Takes the segment whose turn it is, to be emptied or requeued.
     pub(super) fn take_oldest(&mut self) -> Option<u32> {
-        self.is_taken_from_requeued = self.is_turn_of_requeued();
-        if !self.is_taken_from_requeued {
+        if !self.is_turn_of_requeued() {
             return self.new.pop_front();
         }
-        self.refetched_bytes = self.refetched_bytes.saturating_sub(self.place.segment_bytes.into());
+        let segment_bytes = u64::from(self.place.segment_bytes);
+        match self.refetched_bytes.checked_sub(segment_bytes) {
+            Some(rest) => self.refetched_bytes = rest,
+            None => self.demand_bytes += segment_bytes,
+        }
         self.requeued.pop_front()
+    }
+
+    /// Moves a segment to the current epoch. Returns whether it was in an older one, so that its records lose a use.
+    pub(super) fn renew(&mut self, segment: u32) -> bool {
+        let epoch = self.demand_bytes / (self.place.length / EPOCH_DIVISOR);
+        std::mem::replace(&mut self.epochs[segment as usize], epoch) < epoch
     }
 
     fn is_turn_of_requeued(&self) -> bool {
@@ -220,16 +238,16 @@ impl Segments {
         !self.requeued.is_empty() && (is_new_short || is_due)
     }
 
-    /// Keeps the segment that was taken, and returns whether it was kept before. A restart forgets that.
-    pub(super) fn requeue(&mut self, segment: u32) -> bool {
+    /// Keeps the segment that was taken. A restart forgets that.
+    pub(super) fn requeue(&mut self, segment: u32) {
         self.requeued.push_back(segment);
-        self.is_taken_from_requeued
     }
 
     /// Notes bytes that were fetched for the second time. They are worth at most one round of the requeued segments.
     pub(super) fn note_refetched(&mut self, bytes: u64) {
         let round_bytes = self.requeued.len() as u64 * u64::from(self.place.segment_bytes);
         self.refetched_bytes = round_bytes.min(self.refetched_bytes + bytes);
+        self.demand_bytes += bytes;
     }
 
     /// An emptied segment can be opened again. Nobody reads or writes it.

@@ -43,7 +43,7 @@ pub struct Run {
     pub data_bytes: u32,
     /// Pages of its header.
     pub header_pages: u16,
-    /// How often it was read, up to a few, less one for each time that it was carried over.
+    /// How often it was read, up to a few, less the reads that reclaim has taken away.
     pub uses: u8,
 }
 
@@ -217,7 +217,7 @@ impl DiskIndex {
         }
     }
 
-    /// Takes one use from a record that stays for another round of the log.
+    /// Takes one use from a record whose segment is requeued.
     pub(crate) fn age(&mut self, block: BlockId, place: Place) {
         if let Some(run) = self.run_mut(block, place) {
             run.uses = run.uses.saturating_sub(1);
