@@ -302,8 +302,11 @@ impl MappingTable {
                 // A version is a digest of the name too.
                 if old.mapping.version == entry.mapping.version {
                     entry.was_unchanged = true;
-                    entry.readers = old.readers;
-                    entry.is_vended_only &= old.is_vended_only;
+                    // The bucket's access rules may have changed with its generation.
+                    if old.bucket_generation == entry.bucket_generation {
+                        entry.readers = old.readers;
+                        entry.is_vended_only &= old.is_vended_only;
+                    }
                     entry.read_ahead_until = old.read_ahead_until;
                     entry.is_in_use = old.is_in_use;
                 }
