@@ -24,6 +24,7 @@ use crate::manual::{CompletionsArguments, ManArguments};
 use crate::object::{GetArguments, HeadArguments, ListArguments, PutArguments};
 use crate::output::{self, ColorChoice};
 use crate::purge::PurgeArguments;
+use crate::session::SessionArguments;
 use crate::share::ShareArguments;
 use crate::sql::{IngestArguments, SqlArguments};
 use crate::status::StatusArguments;
@@ -139,6 +140,12 @@ enum Command {
     Wal(WalCommand),
     /// Create, list, rotate and revoke client credentials
     Credential(CredentialArguments),
+    /// Exchange this machine's AWS key for a node's session credentials
+    ///
+    /// Made for credential_process in an AWS profile. The node uses the key for the session's
+    /// requests, so the origin still decides what they may do. It needs auth.exchange.
+    #[command(verbatim_doc_comment, after_help = examples(&["session s3://lake/sales/ --endpoint https://nilas.example:9000"]))]
+    Session(SessionArguments),
     /// Give a colleague a key for some namespaces, with settings for another machine
     #[command(after_help = examples(&["share alice sales --host lake.example.com"]))]
     Share(ShareArguments),
@@ -268,6 +275,7 @@ fn execute(command: Command, json: bool) -> Result<Report, Failure> {
         Command::Block(it) => block_on(it.run(json)),
         Command::WriteBack(it) => block_on(it.run(json)),
         Command::Wal(it) => block_on(it.run(json)),
+        Command::Session(it) => block_on(it.run()),
         Command::Share(it) => block_on(it.run(json)),
         Command::Credential(it) => it.run(json),
         Command::Trace(Trace::Record(it)) => block_on(it.run(json)),

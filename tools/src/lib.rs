@@ -21,6 +21,7 @@ mod output;
 mod progress;
 mod purge;
 pub mod recorder;
+mod session;
 mod share;
 mod sql;
 mod status;

@@ -8,6 +8,7 @@ pub(crate) mod hot;
 pub mod identity;
 pub mod mapping;
 pub(crate) mod naming;
+pub mod permits;
 pub mod purge_log;
 pub mod revocation;
 

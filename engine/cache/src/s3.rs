@@ -8,6 +8,7 @@ pub mod buffers;
 pub(crate) mod client;
 pub mod connection;
 pub mod drain;
+mod exchange;
 pub(crate) mod get;
 mod put;
 mod relay;

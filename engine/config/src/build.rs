@@ -267,6 +267,8 @@ fn auth(reader: &Reader<'_>) -> AuthConfig {
         "relay" => Unproven::Relay,
         _ => Unproven::Deny,
     };
+    // `Config::exchanges_keys` has this one.
+    reader.value("auth", "exchange");
     AuthConfig {
         credentials_file: reader.path("auth", "credentials_file"),
         anonymous: unproven("anonymous"),
@@ -276,8 +278,9 @@ fn auth(reader: &Reader<'_>) -> AuthConfig {
 }
 
 fn cache(reader: &Reader<'_>) -> CacheConfig {
-    // `Config::prefetches` has this one.
+    // `Config::prefetches` and `Config::table_checks` have these.
     reader.value("cache", "prefetch");
+    reader.value("cache", "table_checks");
     CacheConfig {
         data_bytes: reader.size("cache", "data_bytes"),
         metadata_bytes: reader.size("cache", "metadata_bytes"),

@@ -46,6 +46,7 @@ pub(super) fn read_all(settings: &Settings, errors: &mut Vec<ConfigError>) -> Ve
         }
     }
     errors.extend(proxy::check_session_secret(settings));
+    errors.extend(proxy::check_exchange(settings));
     catalogs
 }
 

@@ -81,6 +81,7 @@ use nilas_shards::eviction::EvictionKind;
 
 use nilas_catalog_client::CatalogSettings;
 use nilas_origin::{BucketGroup, OriginSettings, SigningKey};
+use nilas_service::access::TableChecks;
 pub use nilas_service::access::{LimitNumbers, Mode, Scope, Unproven};
 use nilas_service::settings::Prices;
 
@@ -454,6 +455,20 @@ impl Config {
     /// `cache.prefetch`.
     pub fn prefetches(&self) -> bool {
         self.is_true("cache", "prefetch")
+    }
+
+    /// `cache.table_checks`.
+    pub fn table_checks(&self) -> TableChecks {
+        match self.settings.named("cache", "table_checks").map(|setting| &setting.value) {
+            Some(Value::Text(text)) if text == "none" => TableChecks::None,
+            Some(Value::Text(text)) if text == "all" => TableChecks::All,
+            _ => TableChecks::Vended,
+        }
+    }
+
+    /// `auth.exchange`.
+    pub fn exchanges_keys(&self) -> bool {
+        self.is_true("auth", "exchange")
     }
 
     /// `disk.register`.

@@ -352,6 +352,9 @@ const NODE_KEYS: &[Key] = &[
          all nodes behind one endpoint. If unset, it is derived from the cluster secret; without a cluster, a \
          restart ends all sessions. Scoped credentials and databases' passwords need it to be set."),
     file_key("auth", "session_secret_file"),
+    key("auth", "exchange", Kind::Boolean, Some("false"),
+        "s3: whether `nilas session` may exchange a key that the origin accepts for session credentials. Needs \
+         auth.session_secret."),
     key("auth", "anonymous", Kind::Choice(&["deny", "relay"]), Some("deny"),
         "s3: how to handle unsigned requests. deny: refuse them. relay: forward them unsigned, so that the origin \
          decides."),
@@ -374,6 +377,9 @@ const NODE_KEYS: &[Key] = &[
     key("cache", "authorisation_ttl", Kind::Duration { min_ns: 0, max_ns: DAY }, Some("5m"),
         "How long the origin's permission for one identity to read an immutable object is cached. It has no effect if \
          all credentials use the same origin identity."),
+    key("cache", "table_checks", Kind::Choice(&["none", "vended", "all"]), Some("vended"),
+        "For which keys the origin's permission for one file of a table stands for the others. vended: those that a \
+         catalog vended for that table through the proxy. all: every key. none: each object is checked."),
     key("cache", "ambiguous_write_hold", TIMEOUT, Some("15m"),
         "How long every read of a key goes to the origin after a write with an unknown outcome, which may still \
          complete."),

@@ -16,7 +16,7 @@ mod sts;
 
 use std::sync::{Arc, RwLock};
 
-use nilas_base::Clock;
+use nilas_base::{Clock, UnixMillis};
 use reqsign_core::Context;
 
 pub use self::address::ProfileAddress;
@@ -26,7 +26,7 @@ use self::fetch::Fetcher;
 use self::renewal::Renewal;
 pub(super) use self::send::CredentialSend;
 use super::CredentialSource;
-use super::s3_relay::Connector;
+use super::s3_relay::{Connector, DEFAULT_REGION};
 use super::signer::SigningKey;
 
 /// Provides the current signing key.
@@ -57,13 +57,7 @@ impl Credentials {
             }
             CredentialSource::Default { profile } => {
                 let chain = Chain::new(Environment::of_process(), profile, region);
-                let send = CredentialSend::new(connector);
-                let fetcher = Fetcher {
-                    metadata: Context::new().with_http_send(send.clone().direct()),
-                    sts: Context::new().with_http_send(send),
-                    clock: clock.clone(),
-                };
-                Credentials::Renewed(Renewal::new(chain, fetcher, clock))
+                Credentials::Renewed(Renewal::new(chain, fetcher(connector, clock.clone()), clock))
             }
         }
     }
@@ -94,6 +88,24 @@ impl Credentials {
         }
         self.key().await.ok().flatten().filter(|key| **key != *rejected)
     }
+}
+
+/// Fetches a key and its expiry once, for a program that is itself a `credential_process`. Without `profile`, no profile
+/// is used, because the one that the variables select is the one that runs this program.
+pub async fn fetch_own_key(
+    profile: Option<String>,
+) -> Result<(SigningKey, Option<UnixMillis>), String> {
+    let has_profile = profile.is_some();
+    let mut chain = Chain::new(Environment::of_process(), profile, DEFAULT_REGION);
+    let plan = if has_profile { chain.plan().await? } else { chain.plan_without_profiles()? };
+    let issued = fetcher(Connector::new(None)?, Clock::system()).fetch(&plan).await;
+    issued.map(|it| (it.key, it.expires)).map_err(|cause| format!("{}: {cause}", plan.name))
+}
+
+fn fetcher(connector: Connector, clock: Clock) -> Fetcher {
+    let send = CredentialSend::new(connector);
+    let metadata = Context::new().with_http_send(send.clone().direct());
+    Fetcher { metadata, sts: Context::new().with_http_send(send), clock }
 }
 
 #[cfg(test)]

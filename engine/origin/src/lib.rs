@@ -39,7 +39,7 @@ pub use counters::{
     LATENCY_BOUNDS_MICROS, OPERATIONS, OperationSnapshot, OriginCounters, OriginOperation,
     OriginSnapshot,
 };
-pub use credentials::{Credentials, ProfileAddress};
+pub use credentials::{Credentials, ProfileAddress, fetch_own_key};
 pub use error::OriginError;
 pub use latency::Latency;
 pub use local_directory::LocalDirectory;

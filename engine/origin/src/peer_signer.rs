@@ -42,7 +42,11 @@ impl Signer {
             Credential::Node => Signer::Node,
             Credential::Anonymous => Signer::Nobody,
             Credential::Key(own) => Signer::Key(key(own)),
-            Credential::Vended(vended, id) => Signer::Vended(key(vended), IdentityId::vended(*id)),
+            Credential::Vended(vended, id) => {
+                let (key, sent) = (key(vended), IdentityId::from_bytes(id.to_le_bytes()));
+                let is_for_table = sent.is_for_table() && sent == IdentityId::for_table(&key);
+                Signer::Vended(key, if is_for_table { sent } else { IdentityId::vended(*id) })
+            }
         };
         let expected_owner = identity.expected_owner.as_deref();
         let terms = Terms { requester_pays: identity.requester_pays, expected_owner };
@@ -65,8 +69,12 @@ mod tests {
             session_token: Some("token".to_owned()),
         });
         let vended = Signer::Vended(Arc::clone(&key), IdentityId::vended(7));
+        let for_table = Signer::Vended(Arc::clone(&key), IdentityId::for_table(&key));
+        let of_earlier_release = Signer::Vended(Arc::clone(&key), IdentityId::from_bytes([255; 8]));
+        let received = Signer::from_peer(&of_earlier_release.to_peer().unwrap()).unwrap();
+        assert!(!received.identity().unwrap().is_for_table());
         let terms = Terms { requester_pays: true, expected_owner: Some("123456789012") };
-        for plain in [Signer::Node, Signer::Nobody, Signer::Key(key), vended] {
+        for plain in [Signer::Node, Signer::Nobody, Signer::Key(key), vended, for_table] {
             let paying = Signer::WithTerms(Arc::new(SignerWithTerms::new(&plain, terms).unwrap()));
             for signer in [plain, paying] {
                 let sent = signer.to_peer().unwrap();

@@ -4,6 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::SignerWithTerms;
@@ -51,12 +52,28 @@ pub struct IdentityId(u64);
 impl IdentityId {
     /// Set in the identities of vended keys, and in no others.
     const VENDED_BIT: u64 = 1 << 63;
-    /// Set in the identities of signers with terms. Those of vended keys may have it too.
+    /// Set in the identities of signers with terms. In that of a vended key, it means a check by table.
     const TERMS_BIT: u64 = 1 << 62;
 
     /// The identity of a vended key with this unpredictable digest.
     pub fn vended(digest: u64) -> IdentityId {
-        IdentityId(digest | IdentityId::VENDED_BIT)
+        IdentityId((digest | IdentityId::VENDED_BIT) & !IdentityId::TERMS_BIT)
+    }
+
+    /// The identity of a vended key within the table that it was vended for. It depends on nothing but the key, so that
+    /// a peer can tell it from the random digest of an earlier release.
+    pub fn for_table(key: &SigningKey) -> IdentityId {
+        let parts = [&key.access_key, &key.secret_key].into_iter().chain(&key.session_token);
+        let digest = parts.fold(Sha256::new(), |digest, part| {
+            digest.chain_update((part.len() as u64).to_le_bytes()).chain_update(part)
+        });
+        let digest = u64::from_le_bytes(*digest.finalize().first_chunk().expect("32 bytes"));
+        IdentityId(digest | IdentityId::VENDED_BIT | IdentityId::TERMS_BIT)
+    }
+
+    /// Whether it is an identity of [`IdentityId::for_table`].
+    pub fn is_for_table(self) -> bool {
+        self.0 >= IdentityId::VENDED_BIT | IdentityId::TERMS_BIT
     }
 
     /// Whether it is a vended key's.

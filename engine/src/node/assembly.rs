@@ -21,6 +21,7 @@ use nilas_cache::metrics::{Resource, ShardCounters};
 use nilas_cache::object::freshness::{FreshnessJudge, FreshnessRules};
 use nilas_cache::object::identity::{Digest16, Geometry};
 use nilas_cache::object::mapping::MappingTable;
+use nilas_cache::object::permits::TablePermits;
 use nilas_cache::owner::disk::DiskTier;
 use nilas_cache::owner::stall::MEMORY_WAIT_MAX;
 use nilas_cache::port::pressure::Pressure;
@@ -69,6 +70,7 @@ pub struct Plan {
     /// `None` if prefetch is off.
     scans: Option<Arc<ScanFeed>>,
     uploads: Arc<Uploads>,
+    permits: Arc<TablePermits>,
     telemetry: Telemetry,
     pressure: Option<Pressure>,
     pub(super) geometry: Geometry,
@@ -136,6 +138,7 @@ impl Plan {
             samples: HeatSamples::default(),
             scans: config.prefetches().then(Arc::default),
             uploads: Arc::new(Uploads::new(shards, config.caches_written_data_files())),
+            permits: Arc::new(TablePermits::new(config.table_checks())),
             telemetry: Telemetry::default(),
             pressure: None,
             geometry: Geometry { origin_id, block_bytes: config.cache.block_bytes, shards },
@@ -320,7 +323,7 @@ impl Plan {
             purges: replicas.watch(persist::purges(persist.as_ref())),
             persist,
             judge: replicas.watch(FreshnessJudge::new(self.settings.freshness.clone())),
-            root_checks: open::table::RootChecks::default(),
+            root_checks: open::table::RootChecks::new(Arc::clone(&self.permits)),
             replicas,
             stores: RefCell::new(stores),
             disk,

@@ -59,6 +59,9 @@ pub(super) fn start_proxies(
     if is_shared || config.catalogs.iter().any(|catalog| catalog.issues_sessions()) {
         plan.access().trust(issuer.clone());
     }
+    if config.exchanges_keys() {
+        plan.access().allow_exchanges();
+    }
     let (places, clock) = (places(config), plan.clock().clone());
     let routes = nilas_origin::Routes::new(&config.bucket_groups);
     let barrier = write_back::barrier(plan.write_back(), cluster.map(|service| &service.cluster));

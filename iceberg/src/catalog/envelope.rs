@@ -46,6 +46,11 @@ impl<'a> Envelope<'a> {
         self.0.insert(name.to_owned(), Cow::Owned(raw));
     }
 
+    /// Removes a field.
+    pub fn remove(&mut self, name: &str) {
+        self.0.remove(name);
+    }
+
     /// The base location in the table metadata, if there is any.
     pub fn table_location(&self) -> Option<String> {
         Some(self.get::<Option<Located>>("metadata").ok()??.location)

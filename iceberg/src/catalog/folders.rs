@@ -14,6 +14,8 @@ pub const FOLDER_PROPERTIES: &[&str] = &[
     "write.folder-storage.path",
 ];
 
+const ACCESS_KEY: &str = "s3.access-key-id";
+
 /// A table's folders. Each ends with one slash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableFolders {
@@ -22,6 +24,7 @@ pub struct TableFolders {
     metadata: Option<String>,
     /// The folders outside `location`.
     outside: Vec<String>,
+    has_key_property: bool,
 }
 
 #[derive(Deserialize)]
@@ -44,7 +47,33 @@ impl TableFolders {
         outside.retain(|folder| !has_prefix(folder, &location));
         outside.sort_unstable();
         outside.dedup();
-        Some(TableFolders { location, metadata, outside })
+        let has_key_property = properties.keys().any(|name| name.ends_with(ACCESS_KEY));
+        Some(TableFolders { location, metadata, outside, has_key_property })
+    }
+
+    /// The table's `data/` and `metadata/`, as far as the catalog has vended `credential` for all that is in them.
+    /// `vended` are the credentials that have a prefix.
+    pub fn vended_whole(
+        &self,
+        credential: &StorageCredential,
+        vended: &[StorageCredential],
+    ) -> Vec<String> {
+        // Some catalogs copy a table's properties into its configuration, so its owner may have chosen the key.
+        if self.has_key_property {
+            return Vec::new();
+        }
+        let is_same = |it: &&StorageCredential| {
+            it.config.get(ACCESS_KEY) == credential.config.get(ACCESS_KEY)
+        };
+        let (same, others): (Vec<_>, Vec<_>) = vended.iter().partition(is_same);
+        let is_whole = |folder: &String| {
+            (same.is_empty() || same.iter().any(|it| has_prefix(folder, &it.prefix)))
+                && !others
+                    .iter()
+                    .any(|it| has_prefix(&it.prefix, folder) && !has_prefix(folder, &it.prefix))
+        };
+        let folders = ["data/", "metadata/"].map(|name| format!("{}{name}", self.location));
+        folders.into_iter().filter(is_whole).collect()
     }
 
     /// The table's base location.
@@ -130,6 +159,29 @@ mod tests {
             let found = folders(properties, "s3://lake/registered/1.metadata.json");
             assert_eq!(found.iter().collect::<Vec<_>>(), ["s3://lake/t/", "s3://lake/registered/"]);
         }
+    }
+
+    #[test]
+    fn a_key_is_vended_for_a_whole_folder_only_if_nothing_narrows_it() {
+        let credential = |&(key, prefix): &(&str, &str)| StorageCredential {
+            prefix: prefix.to_owned(),
+            config: [(ACCESS_KEY.to_owned(), key.to_owned())].into(),
+        };
+        let (own, file) = (credential(&("a", "")), "s3://lake/t/metadata/1");
+        let (data, metadata) = ("s3://lake/t/data/", "s3://lake/t/metadata/");
+        for (vended, expected) in [
+            (&[][..], &[data, metadata][..]),
+            (&[("a", "s3")], &[data, metadata]),
+            (&[("a", "s3a://lake/")], &[data, metadata]),
+            (&[("a", "s3://lake/t/metadata"), ("b", "s3://lake/t")], &[metadata]),
+            (&[("a", "s3://lake/t"), ("b", "s3://lake/t/data/eu/")], &[metadata]),
+            (&[("a", "s3://lake/t/data/eu/")], &[]),
+            (&[("a", "s3://lake/t2")], &[]),
+        ] {
+            let vended: Vec<_> = vended.iter().map(credential).collect();
+            assert_eq!(folders(json!({}), file).vended_whole(&own, &vended), expected);
+        }
+        assert!(folders(json!({ACCESS_KEY: "a"}), file).vended_whole(&own, &[]).is_empty());
     }
 
     #[test]

@@ -62,7 +62,7 @@ impl Resource {
         let Some(at) = segments.iter().position(|segment| *segment == "namespaces") else {
             return Some(match segments[..] {
                 ["config"] => Resource::Config,
-                ["oauth", "tokens"] | [.., "s3", "sign"] => Resource::Stateless,
+                ["oauth", "tokens"] | [.., "s3", "sign"] | [.., "s3sign", _] => Resource::Stateless,
                 [.., "tables", "rename"] | [.., "transactions", "commit"] => {
                     Resource::SeveralTables
                 }

@@ -8,7 +8,7 @@ use clap::Command;
 /// Each group's title and commands, in the order in which they are shown.
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Lakehouse", &["up", "env", "lake", "catalog"]),
-    ("Setup", &["doctor", "config", "connect", "credential", "share"]),
+    ("Setup", &["doctor", "config", "connect", "credential", "session", "share"]),
     ("Monitoring", &["status", "top", "tables", "heat", "trace"]),
     ("SQL", &["sql", "ingest"]),
     ("Worker", &["init", "check", "deploy", "queue", "backfill"]),

@@ -163,7 +163,7 @@ pub(crate) async fn document<T: DeserializeOwned>(response: OriginAnswer) -> Res
 pub(crate) struct ErrorDocument {
     pub(crate) code: String,
     #[serde(default)]
-    message: String,
+    pub(crate) message: String,
 }
 
 impl ErrorDocument {

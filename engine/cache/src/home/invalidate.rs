@@ -11,6 +11,7 @@ use nilas_shards::Delivered;
 
 use crate::call::{BucketCall, Call, KeysCall, NameCall, Stage, WriteId};
 use crate::home::broadcast;
+use crate::home::open::by_table;
 use crate::home::persist::{End, NotDurable, Persist, Written};
 use crate::join::all;
 use crate::object::epoch::Moment;
@@ -276,6 +277,7 @@ pub fn serve_forget(shard: &Rc<Shard>, delivered: Delivered<Call>) {
 pub fn serve_refuse(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Refuse(name, identity) = &*delivered else { return };
     let name = NameRef { bucket: &name.bucket, key: &name.key };
+    by_table::refuse(shard, name, *identity);
     let is_forgotten = refuse_here(shard, name, *identity);
     if is_forgotten && shard.access.has_one_identity() && !identity.is_isolated() {
         // A response that was requested before the refusal must not bring the mapping back.

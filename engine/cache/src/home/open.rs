@@ -5,6 +5,7 @@
 //! origin. `install` records the result.
 
 mod ahead;
+pub(crate) mod by_table;
 mod install;
 mod lookup;
 mod peer;
@@ -47,6 +48,7 @@ use crate::object::epoch::Moment;
 use crate::object::freshness::Mutability;
 use crate::object::identity::{HomeHash, NameRef, ObjectName};
 use crate::object::mapping::{EMPTY_ETAG, Mapping, Subject};
+use crate::object::permits::Check;
 use crate::object::purge_log::Era;
 use crate::owner::fill;
 use crate::owner::protect::WRITTEN_USES;
@@ -68,6 +70,8 @@ pub struct Flight {
     purpose: Purpose,
     /// Has the class of its most urgent waiter.
     ticket: Ticket,
+    /// The checks by table that end with it.
+    checks: RefCell<Vec<Check>>,
 }
 
 /// Why a flight was started.
@@ -84,7 +88,8 @@ enum Purpose {
 impl Flight {
     fn new(signer: Signer, purpose: Purpose, class: Class) -> Rc<Flight> {
         let ticket = Ticket::for_cache(class);
-        Rc::new(Flight { signer, waiters: RefCell::default(), purpose, ticket })
+        let (waiters, checks) = (RefCell::default(), RefCell::default());
+        Rc::new(Flight { signer, waiters, purpose, ticket, checks })
     }
 
     /// How many clients wait for it.
@@ -106,8 +111,7 @@ pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
         }
         None => {
             let Some(delivered) = hold_back(shard, delivered) else { return };
-            shard.counters.miss(Tier::Mapping);
-            board(shard, delivered);
+            by_table::serve_miss(shard, delivered, true);
         }
     }
 }
@@ -162,7 +166,12 @@ fn first_bytes(shard: &Shard, mapping: &Arc<Mapping>, want: &OpenWant, signer: &
 
 /// Joins the question that is under way for this name, or asks one.
 fn board(shard: &Rc<Shard>, delivered: Delivered<Call>) {
-    let Call::Open(call) = &*delivered else { return };
+    join_flight(shard, delivered);
+}
+
+/// The same, and returns the flight.
+fn join_flight(shard: &Rc<Shard>, delivered: Delivered<Call>) -> Option<Rc<Flight>> {
+    let Call::Open(call) = &*delivered else { return None };
     let name = NameRef { bucket: &call.name.bucket, key: &call.name.key };
     let shares = may_share(shard, name);
     let class = fill::schedule::class_of(call.want.is_own);
@@ -173,7 +182,7 @@ fn board(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     {
         flight.ticket.promote(class);
         flight.waiters.borrow_mut().push(delivered);
-        return;
+        return Some(Rc::clone(flight));
     }
     let (want, signer, name) = (call.want, call.signer.clone(), name.to_name());
     let flight = Flight::new(signer, Purpose::Read, class);
@@ -181,7 +190,8 @@ fn board(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     if shares {
         shard.flights.borrow_mut().insert(Arc::clone(&name), Rc::clone(&flight));
     }
-    shard.spawn(fly(Rc::clone(shard), flight, name, want));
+    shard.spawn(fly(Rc::clone(shard), Rc::clone(&flight), name, want));
+    Some(flight)
 }
 
 /// A question that nobody waits for yet: what a reader is to be told of an object that was just

@@ -267,6 +267,19 @@ impl FreshnessJudge {
         self.roots.get(bucket).and_then(|roots| roots.get(root)) == Some(&true)
     }
 
+    /// Whether a root is known to be a table's, or is the location of a watched one that lies in no other.
+    pub(crate) fn is_table_location(&self, bucket: &str, root: &str) -> bool {
+        let watched = self.vouchers.roots.0.get(bucket);
+        self.knows_table(bucket, root)
+            || watched.is_some_and(|roots| roots.binary_search_by(|it| (**it).cmp(root)).is_ok())
+    }
+
+    /// The number of the watched table that lists an object.
+    pub(crate) fn listing_table(&self, name: NameRef<'_>) -> Option<u32> {
+        let files = self.vouchers.files.as_ref()?;
+        Some(files.file(name.bucket.as_bytes(), name.key.as_bytes())?.table.0)
+    }
+
     /// Whether it has been settled if a root is a table's.
     pub fn knows_root(&self, bucket: &str, root: &str) -> bool {
         self.roots.get(bucket).is_some_and(|roots| roots.contains_key(root))

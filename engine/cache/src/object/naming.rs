@@ -76,6 +76,16 @@ pub(crate) fn table_root(key: &str) -> Option<&str> {
     }
 }
 
+/// That root, and its `data/` or `metadata/` above the key. `None` for a key that an origin might resolve to a path in
+/// another folder.
+pub(crate) fn table_folder(key: &str) -> Option<(&str, &str)> {
+    if ["..", "\\", "%2e", "%2E"].iter().any(|text| key.contains(text)) {
+        return None;
+    }
+    let root = table_root(key)?;
+    Some((root, &key[..=root.len() + key[root.len()..].find('/')?]))
+}
+
 /// The prefix whose listing tells whether `root` is a table's.
 pub fn metadata_prefix(root: &str) -> String {
     format!("{root}metadata/")
@@ -123,6 +133,23 @@ mod tests {
         assert_eq!(roots("data/db/t/data/x.parquet"), ["data/db/t/", ""]);
         assert_eq!(roots("db/mydata/x.parquet"), Vec::<&str>::new());
         assert_eq!(name_class("db/t/data/p=1/x.parquet"), NameClass::DataFile);
+    }
+
+    #[test]
+    fn a_table_folder_is_the_innermost_one_above_a_plain_key() {
+        for (key, folder) in [
+            ("db/t/data/p=a%2Fb/x", Some("db/t/data/")),
+            ("db/t/metadata/x.avro", Some("db/t/metadata/")),
+            ("db/t/data/inner/data/x", Some("db/t/data/inner/data/")),
+            ("data/x", Some("data/")),
+            ("db/t/data", None),
+            ("db/t/data2/x", None),
+            ("db/t/data/../../u/x", None),
+            ("db/t/data/%2E%2E/x", None),
+            ("db/t/data/u\\data\\x", None),
+        ] {
+            assert_eq!(table_folder(key).map(|(_, folder)| folder), folder, "{key}");
+        }
     }
 
     #[test]

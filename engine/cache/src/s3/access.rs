@@ -23,6 +23,8 @@ use nilas_net::target::Target;
 use nilas_net::{Code, S3Error, sigv2};
 use nilas_origin::Signer;
 
+use super::exchange;
+use crate::object::naming::table_folder;
 use crate::shard::Shard;
 
 /// Who sent a request, as far as it was proved, and what was signed of its body.
@@ -130,6 +132,7 @@ fn prove(
         return left_to_origin(head, roster, signer).map(Some);
     }
     let session_refusal = match prove_session(shard, head, now) {
+        Some(Ok(sender)) if sender.grant.has_table() => return Ok(Some(in_table(sender, target))),
         Some(Ok(sender)) => return Ok(Some(sender)),
         other => other.and_then(Result::err),
     };
@@ -157,6 +160,9 @@ fn prove(
             is_form: true,
             chain: None,
         }),
+        Presented::Anonymous if exchange::is_request(head, target) => {
+            left_to_origin(head, roster, Signer::Nobody)
+        }
         Presented::Anonymous if bucket_policy::is_public_read(&shard.settings, head, target) => {
             left_to_origin(head, roster, Signer::Node)
         }
@@ -189,6 +195,16 @@ fn prove_session(
         Presented::Anonymous | Presented::SigV2 => Err(S3Error::new(Code::AccessDenied)),
     };
     Some(shard.access.session(head, now)?.and_then(prove))
+}
+
+/// Within the table that its key was vended for, a session has the identity that is checked by table.
+#[inline(never)]
+fn in_table(sender: Sender, target: &Target<'_>) -> Sender {
+    let own = target.bucket.zip(target.key.and_then(table_folder));
+    match own.and_then(|(bucket, (_, folder))| sender.grant.for_table_folder(bucket, folder)) {
+        Some(grant) => Sender { grant, ..sender },
+        None => sender,
+    }
 }
 
 /// A sender whom the origin judges. One who claims a key of this node has no more than its scope.

@@ -15,7 +15,7 @@ use crate::s3::balance::{Assignment, BalancerSeat};
 use crate::s3::client::{Client, HandshakeError, NoHead, is_trusted};
 use crate::s3::drain::DrainingListener;
 use crate::s3::request::{Next, Request};
-use crate::s3::{answer, get, relay};
+use crate::s3::{answer, exchange, get, relay};
 use crate::shard::Shard;
 use crate::telemetry::RequestId;
 
@@ -261,6 +261,9 @@ async fn route(shard: &Rc<Shard>, client: &mut Client, request: &Request<'_>) ->
     match (request.classified.kind, request.name()) {
         (Kind::ServedGet | Kind::ServedHead, Some(name)) => {
             get::serve(shard, client, request, name).await
+        }
+        _ if exchange::is_request(request.head, &request.target) => {
+            Box::pin(exchange::serve(shard, client, request)).await
         }
         _ => relay::relay(shard, client, request).await,
     }

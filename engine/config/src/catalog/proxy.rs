@@ -54,6 +54,24 @@ fn is_http_to_tls_port(settings: &Settings, url: &str) -> bool {
         && url.port_u16().unwrap_or(80) == listen.port()
 }
 
+pub(super) fn check_exchange(settings: &Settings) -> Option<ConfigError> {
+    let value = |section, name| settings.named(section, name).map(|setting| &setting.value);
+    if !matches!(value("auth", "exchange"), Some(Value::Boolean(true))) {
+        return None;
+    }
+    let (problem, cure) = if !matches!(value("origin", "kind"), Some(Value::Text(it)) if it == "s3")
+    {
+        ("only an S3 origin can check the keys", "set origin.kind = \"s3\", or remove it")
+    } else if value("auth", "session_secret").is_none() {
+        // Engines keep a session until it expires, so it must outlive a restart.
+        ("auth.session_secret is not", "generate one with `openssl rand -hex 32`")
+    } else {
+        return None;
+    };
+    let problem = format!("auth.exchange is set, but {problem}");
+    Some(ConfigError::Conflict { problem, cure: cure.to_owned() })
+}
+
 pub(super) fn check_session_secret(settings: &Settings) -> Option<ConfigError> {
     let Value::Secret(secret) = &settings.named("auth", "session_secret")?.value else {
         return None;

@@ -96,6 +96,23 @@ impl Chain {
         };
         Ok(Plan { name: name.to_owned(), source, roles: Vec::new(), sts })
     }
+
+    /// Selects the source as if there were no profile files.
+    pub(super) fn plan_without_profiles(&self) -> Result<Plan, String> {
+        let environment = &self.environment;
+        let (name, source) = if let Some(source) = environment_keys(environment)? {
+            ("the environment", source)
+        } else if let Some(source) = web_identity(environment)? {
+            ("web identity", source)
+        } else if let Some(source) = container(environment) {
+            ("the container endpoint", source)
+        } else {
+            let none = || format!("none were found; {NO_SOURCE_HINT}");
+            ("instance metadata", instance(environment, Profile::default()).ok_or_else(none)?)
+        };
+        let sts = Sts::new(environment, None, None, &self.region);
+        Ok(Plan { name: name.to_owned(), source, roles: Vec::new(), sts })
+    }
 }
 
 const NO_CREDENTIALS: &str = "it has no credentials; add aws_access_key_id and \

@@ -16,12 +16,18 @@ const RUN_TIME_MAX: Duration = Duration::from_secs(10);
 /// Bytes that are kept of each output stream.
 const OUTPUT_BYTES_MAX: u64 = 64 << 10;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Counts the commands above this process, so that a profile that runs `nilas session` with itself fails at once.
+const DEPTH_VARIABLE: &str = "CREDENTIAL_PROCESS_DEPTH";
+const DEPTH_MAX: u32 = 3;
 
 pub(super) async fn run(command: &str) -> Result<Issued, String> {
     let words = shlex::split(command).unwrap_or_default();
     let (program, arguments) =
         words.split_first().ok_or("credential_process is empty or has an unclosed quote")?;
     let failed = |problem: String| format!("credential_process {program:?} {problem}");
+    if depth() >= DEPTH_MAX {
+        return Err(failed("runs itself; give it another --profile".to_owned()));
+    }
     let (status, stdout, stderr) = tokio::time::timeout(RUN_TIME_MAX, output(program, arguments))
         .await
         .map_err(|_| failed(format!("did not finish within {RUN_TIME_MAX:?}")))?
@@ -36,8 +42,13 @@ pub(super) async fn run(command: &str) -> Result<Issued, String> {
     }
 }
 
+fn depth() -> u32 {
+    std::env::var(DEPTH_VARIABLE).ok().and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
 async fn output(program: &str, arguments: &[String]) -> io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
     let mut command = Command::new(program);
+    command.env(DEPTH_VARIABLE, (depth() + 1).to_string());
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut running = KillOnDrop(Some(command.spawn()?));
     let child = running.0.as_mut().expect("only taken on drop");

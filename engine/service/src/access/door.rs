@@ -3,7 +3,7 @@
 
 use std::cell::{Cell, Ref, RefCell};
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, RwLock};
 
 use nilas_base::UnixMillis;
@@ -26,6 +26,7 @@ struct Shared {
     edition: AtomicU64,
     roster: RwLock<Arc<Roster>>,
     issuer: OnceLock<SessionIssuer>,
+    exchanges_keys: AtomicBool,
 }
 
 /// One shard's sight of it.
@@ -42,12 +43,19 @@ impl AccessDoor {
     /// A door with its first roster.
     pub fn new(roster: Roster) -> AccessDoor {
         let roster = RwLock::new(Arc::new(roster));
-        AccessDoor(Arc::new(Shared { edition: AtomicU64::new(0), roster, issuer: OnceLock::new() }))
+        let (edition, issuer) = (AtomicU64::new(0), OnceLock::new());
+        let exchanges_keys = AtomicBool::new(false);
+        AccessDoor(Arc::new(Shared { edition, roster, issuer, exchanges_keys }))
     }
 
     /// Accepts this issuer's session credentials from now on. Called once at most.
     pub fn trust(&self, issuer: SessionIssuer) {
         assert!(self.0.issuer.set(issuer).is_ok(), "a node has one issuer");
+    }
+
+    /// Lets clients exchange their keys of the origin for the issuer's session credentials.
+    pub fn allow_exchanges(&self) {
+        self.0.exchanges_keys.store(true, Ordering::Release);
     }
 
     /// Replaces the roster: requests that begin from now on are held against the new one.
@@ -104,6 +112,11 @@ impl AccessView {
     ) -> Option<Result<Arc<Grant>, S3Error>> {
         let issuer = self.door.0.issuer.get().filter(|_| is_scoped_token(token))?;
         Some(self.sessions.borrow_mut().grant(issuer, token, now))
+    }
+
+    /// The issuer, if clients may exchange their keys for its sessions.
+    pub fn exchange_issuer(&self) -> Option<&SessionIssuer> {
+        self.door.0.issuer.get().filter(|_| self.door.0.exchanges_keys.load(Ordering::Acquire))
     }
 
     /// The signer with these terms; `None` if only the origin knows its identity.

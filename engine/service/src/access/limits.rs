@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use nilas_base::Monotonic;
 
+use super::table::VendedTable;
 use super::{ScopedSession, SystemFolders};
 
 /// What may come at once: a second's worth.
@@ -39,6 +40,8 @@ pub struct Limits {
     pub(super) scoped: Option<Arc<ScopedSession>>,
     /// What the credential may not change, although its scope covers it. It is here for the same reason.
     protected: Option<SystemFolders>,
+    /// The table that a session's key was vended for. It is here for the same reason.
+    pub(super) table: Option<VendedTable>,
 }
 
 /// A request among those of its credential; it pays for its bytes and leaves when dropped.
@@ -54,6 +57,11 @@ impl Limits {
     /// The limits of scoped credentials, which have no rates.
     pub(super) fn of_scoped(session: ScopedSession) -> Limits {
         Limits { scoped: Some(Arc::new(session)), ..Limits::default() }
+    }
+
+    /// The limits of a session, which has no rates either.
+    pub(super) fn of_session(table: Option<VendedTable>) -> Limits {
+        Limits { table, ..Limits::default() }
     }
 
     /// The same limits, for a credential that may not change these folders.

@@ -20,6 +20,7 @@ use ring::hmac;
 use serde::{Deserialize, Serialize};
 
 use super::scoped::{SCOPED_TOKEN_BYTES_MAX, SCOPED_TOKEN_PREFIX};
+use super::table::VendedTable;
 use super::{Grant, Limits, Mode, Scope, ScopeError, ScopedSession, is_scoped_token};
 
 /// Marks a session token as ours, and versions its format.
@@ -27,7 +28,7 @@ const TOKEN_PREFIX: &str = "nilas1.";
 /// Bytes of tokens whose decrypted form one shard keeps.
 const CACHED_TOKEN_BYTES_MAX: usize = 512 << 10;
 const UNKNOWN_TOKEN: &str = "This session token was not issued by this node since it started. \
-    Load the table again, or have the operator set the same auth.session_secret on all nodes.";
+    Load the table or run `nilas session` again, or have the operator set the same auth.session_secret on all nodes.";
 
 /// The content of a session token.
 #[derive(Serialize, Deserialize)]
@@ -47,6 +48,8 @@ struct Content<S> {
     session: S,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     further_prefixes: Vec<(Box<str>, Box<str>)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    table_folders: Vec<(Box<str>, Box<str>)>,
 }
 
 /// Issues and opens session tokens; clones share their keys. `Debug` shows the algorithm only.
@@ -109,7 +112,21 @@ impl SessionIssuer {
         session: &Session,
         further: &[(Box<str>, Box<str>)],
     ) -> SigningKey {
-        self.keys()[0].issue(session, further)
+        self.issue_for_table(session, further, &[])
+    }
+
+    /// The same for a key that a catalog has vended for all of `table_folders`, which are a table's `data/` and
+    /// `metadata/`. The origin's permission for one file of such a folder stands for the others.
+    pub fn issue_for_table(
+        &self,
+        session: &Session,
+        further: &[(Box<str>, Box<str>)],
+        table_folders: &[(Box<str>, Box<str>)],
+    ) -> SigningKey {
+        let (further_prefixes, table_folders) = (further.to_vec(), table_folders.to_vec());
+        let content = Content { session, further_prefixes, table_folders };
+        let content = serde_json::to_vec(&content).expect("strings and a number");
+        self.keys()[0].seal(TOKEN_PREFIX, content)
     }
 
     /// Scoped credentials. Equal sessions get equal credentials.
@@ -159,11 +176,6 @@ impl SessionKey {
         std::iter::once(secret).chain(also_accepted).map(derive).collect()
     }
 
-    fn issue(&self, session: &Session, further: &[(Box<str>, Box<str>)]) -> SigningKey {
-        let content = Content { session, further_prefixes: further.to_vec() };
-        self.seal(TOKEN_PREFIX, serde_json::to_vec(&content).expect("strings and a number"))
-    }
-
     /// Each kind of token has its own key, so that one cannot pass for the other with a changed prefix.
     fn for_scoped(&self) -> SessionKey {
         SessionKey::new(&self.derive("scoped", b"1"))
@@ -210,7 +222,8 @@ impl SessionKey {
 
     fn open(&self, token: &str) -> Option<(Arc<Grant>, UnixMillis)> {
         let (id, content) = self.unseal(TOKEN_PREFIX, token)?;
-        let Content { session, further_prefixes } = serde_json::from_slice(&content).ok()?;
+        let Content { session, further_prefixes, table_folders } =
+            serde_json::from_slice(&content).ok()?;
         let Session { vended, prefix, expires_at_ms } = session;
         // Of the whole key: where a catalog echoes table properties, a caller can have any access key vended.
         let digest = self.derive("identity", &serde_json::to_vec(&vended).ok()?);
@@ -226,11 +239,22 @@ impl SessionKey {
             scope.prefixes.clear();
         }
         let (access_key, secret_key) = self.key_pair(&id);
-        let signer = Signer::Vended(Arc::new(key), identity);
-        let limits = Arc::default();
-        let grant =
-            Grant { access_key, secret_key, signer, is_known_to_origin: false, scope, limits };
-        Some((Arc::new(grant), UnixMillis(expires_at_ms)))
+        let key = Arc::new(key);
+        let grant = |identity: IdentityId, table: Option<VendedTable>| {
+            Arc::new(Grant {
+                access_key: access_key.clone(),
+                secret_key: secret_key.clone(),
+                signer: Signer::Vended(Arc::clone(&key), identity),
+                is_known_to_origin: false,
+                scope: scope.clone(),
+                limits: Arc::new(Limits::of_session(table)),
+            })
+        };
+        let table = (!table_folders.is_empty()).then(|| VendedTable {
+            folders: table_folders,
+            grant: grant(IdentityId::for_table(&key), None),
+        });
+        Some((grant(identity, table), UnixMillis(expires_at_ms)))
     }
 
     fn key_pair(&self, id: &SessionId) -> (String, String) {

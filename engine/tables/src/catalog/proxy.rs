@@ -1,11 +1,13 @@
 //! The catalog proxy: one request of an engine, from its head to its response. The catalog is asked with the caller's
 //! credentials, never with the watcher's. Reads may come from `cache`; mutations are written through, once.
-//! `server` is the listener, `message` the HTTP rules, `rewrite` what is changed in responses.
+//! `server` is the listener, `message` the HTTP rules, `delegation` how keys are asked for, and `rewrite` what is changed in
+//! responses.
 
 mod barrier;
 mod budget;
 mod cache;
 mod commit;
+mod delegation;
 mod message;
 mod rewrite;
 mod server;
@@ -126,9 +128,6 @@ impl Proxy {
         let resource = resource.ok_or(ProxyError::UnknownPath)?;
         let mut headers = message::upstream_headers(&head.headers)?;
         self.settings.headers.add_tenant_defaults(&mut headers);
-        if self.rewriter.is_some() {
-            rewrite::prefer_vending(&mut headers);
-        }
         let root = if matches!(resource, Resource::Config) {
             self.root.clone()
         } else {
@@ -152,7 +151,7 @@ impl Proxy {
         let is_metadata =
             matches!(resource, Resource::Table(_) | Resource::Tables(_) | Resource::Metadata);
         if !is_metadata || call.method != Method::GET || !call.body.is_empty() {
-            let reply = self.send(&call).await?;
+            let reply = self.send_preferring_keys(&call, &resource).await?;
             return Ok((self.adapt(&call, &resource, reply).await?, ProxyOutcome::Forwarded));
         }
         let (mut entry, outcome) = self.read(call, &resource).await?;
@@ -187,7 +186,7 @@ impl Proxy {
             }
             call.headers.extend(entry.upstream_etag.clone().map(|etag| (IF_NONE_MATCH, etag)));
         }
-        let mut reply = self.send(&call).await?;
+        let mut reply = self.send_preferring_keys(&call, resource).await?;
         if call.headers.remove(IF_NONE_MATCH).is_some()
             && reply.status() == StatusCode::NOT_MODIFIED
         {
@@ -197,7 +196,7 @@ impl Proxy {
                 lock(&self.cache).insert(key, entry.clone());
                 return Ok((entry, ProxyOutcome::Revalidated));
             }
-            reply = self.send(&call).await?;
+            reply = self.send_preferring_keys(&call, resource).await?;
         }
         lock(&self.cache).remove(&key);
         let upstream_etag = reply
@@ -275,7 +274,7 @@ impl Proxy {
     /// Invalidates before the client hears of the outcome, and after failures too: a conflict shows that the cached
     /// table is stale, and after a time-out the commit may have happened.
     async fn write_through(&self, call: &Call, resource: &Resource) -> Served {
-        let sent = self.send(call).await;
+        let sent = self.send_preferring_keys(call, resource).await;
         let status = sent.as_ref().ok().map(Reply::status);
         if !matches!(status, Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)) {
             let is_committed = status.is_some_and(|status| status.is_success());
@@ -315,25 +314,27 @@ impl Proxy {
         }
         match (resource, &self.rewriter) {
             (Resource::Config, rewriter) => {
-                let moved = self
-                    .root
-                    .moved_to(envelope.properties("overrides")?.get("uri").map(String::as_str));
+                let config = rewrite::catalog_config(&mut envelope, rewriter.is_some())?;
+                let moved = self.root.moved_to(config.uri.as_deref());
                 lock(&self.status.proxy.routes_root).get_or_insert(moved);
-                *lock(&self.separator) =
-                    rewrite::catalog_config(&mut envelope, rewriter.is_some())?;
+                *lock(&self.separator) = config.separator;
             }
             (Resource::TableAccess { table_path }, Some(rewriter))
-                if !envelope.credentials()?.is_empty() =>
+                if rewriter.applies(&envelope, None) =>
             {
                 // A credential's prefix may be a bare scheme: only the table tells whether it is served here.
-                let folders = self.locate(call, table_path).await?;
-                rewriter.table(&mut envelope, &folders, false)?;
+                let folders = match self.locate(call, table_path).await {
+                    // A staged table cannot be loaded yet.
+                    Err(ProxyError::NoLocation(StatusCode::NOT_FOUND)) => None,
+                    located => Some(located?),
+                };
+                rewriter.table(&mut envelope, folders.as_ref(), false)?;
             }
             (Resource::Table(_) | Resource::Tables(_), Some(rewriter)) => {
                 let Some(folders) = envelope.table_folders() else { return Ok(reply) };
                 let is_commit =
                     matches!(resource, Resource::Table(_)) && call.method == Method::POST;
-                rewriter.table(&mut envelope, &folders, !is_commit)?;
+                rewriter.table(&mut envelope, Some(&folders), !is_commit)?;
             }
             _ => return Ok(reply),
         }

@@ -7,7 +7,7 @@ use nilas_origin::{OriginAnswer, Signer};
 
 use super::lookup::is_foreign;
 use super::peer::PeerLease;
-use super::{Asking, refresh, table, torn};
+use super::{Asking, by_table, refresh, table, torn};
 use crate::home::{invalidate, persist};
 use crate::metrics::Tier;
 use crate::mutation::Mutation;
@@ -52,12 +52,18 @@ pub(super) fn learn(shard: &Rc<Shard>, mapping: &Arc<Mapping>, asking: Asking<'_
     if let Some(identity) = signer.identity() {
         let until = lease.map_or(until, |lease| until.min(lease.allowed_until));
         shard.mappings.borrow_mut().allow(mapping, identity, until);
+        if freshness == Freshness::Immutable {
+            by_table::allow(shard, name, identity, until);
+        }
     }
 }
 
 /// What the origin refuses to one is not served to it from here; what it has no more, to nobody.
 pub(super) async fn note_refusal(shard: &Shard, asking: Asking<'_>, answer: &OriginAnswer) {
     let name = asking.name.as_ref().as_ref();
+    if let Some(identity) = asking.signer.identity().filter(|_| answer.is_denied()) {
+        by_table::refuse(shard, name, identity);
+    }
     let is_gone = match asking.signer.identity() {
         // That says nothing of the identity that this node's own clients share.
         Some(identity) if answer.is_denied() && is_foreign(shard, asking.signer) => {

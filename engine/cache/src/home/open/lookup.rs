@@ -179,7 +179,7 @@ fn is_seen_immutable(shard: &Shard, entry: &mut Entry) -> bool {
 }
 
 /// Whether the origin has shown an object to an identity, and would still do so at `now`.
-fn is_allowed(shard: &Shard, entry: &Entry, signer: &Signer, now: Monotonic) -> bool {
+pub(super) fn is_allowed(shard: &Shard, entry: &Entry, signer: &Signer, now: Monotonic) -> bool {
     is_shared(shard, entry, signer)
         || signer
             .identity()

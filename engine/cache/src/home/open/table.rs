@@ -17,6 +17,7 @@ use crate::call::{Call, NameCall};
 use crate::mutation::Mutation;
 use crate::object::freshness::Mutability;
 use crate::object::identity::{NameRef, ObjectName};
+use crate::object::permits::TablePermits;
 use crate::object::purge_log::Heard;
 use crate::shard::Shard;
 use listing::holds_table_metadata;
@@ -29,6 +30,15 @@ pub struct RootChecks {
     queued: Notify,
     /// Held during a listing. Shards that ask about the same root meanwhile find the result when their turn comes.
     listing_turn: Mutex<()>,
+    /// The node's checks of identities against tables.
+    pub(super) permits: Arc<TablePermits>,
+}
+
+impl RootChecks {
+    /// None yet, on a shard of the node that has these permits.
+    pub fn new(permits: Arc<TablePermits>) -> RootChecks {
+        RootChecks { permits, ..RootChecks::default() }
+    }
 }
 
 /// Queues a check of the innermost unchecked root above an object. If the queue is full, the object's next

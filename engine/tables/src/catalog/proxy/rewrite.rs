@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderValue};
 use nilas_base::Clock;
 use nilas_cache::s3::access::{Session, SessionIssuer};
 use nilas_iceberg::catalog::{CatalogError, Envelope, Properties, StorageCredential, TableFolders};
@@ -12,12 +11,11 @@ use nilas_origin::Routes;
 use nilas_service::access::is_scoped_token;
 
 use super::ProxyContext;
+use super::delegation::{DEFAULT_HEADER, DEFAULT_VALUE};
 use crate::Locations;
 
 /// Lifetime of a session whose vended key states none: the longest of an AWS role session.
 const SESSION_LIFETIME_DEFAULT: Duration = Duration::from_secs(12 * 3600);
-const DELEGATION_HEADER: &str = "X-Iceberg-Access-Delegation";
-const VENDED: &str = "vended-credentials";
 const REFRESH_ENDPOINT: &str = "client.refresh-credentials-endpoint";
 /// Beginnings of the properties of remote signing.
 const SIGNER_PROPERTIES: [&str; 3] = ["s3.remote-signing", "s3.signer", "signer."];
@@ -31,36 +29,31 @@ const ADDRESSING_PROPERTIES: [&str; 4] = [
 /// The S3 port accepts any region, but SDKs do not start without one.
 const REGION_DEFAULT: &str = "us-east-1";
 
-/// A remote signer signs for the object store, not for this node.
-pub(super) fn prefer_vending(headers: &mut HeaderMap) {
-    if let Some(value) = headers.get_mut(DELEGATION_HEADER)
-        && value.to_str().is_ok_and(|modes| modes.contains("remote-signing"))
-    {
-        *value = HeaderValue::from_static(VENDED);
-    }
+/// What the proxy itself needs of `/v1/config`.
+#[derive(Default)]
+pub(super) struct CatalogConfig {
+    pub(super) uri: Option<String>,
+    pub(super) separator: Option<String>,
 }
 
-/// Rewrites the response of `/v1/config`, and returns its namespace separator.
+/// Rewrites the response of `/v1/config`.
 pub(super) fn catalog_config(
     envelope: &mut Envelope<'_>,
     redirects_storage: bool,
-) -> Result<Option<String>, CatalogError> {
-    let mut separator = None;
+) -> Result<CatalogConfig, CatalogError> {
+    let mut config = CatalogConfig::default();
     for field in ["defaults", "overrides"] {
         let mut properties = envelope.properties(field)?;
-        // Clients would follow it past the proxy.
-        properties.remove("uri");
-        if redirects_storage {
-            remove_all(&mut properties, &SIGNER_PROPERTIES);
-        }
+        // Clients would follow it past the proxy. Only an override counts, and it comes last.
+        config.uri = properties.remove("uri");
         if redirects_storage && field == "defaults" {
-            // Iceberg's Java client asks for credentials only when told to.
-            properties.entry(format!("header.{DELEGATION_HEADER}")).or_insert(VENDED.to_owned());
+            properties.insert(format!("header.{DEFAULT_HEADER}"), DEFAULT_VALUE.to_owned());
         }
         envelope.set(field, &properties);
-        separator = properties.remove("namespace-separator").or(separator);
+        config.separator = properties.remove("namespace-separator").or(config.separator);
     }
-    Ok(separator.filter(|separator| !separator.is_empty()))
+    config.separator.take_if(|separator| separator.is_empty());
+    Ok(config)
 }
 
 pub(super) struct Rewriter {
@@ -82,15 +75,11 @@ impl Rewriter {
         }
     }
 
-    /// Rewrites a response about the table in `folders`; `is_load` if its schema has a `config`. Engines use one
-    /// endpoint for a table, so one that is even partly in a bucket that sessions do not reach is left as it is.
-    pub(super) fn table(
-        &self,
-        envelope: &mut Envelope<'_>,
-        folders: &TableFolders,
-        is_load: bool,
-    ) -> Result<(), CatalogError> {
-        let mut credentials: Vec<StorageCredential> = envelope.get("storage-credentials")?;
+    /// Whether a response has a key, for a table that this node can serve. Without a key, the client has its own way to
+    /// the origin, which the node's endpoint would break. Engines use one endpoint for a table, so one that is even
+    /// partly in a bucket that sessions do not reach is left as it is too.
+    pub(super) fn applies(&self, envelope: &Envelope<'_>, folders: Option<&TableFolders>) -> bool {
+        let Ok(credentials) = envelope.credentials() else { return false };
         let is_elsewhere = |text: &str| {
             is_in_s3_bucket(text)
                 && self
@@ -98,27 +87,45 @@ impl Rewriter {
                     .prefix(text)
                     .is_none_or(|(bucket, _)| self.routes.origin_of(&bucket) != 0)
         };
-        if !is_in_s3_bucket(folders.location())
-            || folders.iter().any(is_elsewhere)
-            || credentials.iter().any(|it| is_elsewhere(&it.prefix))
-        {
+        credentials.iter().any(|it| vended_key(it).is_some())
+            && !credentials.iter().any(|it| is_elsewhere(&it.prefix))
+            && folders
+                .is_none_or(|it| is_in_s3_bucket(it.location()) && !it.iter().any(is_elsewhere))
+    }
+
+    /// Rewrites a response about the table in `folders`; `is_load` if its schema has a `config`.
+    pub(super) fn table(
+        &self,
+        envelope: &mut Envelope<'_>,
+        folders: Option<&TableFolders>,
+        is_load: bool,
+    ) -> Result<(), CatalogError> {
+        if !self.applies(envelope, folders) {
             return Ok(());
         }
-        let mut table =
-            StorageCredential { prefix: String::new(), config: envelope.properties("config")? };
-        if is_load || !table.config.is_empty() {
-            self.redirect(&mut table, &[]);
-            envelope.set("config", &table.config);
+        let vended: Vec<StorageCredential> = envelope.get("storage-credentials")?;
+        let redirected = |mut credential: StorageCredential| {
+            let further = folders.map(|it| self.further_prefixes(&credential, &vended, it));
+            let whole = folders.map(|it| it.vended_whole(&credential, &vended)).unwrap_or_default();
+            let whole: Vec<_> = whole.iter().filter_map(|it| self.places.prefix(it)).collect();
+            self.redirect(&mut credential, &further.unwrap_or_default(), &whole);
+            credential
+        };
+        envelope.remove("remote-signing-config");
+        let config = envelope.properties("config")?;
+        if is_load || !config.is_empty() {
+            let mut config = redirected(StorageCredential { prefix: String::new(), config }).config;
+            // These override a signer that the client or `/v1/config` has set, which would sign for the origin.
+            config.insert("s3.remote-signing-enabled".to_owned(), "false".to_owned());
+            config.insert("s3.signer".to_owned(), String::new());
+            envelope.set("config", &config);
         }
-        if !credentials.is_empty() {
+        if !vended.is_empty() {
             let is_s3 =
-                |it: &&mut StorageCredential| it.config.keys().any(|name| name.starts_with("s3."));
-            let vended = credentials.clone();
-            for credential in credentials.iter_mut().filter(is_s3) {
-                let further = self.further_prefixes(credential, &vended, folders);
-                self.redirect(credential, &further);
-            }
-            envelope.set("storage-credentials", &credentials);
+                |it: &StorageCredential| it.config.keys().any(|name| name.starts_with("s3."));
+            let credentials =
+                vended.iter().cloned().map(|it| if is_s3(&it) { redirected(it) } else { it });
+            envelope.set("storage-credentials", &credentials.collect::<Vec<_>>());
         }
         Ok(())
     }
@@ -143,7 +150,12 @@ impl Rewriter {
         locations.filter_map(|it| self.places.prefix(it)).filter(is_outside).collect()
     }
 
-    fn redirect(&self, credential: &mut StorageCredential, further: &[(Box<str>, Box<str>)]) {
+    fn redirect(
+        &self,
+        credential: &mut StorageCredential,
+        further: &[(Box<str>, Box<str>)],
+        table_folders: &[(Box<str>, Box<str>)],
+    ) {
         let session = self.session(credential);
         let config = &mut credential.config;
         remove_all(config, &SIGNER_PROPERTIES);
@@ -161,7 +173,7 @@ impl Rewriter {
             set(REFRESH_ENDPOINT, path);
         }
         if let Some(session) = session {
-            let key = self.issuer.issue_with_prefixes(&session, further);
+            let key = self.issuer.issue_for_table(&session, further, table_folders);
             set("s3.access-key-id", &key.access_key);
             set("s3.secret-access-key", &key.secret_key);
             set("s3.session-token", &key.session_token.unwrap_or_default());
@@ -170,23 +182,26 @@ impl Rewriter {
     }
 
     fn session(&self, credential: &StorageCredential) -> Option<Session> {
-        let property =
-            |name: &str| credential.config.get(name).filter(|it| !it.is_empty()).cloned();
+        let vended = vended_key(credential)?;
         // The node accepts scoped credentials as they are, and the origin would not.
-        if property("s3.session-token").is_some_and(|token| is_scoped_token(&token)) {
+        if vended.2.as_deref().is_some_and(is_scoped_token) {
             return None;
         }
         let default_ms = self.clock.wall().0 + SESSION_LIFETIME_DEFAULT.as_millis() as u64;
         Some(Session {
-            vended: (
-                property("s3.access-key-id")?,
-                property("s3.secret-access-key")?,
-                property("s3.session-token"),
-            ),
+            vended,
             prefix: self.places.prefix(&credential.prefix),
             expires_at_ms: credential.expires_at().map_or(default_ms, |end| end.0),
         })
     }
+}
+
+/// The access key, secret key and session token.
+fn vended_key(credential: &StorageCredential) -> Option<(String, String, Option<String>)> {
+    let property = |name: &str| credential.config.get(name).filter(|it| !it.is_empty()).cloned();
+    let (access_key, secret_key) =
+        (property("s3.access-key-id")?, property("s3.secret-access-key")?);
+    Some((access_key, secret_key, property("s3.session-token")))
 }
 
 fn is_in_s3_bucket(text: &str) -> bool {

@@ -72,7 +72,7 @@ pub(crate) async fn list_page(
     }
 }
 
-fn listing(
+pub(crate) fn listing(
     bucket: &str,
     prefix: &str,
     after: &str,
