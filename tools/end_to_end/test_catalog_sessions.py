@@ -116,8 +116,8 @@ def test_configuration_leads_to_the_node_and_discloses_no_vended_key(upstream, s
     assert upstream.asked(TABLE)[-1].headers["x-iceberg-access-delegation"] == "vended-credentials"
     refreshed = node.ask("/" + loaded.json()["config"][REFRESH])
     for response in (loaded, refreshed, node.ask(TABLES, method="POST", json={"name": "t"})):
-        assert not [text for text in ("writer", "http://store", upstream.url, *signer) if text in response.text]
-        assert response.json()["config"]["kept"] == "yes"
+        assert not [text for text in ("writer", "http://store", upstream.url, "s3.signer.uri", "S3V4RestSigner") if text in response.text]
+        assert (response.json()["config"]["kept"], response.json()["config"]["s3.remote-signing-enabled"]) == ("yes", "false")
         for config in (response.json()["config"], response.json()["storage-credentials"][0]["config"]):
             assert (config["s3.endpoint"], config[EXPIRY]) == (node.endpoint.url, key[EXPIRY])
             assert outcome(s3(config).get_object, **file) == b"content"

@@ -21,11 +21,11 @@ ROLE = "arn:aws:iam::role/tables"
 class ProxyNode(Node):
     """A node whose one catalog has a proxy at `url`; `catalog` are that item's keys."""
 
-    def __init__(self, origin, folder, catalog, rewrites=True, keys=None):
+    def __init__(self, origin, folder, catalog, rewrites=True, keys=None, **options):
         ports = free_ports(2)
         endpoint = {"proxy_s3_endpoint": f"http://127.0.0.1:{ports[0]}"} if rewrites else {}
         item = {"proxy_listen": "127.0.0.1:0", "proxy_ttl": "1h", **endpoint, **catalog}
-        super().__init__(origin, folder, keys, catalogs=[item], ports=ports)
+        super().__init__(origin, folder, keys, catalogs=[item], ports=ports, **options)
         watch.wait_for(self, lambda _: ANNOUNCEMENT.search(self.text()))
         self.url = ANNOUNCEMENT.search(self.text())[1]
 

@@ -21,7 +21,9 @@ class SparkFailed(Exception):
 class SparkSession:
     """`properties` are those of the catalog at `catalog_url`. Spark's log goes to `folder`."""
 
-    def __init__(self, catalog_url: str, properties: Mapping[str, str], folder: pathlib.Path) -> None:
+    def __init__(
+        self, catalog_url: str, properties: Mapping[str, str], folder: pathlib.Path, variables: Mapping[str, str] | None = None
+    ) -> None:
         spark.install()
         self._connection, theirs = multiprocessing.Pipe()
         package = str(pathlib.Path(__file__).resolve().parents[1])
@@ -29,7 +31,7 @@ class SparkSession:
             self._process = subprocess.Popen(
                 [sys.executable, "-m", "lakehouse.spark_session", str(theirs.fileno())],
                 cwd=folder,
-                env={**quiet_environment(), "PYTHONPATH": package, "SPARK_LOCAL_IP": "127.0.0.1", "TZ": "UTC"},
+                env={**quiet_environment(), "PYTHONPATH": package, "SPARK_LOCAL_IP": "127.0.0.1", "TZ": "UTC", **(variables or {})},
                 pass_fds=[theirs.fileno()],
                 stdout=log,
                 stderr=log,

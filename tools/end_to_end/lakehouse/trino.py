@@ -121,6 +121,12 @@ def seaweed_catalog(seaweed: Seaweed, endpoint: Endpoint) -> str:
     return _rest_catalog(seaweed) + _properties({"fs.native-s3.enabled": True, **_s3_settings("s3", endpoint)})
 
 
+def open_catalog(url: str, endpoint: Endpoint) -> str:
+    """The same for a REST catalog without a login."""
+    catalog = {"connector.name": "iceberg", "iceberg.catalog.type": "rest", "iceberg.rest-catalog.uri": url}
+    return _properties({**catalog, "fs.native-s3.enabled": True, **_s3_settings("s3", endpoint)})
+
+
 def caching_catalog(seaweed: Seaweed, endpoint: Endpoint, folder: pathlib.Path, mebibytes: int) -> str:
     """The same with Trino's file cache in `folder`. In this version that is Rubix, which needs the Hadoop S3 client."""
     (folder / "files").mkdir(parents=True)
