@@ -242,11 +242,11 @@ impl Store {
         self.hits += 1;
         let read = ByteRange { start: want.start, end: want.start + leased_bytes(&leases) };
         let is_repeated = block.note_read(read);
-        if is_repeated {
+        if is_repeated && let Some(place) = block.place {
+            self.eviction.touch(place);
+        }
+        if block.is_rereading {
             self.repeats.note(block, read);
-            if let Some(place) = block.place {
-                self.eviction.touch(place);
-            }
         }
         if block.is_protected
             && self.protections.note_read(id, read, is_repeated && block.place.is_none())

@@ -29,6 +29,8 @@ pub(super) struct Block {
     read_end: Option<u32>,
     /// From the lowest to the highest byte that has been read.
     read_span: Range<u32>,
+    /// Whether the last read repeated an earlier one, or continued such a read.
+    pub(super) is_rereading: bool,
     /// Of its entry among the store's repeated reads.
     pub(super) repeat_position: Option<u16>,
     /// It has an entry in the store's table of protected blocks.
@@ -53,7 +55,9 @@ impl Block {
         let span = self.read_span.clone();
         self.read_span =
             if span.is_empty() { start..end } else { span.start.min(start)..span.end.max(end) };
-        self.read_end.replace(end) != Some(start) && span.contains(&start)
+        let continues = self.read_end.replace(end) == Some(start);
+        self.is_rereading = span.contains(&start) && (self.is_rereading || !continues);
+        self.is_rereading && !continues
     }
 
     /// A reader was told to come back for the byte at `start`.
@@ -116,6 +120,7 @@ impl Index {
                 sectors: SectorTable::new(),
                 read_end: None,
                 read_span: 0..0,
+                is_rereading: false,
                 repeat_position: None,
                 is_protected: false,
                 is_demoted: false,

@@ -70,8 +70,10 @@ fn repeated_reads_are_reported_once_for_each_block_even_after_its_removal() {
     }
     store.remove(id(1));
     assert_eq!(take(&mut store), [(0, range(10, 60)), (1, range(5, 6))]);
+    // One reader's consecutive reads.
     check_hit(&mut store, 0, range(1, 2), range(1, 2));
-    assert_eq!(take(&mut store), [(0, range(1, 2))]);
+    check_hit(&mut store, 0, range(2, 9), range(2, 9));
+    assert_eq!(take(&mut store), [(0, range(1, 9))]);
 }
 
 #[track_caller]

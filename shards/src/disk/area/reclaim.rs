@@ -15,10 +15,9 @@ use crate::store::BlockId;
 
 /// Segments are emptied until so many are free: one to open next, and one that is kept for carry-over.
 const FREE_MIN: usize = 2;
-/// What is written to carry over, at most, for each segment that is emptied: one part of it in so many.
+/// What is written to carry over, at most, for each segment that is emptied: one part of it in so many. A segment with
+/// more that is worth keeping is requeued.
 const CARRIED_DIVISOR: u64 = 5;
-/// A segment is requeued if one part in so many of it is worth keeping.
-const REQUEUED_DIVISOR: u64 = 3;
 /// Segments that are requeued in a row at most. Each costs a read of its summary, while new records wait.
 const REQUEUED_MAX: u32 = 64;
 
@@ -147,7 +146,7 @@ impl Area {
             self.worth(*block, *run) > 0 || self.is_protected(*block, run.range())
         });
         let kept_bytes: u64 = kept.map(|(_, run)| u64::from(run.pages()) * PAGE_BYTES as u64).sum();
-        if kept_bytes < u64::from(self.place.segment_bytes) / REQUEUED_DIVISOR {
+        if kept_bytes <= u64::from(self.place.segment_bytes) / CARRIED_DIVISOR {
             return false;
         }
         if lost_uses > 0 {

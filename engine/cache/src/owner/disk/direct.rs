@@ -52,7 +52,7 @@ pub(crate) async fn read_here(shard: &Shard, want: &BlockWant, leases: &mut Leas
         return false;
     }
     read(shard, disk, want, ReadKind::Small, leases).await;
-    if leased_bytes(&leases) < want.range.len() {
+    if leased_bytes(leases) < want.range.len() {
         leases.clear();
     }
     note_read(shard, disk, leases);

@@ -313,7 +313,7 @@ impl<'a> Stream<'a> {
     fn take(&mut self, client: &Client, owner: ShardId, leases: &Leases) {
         let (class, _) = self.mapping.first_of_a_class(self.rest);
         client.keep_ahead(Scarce::Leases { owner, class });
-        let bytes = leased_bytes(&leases);
+        let bytes = leased_bytes(leases);
         self.rest.start += bytes;
         let tier = class.tier();
         let served_bytes = if matches!(self.tier, Tier::Disk | Tier::Peer | Tier::Origin) {
