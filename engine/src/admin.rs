@@ -21,6 +21,7 @@ mod reachability;
 mod record;
 mod route;
 mod savings;
+mod shares;
 mod signature;
 mod tables;
 mod trace;

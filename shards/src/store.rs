@@ -1,7 +1,7 @@
 //! The store: the blocks that one shard holds in DRAM, filled sector by sector, read by lease.
 //! Synchronous and for one thread; it does no I/O and never waits: who must wait is told so.
 //! `arena` owns the memory, `index` says where a block's sectors are, `fill` brings bytes in, and
-//! a policy of `eviction` chooses who leaves, among the blocks without `protection`.
+//! a policy of `eviction` chooses who leaves, among the blocks without `protection` or a guaranteed `share`.
 
 use std::cell::RefCell;
 use std::hash::{Hash, Hasher};
@@ -21,6 +21,7 @@ use fill::Fill;
 use index::{BlockNumber, Index};
 use repeats::Repeats;
 use scratch::Scratch;
+use share::Shares;
 
 mod arena;
 mod batch;
@@ -31,6 +32,7 @@ mod protection;
 mod repeats;
 mod scratch;
 mod sector;
+mod share;
 #[cfg(test)]
 mod tests;
 
@@ -157,6 +159,7 @@ pub struct Store {
     /// Slots that eviction keeps free, to stand in for evicted ones that a write still leases.
     spare_slots: u32,
     scratch: Scratch,
+    shares: Shares,
     hits: u64,
     evictions: u64,
 }
@@ -182,6 +185,7 @@ impl Store {
             abandoned: Rc::default(),
             spare_slots: 0,
             scratch: Scratch::default(),
+            shares: Shares::default(),
             hits: 0,
             evictions: 0,
         })
@@ -349,14 +353,20 @@ impl Store {
     /// Has the policy count so many reads of a block that did not happen: for bytes that are known to be wanted, which
     /// a full store would else take for a scan's and let go first.
     pub fn credit(&mut self, id: BlockId, uses: u8) {
-        self.release(id);
-        if let Some(place) = self.index.find(id).and_then(|number| self.index.get(number).place) {
+        if !self.protections.is_pinned(id) {
+            self.release(id);
+        }
+        let Some(number) = self.index.find(id) else { return };
+        let block = self.index.get_mut(number);
+        block.was_reread |= uses > 0;
+        if let Some(place) = block.place {
             (0..uses).for_each(|_| self.eviction.touch(place));
         }
     }
 
-    /// Has a block leave before any that the policy would choose, unless it is read before room is needed.
+    /// Has a block leave before any that the policy would choose, unless it is read before room is needed. Ends its pin.
     pub fn demote(&mut self, id: BlockId) {
+        self.unpin(id);
         if let Some(number) = self.index.find(id) {
             self.index.demote(number);
         }
@@ -400,6 +410,7 @@ impl Store {
                 + self.arena.table_bytes()
                 + self.scratch.memory_bytes()
                 + self.protections.memory_bytes()
+                + self.shares.memory_bytes()
                 + self.eviction.memory_bytes(),
             hits: self.hits,
             evictions: self.evictions,
@@ -446,19 +457,22 @@ impl Store {
             self.remove(id);
             return true;
         }
+        if self.evict_unguaranteed() {
+            return true;
+        }
         loop {
             let index = &self.index;
             let Some(id) = self.eviction.evict(&|id| index.may_leave(id)) else {
                 // A read never waits for memory that a protected block has.
-                let weakest = self.protections.weakest_first().find(|id| index.may_leave(*id));
-                let Some(weakest) = weakest else { return false };
+                let weakest = self.protections.unpinned().find(|id| index.may_leave(*id));
+                let Some(weakest) = weakest else { return self.evict_guaranteed() };
                 self.release(weakest);
                 continue;
             };
             let number = self.index.find(id).expect("a policy holds blocks of the index alone");
             let block = self.index.get_mut(number);
             block.place = None;
-            if !block.is_protected {
+            if !block.is_protected && !self.set_aside(number) {
                 self.evictions += 1;
                 self.forget(number);
                 return true;
@@ -468,6 +482,7 @@ impl Store {
 
     /// Takes a block, which the policy holds no more, out of the index.
     fn forget(&mut self, number: BlockNumber) {
+        self.shares.remove(self.index.get_mut(number));
         self.index.unlink(number);
         let block = self.index.get_mut(number);
         block.sectors.take_held(|slot| self.arena.give_back(slot));

@@ -5,7 +5,7 @@ import random
 import pyarrow.parquet
 import pytest
 
-from lakehouse.day import footer, optimum, replay, run, sides, trace
+from lakehouse.day import footer, optimum, replay, run, shares, sides, trace
 from lakehouse.day.measures import Day
 from lakehouse.day.trace import File, Kind, Read, Step, Trace
 from lakehouse.recorder import REPOSITORY
@@ -22,6 +22,13 @@ def test_a_full_cache_meets_the_targets_of_the_recorded_day(side, needs_node):
     day = Day(recorded, {side: replay.measure(recorded, side, None)})
     assert {it.name: round(it.value, 3) for it in day.measures(side) if it.target and it.value > it.target} == {}
     assert day.origin_bytes(side) >= sum(day.optimum) >= 3 * recorded.cache_bytes
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("side", sides.NODES)
+def test_a_guaranteed_share_keeps_the_dashboards_from_a_hostile_scan(side, needs_node):
+    without, guaranteed = (shares.measure(trace.load(RECORDED), side, 3, has_rule) for has_rule in (False, True))
+    assert without.after_scan < shares.HIT_RATE_MIN <= min(guaranteed.after_scan, guaranteed.all_day)
 
 
 def test_an_open_ended_request_takes_the_needed_chunks_before_the_next_request():

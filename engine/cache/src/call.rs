@@ -364,6 +364,10 @@ pub struct Found {
     pub lifetime: Lifetime,
 }
 
+/// The [`BlockWant::uses`] of bytes that are to be pinned. It is more than warming ever counts, and a member of an earlier
+/// release takes it for warming.
+pub const PINNED_USES: u8 = 16;
+
 /// Bytes of one block of one version.
 #[derive(Clone, Debug)]
 pub struct BlockWant {
@@ -379,8 +383,8 @@ pub struct BlockWant {
     pub is_own: bool,
     /// For which node.
     pub requester: Requester,
-    /// Zero, unless they are loaded for later readers and so protected from eviction: 1 if a client has written them, and
-    /// otherwise the reads that the eviction policy is to count once they have been read.
+    /// Zero, unless they are loaded for later readers and so protected from eviction: 1 if a client has written them,
+    /// [`PINNED_USES`] for a pin, and otherwise the reads that the eviction policy is to count once they have been read.
     pub uses: u8,
     /// As whom the origin is asked for what of them is missing.
     pub signer: Signer,

@@ -1,6 +1,6 @@
 //! Everything that runs on a shard. Modules import downward: `s3`, `peer` and `port` (entry points), `home`
-//! and `upload` (mappings), `owner` (blocks), `cluster` (other nodes), `source` (origins), `object` and `metrics`. Only `shard`
-//! and `prefetch`, which hold state for all of them, import upward.
+//! and `upload` (mappings), `owner` (blocks), `cluster` (other nodes), `source` (origins), `object` and `metrics`. Only `shard`,
+//! `shares` and `prefetch`, which hold state for all of them, import upward.
 
 pub mod call;
 pub mod cluster;
@@ -19,6 +19,7 @@ mod report;
 pub mod s3;
 pub mod settings;
 pub mod shard;
+pub mod shares;
 pub mod source;
 pub mod tasks;
 pub mod telemetry;

@@ -151,6 +151,7 @@ fn used_bytes(usage: &Usage) -> u64 {
 /// Publishes resource use and the heartbeat that `admin/watchdog` reads; a shard without work wakes for nothing else.
 pub(crate) async fn repeat(shard: Weak<Shard>) {
     while let Some(shard) = shard.upgrade() {
+        crate::shares::local::tick(&shard);
         replica::sweep(&shard);
         protect::expire(&shard);
         disk::report_memory_hits(&shard);

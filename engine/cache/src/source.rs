@@ -35,6 +35,7 @@ use nilas_origin::{AnswerBody, OriginAnswer, OriginError, Signer};
 use crate::object::identity::ObjectName;
 use crate::object::mapping::{Mapping, Subject};
 use crate::owner::fill::schedule::ScheduledFills;
+use crate::shares::local::LocalShares;
 
 /// What a source is asked.
 #[derive(Debug)]
@@ -102,12 +103,18 @@ pub struct Sources {
     origin: Rc<dyn Source>,
     pub(crate) prefetch: Option<crate::prefetch::Prefetch>,
     pub(crate) fills: ScheduledFills,
+    pub(crate) shares: LocalShares,
 }
 
 impl Sources {
     /// The origin alone.
     pub fn of_origin(origin: Rc<Origins>) -> Sources {
-        Sources { origin, prefetch: None, fills: ScheduledFills::default() }
+        Sources {
+            origin,
+            prefetch: None,
+            fills: ScheduledFills::default(),
+            shares: LocalShares::default(),
+        }
     }
 
     /// Asks it.

@@ -105,6 +105,15 @@ impl Uploads {
 }
 
 impl Shard {
+    /// Runs a job on another shard; `None` if that is not running. The job cannot wait, so any task may wait for it.
+    pub(crate) async fn run_on(
+        &self,
+        shard: ShardId,
+        job: impl FnOnce(&Rc<Shard>) + Send + 'static,
+    ) -> Option<()> {
+        self.uploads()?.node.run_on(shard, job).await
+    }
+
     pub(crate) fn uploads(&self) -> Option<Rc<ShardUploads>> {
         self.written.borrow().uploads.clone()
     }

@@ -57,6 +57,7 @@ pub(super) fn config(mut settings: Settings, inputs: &Inputs) -> Result<Config, 
     credentials.extend(of_file);
     let catalogs = catalog::read_all(&settings, &mut errors);
     let rules = warm::read_all(&settings, !catalogs.is_empty(), &mut errors);
+    super::share::check(&settings, &mut errors);
     let cache = cache(&reader);
     let disk = disk(&reader);
     let bucket_groups =

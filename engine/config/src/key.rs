@@ -81,13 +81,15 @@ pub(super) const CREDENTIALS: &str = "credentials";
 pub(super) const CATALOGS: &str = "catalog";
 /// The section of the rules of what is to be at hand: `[[warm]]`.
 pub(super) const WARM_RULES: &str = "warm";
+/// The section of the rules that divide the cache: `[[share]]`.
+pub(super) const SHARES: &str = "share";
 /// The section of the buckets that have an origin of their own: `[[bucket_group]]`.
 pub(super) const BUCKET_GROUPS: &str = "bucket_group";
 /// The section of the Postgres servers whose WAL is received: `[[wal]]`.
 pub(super) const WAL_STREAMS: &str = "wal";
 /// The sections whose keys come once for each item.
-pub(super) const LISTED_SECTIONS: [&str; 5] =
-    [BUCKET_GROUPS, CREDENTIALS, CATALOGS, WARM_RULES, WAL_STREAMS];
+pub(super) const LISTED_SECTIONS: [&str; 6] =
+    [BUCKET_GROUPS, CREDENTIALS, CATALOGS, WARM_RULES, SHARES, WAL_STREAMS];
 
 /// Whether a section's keys come once for each item.
 pub(super) fn is_listed(section: &str) -> bool {

@@ -33,6 +33,7 @@ mod privileges;
 mod query;
 mod reload;
 mod setting;
+mod share;
 mod suggest;
 mod table;
 mod unit;

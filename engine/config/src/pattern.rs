@@ -10,7 +10,7 @@ use std::path::Path;
 use nilas_base::Glob;
 
 use super::error::{ConfigError, ConfigWarning};
-use super::key::{BUCKET_GROUPS, CATALOGS, CREDENTIALS, WARM_RULES};
+use super::key::{BUCKET_GROUPS, CATALOGS, CREDENTIALS, SHARES, WARM_RULES};
 use super::kind::quoted;
 use super::{Key, SettingId, Settings, Source, Value, list};
 use form::{Flaw, Names, Subject};
@@ -19,9 +19,9 @@ use form::{Flaw, Names, Subject};
 fn subject(key: &Key) -> Subject {
     match (key.section, key.name) {
         ("buckets", _) | (BUCKET_GROUPS | CREDENTIALS, "buckets") => Subject::Bucket,
-        ("cache", "immutable_globs") => Subject::Object,
+        ("cache", "immutable_globs") | (SHARES, "objects") => Subject::Object,
         (CATALOGS, "include" | "exclude") => Subject::Table,
-        (WARM_RULES, "tables") => Subject::CatalogTable,
+        (WARM_RULES | SHARES, "tables") => Subject::CatalogTable,
         (WARM_RULES, "partitions") => Subject::Partition,
         _ => unreachable!("{} takes patterns, but has no subject", key.dotted()),
     }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use super::key::{BUCKET_GROUPS, CREDENTIALS};
+use super::key::{BUCKET_GROUPS, CREDENTIALS, SHARES, WARM_RULES};
 use super::{
     Config, ConfigErrors, Inputs, Key, KeyIndex, SettingId, Settings, Source, Value, build,
     effective,
@@ -15,7 +15,7 @@ impl Key {
     pub fn is_reloadable(&self) -> bool {
         let name = self.name.trim_end_matches("_file");
         match self.section {
-            CREDENTIALS => true,
+            CREDENTIALS | SHARES | WARM_RULES => true,
             "server" => name == "admin_token" || name.starts_with("drain_"),
             "tls" => matches!(name, "certificate" | "private_key"),
             "origin" | BUCKET_GROUPS => {

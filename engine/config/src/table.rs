@@ -440,7 +440,19 @@ const NODE_KEYS: &[Key] = &[
     key("warm", "columns", Kind::Columns, Some(""),
         "Columns to fetch, including their nested fields. If empty, all columns."),
     key("warm", "pin", Kind::Boolean, Some("false"),
-        "Whether the data is checked once a minute and fetched again if it was evicted."),
+        "Whether the data is kept from eviction, in up to half of each tier."),
+
+    key("share", "name", Kind::Text, None,
+        "The name of the share, which /admin/shares shows. An object belongs to the first share that matches it."),
+    key("share", "tables", Kind::Globs, Some(""),
+        "Tables that belong to the share, as patterns of catalog.namespace.table."),
+    key("share", "objects", Kind::Globs, Some(""),
+        "Objects that belong to the share, as patterns of bucket/key. They need no catalog."),
+    key("share", "guaranteed_percent", Kind::Decimal { max: 100 }, Some("0"),
+        "The percentage of the memory and of the device within which other data cannot evict the share's. Others use \
+         what the share does not."),
+    key("share", "max_percent", Kind::Decimal { max: 100 }, Some("100"),
+        "The largest percentage of the memory and of the device that the share's data may take."),
 
     key("disk", "path", Kind::Path, None,
         "The cache device: a block device, or a directory in which the file nilas.cache is created. Without it and \

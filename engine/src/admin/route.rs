@@ -35,6 +35,7 @@ pub(super) fn routes(state: Arc<AdminState>) -> Router {
         .route("/metrics", get(metrics))
         .route("/admin/stats", get(stats))
         .route("/admin/savings", get(savings::tables))
+        .route("/admin/shares", get(super::shares::answer))
         .route("/admin/top", get(live::top))
         .route("/admin/slow", get(live::slow))
         .route("/admin/live", get(live::poll))
@@ -230,7 +231,7 @@ async fn unknown(uri: http::Uri) -> Response {
                  /admin/tables/file /admin/tables/warm /admin/heat /admin/heat/publish \
                  /admin/block /admin/block/create /admin/block/grow /admin/block/delete \
                  /admin/block/snapshot /admin/block/rollback \
-                 /admin/savings /admin/top /admin/slow /admin/trace /admin/purge /admin/catalog/events /admin/catalog/refresh \
+                 /admin/savings /admin/shares /admin/top /admin/slow /admin/trace /admin/purge /admin/catalog/events /admin/catalog/refresh \
                  /admin/cluster /admin/cluster/locate /admin/cluster/drain /admin/write-back \
                  /admin/write-back/enable /admin/write-back/flush /admin/write-back/drain \
                  /admin/write-back/discard /admin/write-back/accept-loss /admin/query \

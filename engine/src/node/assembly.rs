@@ -33,6 +33,7 @@ use nilas_cache::s3::state::S3State;
 use nilas_cache::s3::tls::{Certificates, CurrentAcceptor, ShardTls, TlsSettings};
 use nilas_cache::settings::{ClientLimits, NodeSettings};
 use nilas_cache::shard::{LARGE_READS_MAX, Shard, Stores};
+use nilas_cache::shares::Shares;
 use nilas_cache::source::{OriginHealth, OriginPatience, OriginSource, Origins, Sources};
 use nilas_cache::tasks;
 use nilas_cache::telemetry::Telemetry;
@@ -77,6 +78,7 @@ pub struct Plan {
     budgets: Budgets,
     buffers: Arc<NodeBuffers>,
     eviction: EvictionKind,
+    shares: Shares,
     paths: paths::PathPlan,
     hot_reads_min: u32,
     /// Of the cache device, where there is one.
@@ -128,6 +130,8 @@ impl Plan {
     pub fn new(config: &Config, origin_id: Digest16, clock: Clock, origin: OriginPort) -> Plan {
         let shards = config.server.shard_count;
         let share = |bytes: u64| bytes / u64::from(shards);
+        let shares = Shares::default();
+        shares.set_rules(config.shares());
         Plan {
             settings: Arc::new(settings(config)),
             limits: ClientLimits::from(&config.limits),
@@ -150,6 +154,7 @@ impl Plan {
             },
             buffers: NodeBuffers::new(clients_share(config.limits.buffer_bytes), shards),
             eviction: config.cache.eviction,
+            shares,
             paths: paths::PathPlan::new(config),
             hot_reads_min: HOT_READS_MIN,
             policies: config.disk.as_ref().map(|disk| disk.policies).unwrap_or_default(),
@@ -229,7 +234,8 @@ impl Plan {
     pub fn with_tables(self, tables: &Tables) -> Plan {
         let pressure = self.settings.freshness.watches_catalogs.then(|| tables.pressure().clone());
         let scans = self.scans.map(|_| Arc::clone(tables.scans().feed()));
-        Plan { samples: tables.samples().clone(), pressure, scans, ..self }
+        let shares = tables.shares().clone();
+        Plan { samples: tables.samples().clone(), pressure, scans, shares, ..self }
     }
 
     /// The same plan, whose shards sample requests.
@@ -374,6 +380,7 @@ impl Plan {
             shard.epochs.borrow_mut().unconfirm_all();
         }
         self.uploads.start(shard);
+        self.shares.start(shard);
         tasks::start(shard, listener, self.pressure.clone());
         match &self.write_back {
             Some(write_back) => {

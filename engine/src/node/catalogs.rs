@@ -25,6 +25,7 @@ pub(super) fn watch_tables(
     let secret = startup::random_bytes().map_err(StartError::Randomness)?;
     let chance = (clock, &secret);
     let tables = Tables::new(&config.tables, places(config), &ports, chance, runtime);
+    tables.shares().set_rules(config.shares());
     let (settings, rng, telling) = (&config.catalogs, Rng::from_seed(seed), tables.clone());
     let mut lender = VendedKeyUpdater::new(places(config), lent);
     let tell = move |event: &CatalogEvent| {

@@ -96,6 +96,8 @@ impl LiveSettings {
         self.origin.rotate_keys(&config.origins().collect::<Vec<_>>());
         self.credentials.reconfigure(config);
         self.tables.set_bytes_per_second(config.tables.bytes_per_second);
+        self.tables.set_warm_rules(&config.tables);
+        self.tables.shares().set_rules(config.shares());
         if let (Some(service), Some(cluster)) = (&self.cluster, &config.cluster) {
             service.reconfigure(cluster);
         }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use nilas_base::HashMap;
 use nilas_cache::object::freshness::{TableRoots, Vouchers};
 use nilas_cache::port::table_index::{Announcement, TableIndexPort};
+use nilas_cache::shares::Shares;
 use nilas_iceberg::mapper::{FooterCache, Mapper, MapperBuilder, PathHash};
 use nilas_iceberg::state::TableState;
 use nilas_shards::processor_time;
@@ -68,6 +69,7 @@ pub(super) struct Indexer {
     pub(super) authority: TableIndexPort,
     pub(super) footers: Arc<Mutex<FooterCache>>,
     pub(super) latest: Latest,
+    pub(super) shares: Shares,
 }
 
 /// The index that the shards have; clones are the same.
@@ -131,6 +133,7 @@ impl Indexer {
             }
             // No shard holds it any more, so that none spends its time on freeing it.
             drop(before);
+            rest += timed(|| self.tell_shares()).1 * REST_FACTOR;
             for id in cooled {
                 self.shelf.with(&id, |table| table.warmth = Warmth::default());
             }
@@ -139,6 +142,26 @@ impl Indexer {
             }
             self.shelf.tell_indexed();
         }
+    }
+
+    /// Tells the shares where the tables lie.
+    fn tell_shares(&self) {
+        let catalogs = self.catalogs.snapshots();
+        let tables = self.shelf.tables();
+        let is_tried = |id: TableId| {
+            tables.get(&id).is_some_and(|it| it.state.is_some() || it.trouble.is_some())
+        };
+        let has_all = catalogs.iter().all(|catalog| {
+            let names = catalog.tables.keys().cloned();
+            let mut ids = names.map(|name| TableId { catalog: Arc::clone(&catalog.name), name });
+            catalog.is_listed() && ids.all(is_tried)
+        });
+        drop(tables);
+        let located = self.shelf.states().into_iter().map(|(id, state)| {
+            let folders = state.metadata().folders().filter_map(|it| self.places.folder(it));
+            (id.to_string(), folders.map(|(bucket, path)| format!("{bucket}/{path}")).collect())
+        });
+        self.shares.set_tables(located.collect(), has_all);
     }
 
     /// Tables whose states are others than the index has, and tables that are no more.
@@ -245,6 +268,7 @@ mod tests {
             authority,
             footers: Arc::new(Mutex::new(footers)),
             latest,
+            shares: Shares::default(),
         };
         let shelf = indexer.shelf.clone();
         let indexing = tokio::spawn(indexer.run());

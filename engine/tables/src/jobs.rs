@@ -22,7 +22,7 @@ use super::work::{Progress, Want, Work, WorkFile};
 
 /// Jobs that are remembered; the oldest that has ended leaves first.
 const JOBS_MAX: usize = 256;
-/// How often what is pinned is looked after.
+/// How often pins are renewed, and pinned data is fetched again that a restart or a limit has lost.
 const PIN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What to have at hand of a table.
@@ -129,7 +129,7 @@ struct Inner {
     footers: Footers,
     clock: Clock,
     runtime: Handle,
-    rules: Vec<WarmRule>,
+    rules: Mutex<Vec<WarmRule>>,
     /// Data that the cache can keep.
     data_bytes: u64,
     known: Mutex<Known>,
@@ -148,7 +148,11 @@ struct Known {
 struct Follower {
     task: AbortHandle,
     job: Arc<AtomicU64>,
+    pinned: Pinned,
 }
+
+/// The locations of the files that a rule has pinned.
+type Pinned = Arc<Mutex<HashSet<Box<str>>>>;
 
 /// A job that is cancelled when this is dropped.
 pub(super) struct JobHandle {
@@ -181,7 +185,7 @@ impl Jobs {
         (clock, runtime): (Clock, Handle),
         (rules, data_bytes): (Vec<WarmRule>, u64),
     ) -> Jobs {
-        let known = Mutex::default();
+        let (known, rules) = (Mutex::default(), Mutex::new(rules));
         Jobs(Arc::new(Inner { shelf, footers, clock, runtime, rules, data_bytes, known }))
     }
 
@@ -221,20 +225,53 @@ impl Jobs {
         self.known().prefetches
     }
 
+    /// Replaces the rules. The pins of rules that are gone end, and the others are renewed.
+    pub(super) fn set_rules(&self, new: &[WarmRule]) {
+        let mut rules = self.0.rules.lock().unwrap_or_else(PoisonError::into_inner);
+        if *rules == new {
+            return;
+        }
+        let old = std::mem::replace(&mut *rules, new.to_vec());
+        let mut unpinned = Vec::new();
+        let known = &mut *self.known();
+        for ((_, index), follower) in std::mem::take(&mut known.rules) {
+            follower.task.abort();
+            known.jobs.remove(&follower.job.load(Ordering::Relaxed));
+            if !new.contains(&old[index]) {
+                unpinned
+                    .extend(follower.pinned.lock().unwrap_or_else(PoisonError::into_inner).drain());
+            }
+        }
+        let jobs = self.clone();
+        self.0.runtime.spawn(async move {
+            for location in unpinned {
+                jobs.0.footers.reader.unpin(&location).await;
+            }
+            for (table, _) in jobs.0.shelf.states() {
+                jobs.begin_rules(&table);
+            }
+        });
+    }
+
     /// Begins anew what rules say of a table that has changed.
     pub(super) fn begin_rules(&self, table: &TableId) {
         let text = table.to_string();
-        for (index, rule) in self.0.rules.iter().enumerate() {
+        // Held throughout, so that every follower belongs to the current rules.
+        let rules = self.0.rules.lock().unwrap_or_else(PoisonError::into_inner);
+        for (index, rule) in rules.iter().enumerate() {
             if !rule.tables.iter().any(|glob| glob.matches(&text)) {
                 continue;
             }
             let order = WarmOrder { table: table.clone(), snapshot_id: None, rule: rule.clone() };
             let (jobs, job) = (self.clone(), Arc::<AtomicU64>::default());
             let of_task = Arc::clone(&job);
-            let is_first = !self.known().rules.contains_key(&(table.clone(), index));
-            let follow = async move { jobs.follow_rule(order, &of_task, is_first).await };
+            let pinned =
+                self.known().rules.get(&(table.clone(), index)).map(|it| it.pinned.clone());
+            let (is_first, pinned) = (pinned.is_none(), pinned.unwrap_or_default());
+            let files = Arc::clone(&pinned);
+            let follow = async move { jobs.follow_rule(order, (&of_task, &files), is_first).await };
             let task = self.0.runtime.spawn(follow);
-            let follower = Follower { task: task.abort_handle(), job };
+            let follower = Follower { task: task.abort_handle(), job, pinned };
             let mut known = self.known();
             if let Some(before) = known.rules.insert((table.clone(), index), follower) {
                 before.task.abort();
@@ -244,12 +281,21 @@ impl Jobs {
     }
 
     /// Reads what a rule says, once or again and again; `job` is the number of the latest reading.
-    async fn follow_rule(self, order: WarmOrder, job: &AtomicU64, is_first: bool) {
+    async fn follow_rule(
+        self,
+        order: WarmOrder,
+        (job, pinned): (&AtomicU64, &Pinned),
+        is_first: bool,
+    ) {
         loop {
             let taken = self.taken_bytes(job.load(Ordering::Relaxed));
             let room_bytes = self.0.data_bytes.saturating_sub(taken);
-            let work = match self.work(&order, room_bytes) {
-                Ok(work) => work,
+            let work = self.work(&order, room_bytes);
+            if order.rule.pins {
+                self.replace_pinned(pinned, work.as_ref().map_or(&[], |work| &work.files)).await;
+            }
+            let work = match work {
+                Ok(work) => Work { pins: order.rule.pins, ..work },
                 Err(OrderError::NoPartition(table)) if is_first => {
                     tracing::warn!(
                         table,
@@ -279,6 +325,19 @@ impl Jobs {
             }
             tokio::time::sleep(PIN_INTERVAL).await;
         }
+    }
+
+    /// Notes the files that a rule is about to pin, and unpins its others, such as those that a compaction has replaced.
+    async fn replace_pinned(&self, pinned: &Pinned, files: &[WorkFile]) {
+        let lock = || pinned.lock().unwrap_or_else(PoisonError::into_inner);
+        let current: HashSet<Box<str>> = files.iter().map(|file| file.location().into()).collect();
+        let stale: Vec<Box<str>> = lock().difference(&current).cloned().collect();
+        for location in stale {
+            self.0.footers.reader.unpin(&location).await;
+            // One at a time, because the next commit may abort this task.
+            lock().remove(&location);
+        }
+        *lock() = current;
     }
 
     /// What the rules' jobs take of the cache, but for one.

@@ -43,6 +43,7 @@ use nilas_cache::port::pressure::Pressure;
 use nilas_cache::port::read::ReadPort;
 use nilas_cache::port::scan::ScanPort;
 use nilas_cache::port::table_index::TableIndexPort;
+use nilas_cache::shares::Shares;
 use nilas_cache::telemetry::heat_sample::HeatSamples;
 
 use crate::catalog::{CatalogEvent, Catalogs};
@@ -79,6 +80,7 @@ pub struct Tables {
     room_bytes: u64,
     /// Leads nowhere before [`Tables::follow_scans`].
     scans: ScanPort,
+    shares: Shares,
 }
 
 /// The doors that tables are worked on through.
@@ -160,12 +162,25 @@ impl Tables {
             reading: Arc::new(reading),
             room_bytes: of_store(settings.metadata_bytes),
             scans: ScanPort::pair(0, 0).0,
+            shares: Shares::default(),
         }
     }
 
     /// Changes `tables.bytes_per_second`.
     pub fn set_bytes_per_second(&self, rate: u64) {
         self.reading.reader.set_bytes_per_second(rate);
+    }
+
+    /// Changes the `[[warm]]` rules.
+    pub fn set_warm_rules(&self, settings: &TablesSettings) {
+        if settings.warms {
+            self.jobs.set_rules(&settings.rules);
+        }
+    }
+
+    /// The node's shares, which are told of the tables.
+    pub fn shares(&self) -> &Shares {
+        &self.shares
     }
 
     /// The tables of a node that watches no catalog.
@@ -198,6 +213,7 @@ impl Tables {
             authority: ports.authority,
             footers: Arc::clone(&self.footers.parsed),
             latest: self.latest.clone(),
+            shares: self.shares.clone(),
         };
         let warmer = Warmer {
             shelf: self.shelf.clone(),

@@ -236,6 +236,14 @@ impl Reader {
         patiently(|| self.port.forget(name)).await
     }
 
+    /// Ends the pins of an object on this node.
+    pub(super) async fn unpin(&self, location: &str) {
+        if let Ok(name) = self.object(location) {
+            // If this is lost, the pins end with their time.
+            let _ = patiently(|| self.port.unpin(name)).await;
+        }
+    }
+
     /// Has an object evicted before others.
     pub async fn demote(&self, location: &str) {
         if let Ok(name) = self.object(location) {

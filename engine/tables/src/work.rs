@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use nilas_base::{ByteRange, HashSet};
+use nilas_cache::call::PINNED_USES;
 use nilas_iceberg::fault::Fault;
 use nilas_iceberg::footer::{Footer, NameMapping};
 use nilas_iceberg::heat::DELETES;
@@ -56,6 +57,10 @@ impl WorkFile {
         let (has_columns, is_data) = (plan::has_columns(file), file.content == Content::Data);
         let file = ParquetFile { location: file.path.to_string().into(), bytes: file.size, names };
         WorkFile { file, has_columns, is_data, want }
+    }
+
+    pub(super) fn location(&self) -> &str {
+        &self.file.location
     }
 
     fn needs_footer(&self) -> bool {
@@ -121,6 +126,7 @@ pub(super) struct Work {
     pub(super) room_bytes: u64,
     /// Set for a job that only this node runs. Rules and prefetches run on the members of every zone.
     pub(super) is_for_all_zones: bool,
+    pub(super) pins: bool,
 }
 
 /// What happens while a job runs.
@@ -148,6 +154,7 @@ struct Running<T> {
     footers: Footers,
     room_bytes: AtomicU64,
     is_for_all_zones: bool,
+    pins: bool,
     tell: T,
 }
 
@@ -162,6 +169,7 @@ impl Work {
             footers,
             room_bytes: self.room_bytes.into(),
             is_for_all_zones: self.is_for_all_zones,
+            pins: self.pins,
             tell,
         });
         let files_max = FILES_BEGUN_MIN.max(running.footers.reader.requests_max());
@@ -237,6 +245,7 @@ impl<T: Fn(Progress) + Send + Sync + 'static> Running<T> {
         let requests_max = self.footers.reader.requests_max();
         let mut reads = Bounded::new(requests_max.clamp(PIECES_BEGUN_MIN, PIECES_BEGUN_MAX));
         'ranges: for (range, uses) in ranges {
+            let uses = if self.pins { PINNED_USES } else { uses };
             for piece in self.footers.reader.pieces(range) {
                 let take = |room: u64| room.checked_sub(piece.len());
                 if self.room_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err()

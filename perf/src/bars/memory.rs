@@ -113,6 +113,31 @@ impl Bars<'_> {
         Ok(())
     }
 
+    /// The objects belong to the last of several rules, which has both limits.
+    pub(super) fn shares(&mut self) -> Result<()> {
+        let cases = ["get-4k-c64", "get-1m-c16"];
+        let names @ [with, without] = ["with shares", "without shares"];
+        let (testbed, plan) = self.testbed(&cases)?;
+        let mut shared = plan.clone();
+        for (number, objects) in ["a/**", "b/**.parquet", "c/*/data/**", "**"].iter().enumerate() {
+            let keys = [
+                format!("name=share-{number}"),
+                format!("objects={objects}"),
+                "guaranteed_percent=20".to_owned(),
+                "max_percent=99".to_owned(),
+            ];
+            shared.flags.extend(keys.map(|key| format!("--share.{number}.{key}")));
+        }
+        let start = |plan: &NodePlan, name| Ok(start_node(plan)?.named(name));
+        testbed
+            .interleave(&mut self.run, &[&|| start(&shared, with), &|| start(&plan, without)])?;
+        for case in cases {
+            let ratio = self.run.ratio(case, names, Metric::CpuUs);
+            self.aim(&format!("shares/{case}/cpu-vs-without"), ratio, f64::le, 1.03);
+        }
+        Ok(())
+    }
+
     pub(super) fn idle(&mut self) -> Result<()> {
         let (testbed, _) = self.testbed(&["get-64k-c16"])?;
         let node = testbed.preloaded(start_node(&self.node.plan(testbed.root(), 2)?)?)?;

@@ -1,7 +1,7 @@
 //! One area of a cache device: blocks that a shard keeps on NVMe, in log-structured segments. What is written is read
 //! back whole or not at all: a page whose checksum fails is a miss. It never waits for the device on behalf of a
 //! reader: what finds no buffer is not kept. What is worth keeping is for policies: `admission` says what comes in once
-//! there is no room without others leaving, `carry_over` what stays. `protection` overrides both.
+//! there is no room without others leaving, `carry_over` what stays. `protection` and `share` override both.
 //! `writer` appends, `reader` reads and checks, `reclaim` makes room, `recovery` finds what was there before.
 
 mod headers;
@@ -16,6 +16,7 @@ mod repair;
 mod scan;
 mod segments;
 mod set;
+mod share;
 mod trial;
 mod turn;
 mod writer;
@@ -38,6 +39,7 @@ use headers::Headers;
 use inherited::Contribution;
 use pool::INHERITED;
 use segments::Segments;
+use share::SetShares;
 use writer::Writer;
 
 pub(crate) use join::join_all;
@@ -173,6 +175,8 @@ struct Area {
     carry_over: RefCell<Box<dyn CarryOver>>,
     /// The table of the set that the area belongs to.
     protections: OnceCell<Rc<RefCell<Protections>>>,
+    /// Likewise.
+    shares: RefCell<Rc<SetShares>>,
     /// What may still be admitted on `trial`.
     trial_bytes: Cell<i64>,
     /// Reclaim needs all the room that is left, so other writes wait.
@@ -226,6 +230,7 @@ impl AreaStore {
             admission: RefCell::new(admission),
             carry_over: RefCell::new(carry_over),
             protections: OnceCell::new(),
+            shares: RefCell::default(),
             trial_bytes: Cell::new(0),
             is_reserved_for_reclaim: Cell::new(false),
             headers: RefCell::new(Headers::new(header_bytes_max)),

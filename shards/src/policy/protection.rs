@@ -7,14 +7,19 @@ use std::time::Duration;
 
 use nilas_base::{ByteRange, HashMap, Monotonic};
 
+use crate::policy::share::ShareLimits;
 use crate::store::BlockId;
 
-/// Warmed and written blocks together take at most one part in so many of a tier.
+/// Warmed blocks give way while they, written and pinned ones take more than one part in so many of a tier.
 const LOADED_DIVISOR: u64 = 2;
 /// Written blocks alone take less, because many are never read.
 const WRITTEN_DIVISOR: u64 = 4;
 /// Blocks that were read ahead have a share of their own, so that a scan cannot displace the others.
 const AHEAD_DIVISOR: u64 = 4;
+/// Protected and guaranteed blocks together leave one part in so many of a tier, so that a device can reclaim segments.
+const EVICTABLE_DIVISOR: u64 = 7;
+/// Pins leave one part in so many of the entries to the other kinds.
+const UNPINNED_ENTRIES_DIVISOR: usize = 4;
 /// What an entry takes at most in a hash table that has just grown, and in its queue.
 pub(crate) const ENTRY_BYTES_MAX: u64 = 256;
 /// What an entry takes in a queue whose nodes are half full.
@@ -30,10 +35,13 @@ pub enum Protection {
     Written,
     /// It was warmed, or prefetched after a commit.
     Warmed,
+    /// A rule has warmed it, and renews the protection. Reads do not end it.
+    Pinned,
 }
 
 impl Protection {
-    const ALL: [Protection; 3] = [Protection::Ahead, Protection::Written, Protection::Warmed];
+    const ALL: [Protection; 4] =
+        [Protection::Ahead, Protection::Written, Protection::Warmed, Protection::Pinned];
 
     /// How long it lasts at most.
     pub const fn duration(self) -> Duration {
@@ -41,7 +49,7 @@ impl Protection {
             Protection::Ahead => Duration::from_mins(5),
             Protection::Written => Duration::from_hours(1),
             // The queries that follow a nightly compaction may come at any time of the next day.
-            Protection::Warmed => Duration::from_hours(24),
+            Protection::Warmed | Protection::Pinned => Duration::from_hours(24),
         }
     }
 }
@@ -81,11 +89,14 @@ impl Entry {
 /// The protected blocks of one tier of one shard.
 pub(crate) struct Protections {
     capacity_bytes: u64,
+    pinned_bytes_max: u64,
+    /// What shares hold under their guarantees. Only a device sets it; in memory, protection simply gives way.
+    guaranteed_bytes: u64,
     entries_max: usize,
     entries: HashMap<BlockId, Entry>,
     /// By kind, the oldest first.
-    queues: [BTreeMap<u64, BlockId>; 3],
-    weights_bytes: [u64; 3],
+    queues: [BTreeMap<u64, BlockId>; 4],
+    weights_bytes: [u64; 4],
     last_serial: u64,
     now: Monotonic,
 }
@@ -95,13 +106,39 @@ impl Protections {
     pub(crate) fn new(capacity_bytes: u64, entries_max: usize) -> Protections {
         Protections {
             capacity_bytes,
+            pinned_bytes_max: ShareLimits::default().pinned_bytes_max(capacity_bytes),
+            guaranteed_bytes: 0,
             entries_max,
             entries: HashMap::default(),
             queues: Default::default(),
-            weights_bytes: [0; 3],
+            weights_bytes: [0; 4],
             last_serial: 0,
             now: Monotonic(0),
         }
+    }
+
+    /// The caller then takes the excess.
+    pub(crate) fn set_pinned_bytes_max(&mut self, bytes: u64) {
+        self.pinned_bytes_max = bytes;
+    }
+
+    /// The caller then takes the excess.
+    pub(crate) fn set_guaranteed_bytes(&mut self, bytes: u64) {
+        self.guaranteed_bytes = bytes;
+    }
+
+    /// What warmed, written and pinned blocks may take beside the guaranteed ones.
+    fn room_bytes(&self) -> u64 {
+        (self.capacity_bytes - self.capacity_bytes / EVICTABLE_DIVISOR)
+            .saturating_sub(self.guaranteed_bytes)
+    }
+
+    pub(crate) fn pinned_bytes(&self) -> u64 {
+        self.weights_bytes[Protection::Pinned as usize]
+    }
+
+    pub(crate) fn is_pinned(&self, id: BlockId) -> bool {
+        self.entries.get(&id).is_some_and(|entry| entry.kind == Protection::Pinned)
     }
 
     pub(crate) fn set_time(&mut self, now: Monotonic) {
@@ -161,8 +198,11 @@ impl Protections {
     /// Notes a client's read, and returns whether all protected pieces of the block have now been read.
     pub(crate) fn note_read(&mut self, id: BlockId, range: ByteRange, is_repeated: bool) -> bool {
         let Some(entry) = self.entries.get_mut(&id) else { return true };
-        entry.pieces &= !entry.pieces_of(range);
         entry.was_read = true;
+        if entry.kind == Protection::Pinned {
+            return false;
+        }
+        entry.pieces &= !entry.pieces_of(range);
         entry.credit = entry.credit.saturating_add(is_repeated.into());
         entry.pieces == 0
     }
@@ -174,21 +214,34 @@ impl Protections {
         Some(entry)
     }
 
+    fn written_bytes_max(&self) -> u64 {
+        let unpinned = |bytes: u64| bytes.saturating_sub(self.pinned_bytes());
+        (unpinned(self.capacity_bytes) / WRITTEN_DIVISOR).min(unpinned(self.room_bytes()))
+    }
+
     /// A block whose protection has to end: the oldest of a kind that is over its share, or one whose time is up.
     pub(crate) fn excess(&self) -> Option<BlockId> {
-        let [ahead_bytes, written_bytes, warmed_bytes] = self.weights_bytes;
+        let [ahead_bytes, written_bytes, warmed_bytes, pinned_bytes] = self.weights_bytes;
         let oldest = |kind: Protection| self.queues[kind as usize].values().next().copied();
         if ahead_bytes > self.capacity_bytes / AHEAD_DIVISOR {
             return oldest(Protection::Ahead);
         }
-        if written_bytes > self.capacity_bytes / WRITTEN_DIVISOR {
+        if written_bytes > self.written_bytes_max() {
             return oldest(Protection::Written);
         }
-        if written_bytes + warmed_bytes > self.capacity_bytes / LOADED_DIVISOR {
+        let [unpinned @ .., pinned] = &self.queues;
+        let pins_max = self.entries_max - self.entries_max / UNPINNED_ENTRIES_DIVISOR;
+        if pinned_bytes > self.pinned_bytes_max || pinned.len() > pins_max {
+            return oldest(Protection::Pinned);
+        }
+        let loaded_bytes = written_bytes + warmed_bytes + pinned_bytes;
+        if warmed_bytes > 0
+            && loaded_bytes > self.room_bytes().min(self.capacity_bytes / LOADED_DIVISOR)
+        {
             return oldest(Protection::Warmed);
         }
         if self.entries.len() > self.entries_max {
-            let longest = self.queues.iter().max_by_key(|queue| queue.len())?;
+            let longest = unpinned.iter().max_by_key(|queue| queue.len())?;
             return longest.values().next().copied();
         }
         Protection::ALL.into_iter().find_map(|kind| {
@@ -199,6 +252,11 @@ impl Protections {
     /// All blocks, in the order in which they give way if nothing else can be evicted.
     pub(crate) fn weakest_first(&self) -> impl Iterator<Item = BlockId> {
         self.queues.iter().flat_map(|queue| queue.values().copied())
+    }
+
+    /// The same without the pinned ones.
+    pub(crate) fn unpinned(&self) -> impl Iterator<Item = BlockId> {
+        self.weakest_first().take_while(|id| !self.is_pinned(*id))
     }
 
     /// What the table takes, estimated.

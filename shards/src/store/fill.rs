@@ -13,6 +13,7 @@ use super::index::BlockNumber;
 use super::{BlockId, NoSpace, Store};
 use crate::disk::format::PAGE_BYTES;
 use crate::io::buffer::Buffer;
+use crate::policy::share::ShareId;
 
 /// Sectors that one receive fills at most.
 const RECEIVE_SECTORS_MAX: usize = 64;
@@ -71,6 +72,19 @@ impl fmt::Debug for FillPermit {
 }
 
 impl Store {
+    /// As [`Store::begin_fill`], and moves the block to a share.
+    pub fn begin_fill_in(
+        &mut self,
+        id: BlockId,
+        run: ByteRange,
+        share: ShareId,
+    ) -> Result<FillPermit, NoSpace> {
+        self.settle_abandoned();
+        self.index.find_or_add(id);
+        self.set_share(id, share);
+        self.begin_fill(id, run)
+    }
+
     /// Reserves memory for `run`, which [`Store::missing`] gave, evicting where it must.
     pub fn begin_fill(&mut self, id: BlockId, run: ByteRange) -> Result<FillPermit, NoSpace> {
         assert!(!run.is_empty() && run.end <= self.geometry.block_bytes, "a run of the block");
@@ -81,8 +95,10 @@ impl Store {
         let block = self.index.find_or_add(id);
         // Before room is made, so that the block itself does not make it.
         self.index.get_mut(block).fills += 1;
+        self.charge_share(block, sectors.len());
         if let Err(error) = self.make_room(sectors.len() as u32) {
             self.index.get_mut(block).fills -= 1;
+            self.weigh_shared(block, 0);
             self.drop_if_unused(block);
             return Err(error);
         }
@@ -246,6 +262,7 @@ impl Store {
             let id = block.id;
             self.weigh_protected(id);
         }
+        self.weigh_shared(fill.block, 0);
         self.drop_if_unused(fill.block);
     }
 
@@ -280,6 +297,7 @@ impl Store {
         }
         if block.linked {
             self.protections.remove(block.id);
+            self.shares.remove(self.index.get_mut(number));
             self.index.unlink(number);
         }
         self.index.vacate(number);

@@ -10,6 +10,7 @@ use nilas_base::{ByteRange, HashMap};
 use super::BlockId;
 use super::sector::{Sector, SectorTable};
 use crate::policy::eviction::Place;
+use crate::policy::share::ShareId;
 
 /// A block's place in the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +23,7 @@ pub(super) struct Block {
     pub(super) linked: bool,
     /// Fills that have not ended.
     pub(super) fills: u32,
-    /// With the policy: only while it is linked and holds a sector, and then always unless it is protected.
+    /// With the policy: only while it is linked and holds a sector, and then always unless it is protected or set aside.
     pub(super) place: Option<Place>,
     pub(super) sectors: SectorTable,
     /// Where the next read of the same reader begins; `None` before the first.
@@ -37,6 +38,9 @@ pub(super) struct Block {
     pub(super) is_demoted: bool,
     /// Its number stands in `Index::demoted`, whichever block has had it since.
     is_queued: bool,
+    pub(super) share: ShareId,
+    /// It was read again since its share last cleared this.
+    pub(super) was_reread: bool,
 }
 
 impl Block {
@@ -53,7 +57,14 @@ impl Block {
         let span = self.read_span.clone();
         self.read_span =
             if span.is_empty() { start..end } else { span.start.min(start)..span.end.max(end) };
-        self.read_end.replace(end) != Some(start) && span.contains(&start)
+        let is_repeated = self.read_end.replace(end) != Some(start) && span.contains(&start);
+        self.was_reread |= is_repeated;
+        is_repeated
+    }
+
+    /// Whether a read has reached the last of its sectors.
+    pub(super) fn is_read_to_last_sector(&self, sector_bytes: u32) -> bool {
+        self.sectors.last().is_none_or(|last| self.read_span.end > u32::from(last) * sector_bytes)
     }
 
     /// A reader was told to come back for the byte at `start`.
@@ -120,6 +131,8 @@ impl Index {
                 is_protected: false,
                 is_demoted: false,
                 is_queued: false,
+                share: ShareId::NONE,
+                was_reread: false,
             });
             BlockNumber(self.blocks.len() as u32 - 1)
         });
@@ -154,6 +167,7 @@ impl Index {
     pub(super) fn unlink(&mut self, number: BlockNumber) {
         let block = &mut self.blocks[number.0 as usize];
         (block.linked, block.is_demoted, block.is_protected) = (false, false, false);
+        block.was_reread = false;
         self.numbers.remove(&block.id);
     }
 

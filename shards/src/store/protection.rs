@@ -9,10 +9,11 @@ use super::{BlockId, Store};
 use crate::policy::protection::Protection;
 
 impl Store {
-    /// Keeps a block that is held or being filled from eviction until `range` has been read. If it is read, the policy
-    /// then counts `credit` more reads of it.
+    /// Keeps a block that is held or being filled from eviction until `range` has been read, unless it is pinned. If
+    /// it is read, the policy then counts `credit` more reads of it.
     pub fn protect(&mut self, id: BlockId, range: ByteRange, kind: Protection, credit: u8) {
         let Some(number) = self.index.find(id) else { return };
+        self.protect_shared(number, kind);
         let block = self.index.get_mut(number);
         (block.is_protected, block.is_demoted) = (true, false);
         self.protections.add(id, (range, self.geometry.block_bytes), kind, credit);
@@ -23,6 +24,13 @@ impl Store {
     pub fn await_read(&mut self, id: BlockId) {
         if self.index.find(id).is_some_and(|number| self.index.get(number).is_new()) {
             self.protect(id, ByteRange::new(0, 0), Protection::Ahead, 0);
+        }
+    }
+
+    /// Ends a block's protection if that is a pin.
+    pub fn unpin(&mut self, id: BlockId) {
+        if self.protections.is_pinned(id) {
+            self.release(id);
         }
     }
 
@@ -40,7 +48,7 @@ impl Store {
         self.release_excess();
     }
 
-    fn release_excess(&mut self) {
+    pub(super) fn release_excess(&mut self) {
         while let Some(id) = self.protections.excess() {
             self.release(id);
         }

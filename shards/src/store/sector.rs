@@ -35,6 +35,11 @@ impl SectorTable {
         self.0.len()
     }
 
+    /// The number of the last one.
+    pub(super) fn last(&self) -> Option<u16> {
+        self.0.last().map(|sector| sector.index)
+    }
+
     /// How many are not in flight.
     pub(super) fn held(&self) -> usize {
         self.0.iter().filter(|sector| !sector.in_flight).count()

@@ -6,6 +6,7 @@ mod protection;
 mod random;
 mod receive;
 mod scratch;
+mod share;
 
 use nilas_base::ByteRange;
 

@@ -381,6 +381,11 @@ impl Life {
         })
     }
 
+    /// Lets the area's own tasks run.
+    pub(crate) fn pause(&mut self, time: std::time::Duration) {
+        self.stage.block_on(self.reactor.sleep(time));
+    }
+
     /// The origin brings these blocks, which are kept if they are worth it; how many are.
     pub(crate) fn bring_all(&mut self, blocks: std::ops::Range<u32>) -> usize {
         let mut admitted = 0;

@@ -128,15 +128,17 @@ def s3_origin(origin):
 
 
 def configuration_text(settings, clients, catalogs=(), warm=()):
-    """The node's TOML. The settings `bucket_group` and `wal` are lists of items."""
+    """The node's TOML. The settings `bucket_group`, `share` and `wal` are lists of items."""
     lines, settings = [], dict(settings)
     groups, streams = settings.pop("bucket_group", ()), settings.pop("wal", ())
+    shares = settings.pop("share", ())
     for name, value in settings.items():
         shown = value if isinstance(value, (int, list)) else json.dumps(str(value))
         lines.append(f"{name} = {str(shown).lower() if isinstance(value, bool) else shown}")
     items = [("credentials", each) for each in clients]
     items += [("catalog", each) for each in catalogs] + [("warm", each) for each in warm]
     items += [("bucket_group", each) for each in groups] + [("wal", each) for each in streams]
+    items += [("share", each) for each in shares]
     for section, item in items:
         lines.append(f"[[{section}]]")
         lines.extend(f"{name} = {json.dumps(value)}" for name, value in item.items())

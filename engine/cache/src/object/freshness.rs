@@ -126,6 +126,12 @@ impl FreshnessJudge {
         files.is_some_and(|it| it.file(name.bucket.as_bytes(), name.key.as_bytes()).is_some())
     }
 
+    /// The name of the watched table that lists an object.
+    pub(crate) fn table_of(&self, name: NameRef<'_>) -> Option<&str> {
+        let files = self.vouchers.files.as_ref()?;
+        Some(files.table(files.file(name.bucket.as_bytes(), name.key.as_bytes())?.table)?.0)
+    }
+
     /// Whether an object can have this length, given the size that a watched table states for it.
     pub fn agrees_on_length(&self, name: NameRef<'_>, length: u64) -> bool {
         let files = self.vouchers.files.as_ref();

@@ -21,6 +21,7 @@ use nilas_shards::area::{
     RECORD_DATA_BYTES_MAX,
 };
 use nilas_shards::disk::{AreaKind, AreaPlace, PAGE_BYTES};
+use nilas_shards::share::ShareId;
 use nilas_shards::store::{BlockId, FillPermit, leased_bytes};
 use nilas_shards::{Delivered, LocalSemaphore, Reactor};
 
@@ -36,6 +37,7 @@ use crate::metrics::{DiskCount, Resource, ShardCounters};
 use crate::object::mapping::StoreClass;
 use crate::owner::fill;
 use crate::shard::Shard;
+use crate::shares::local::share_of;
 use replica::Replicas;
 use unwritten::{Unwritten, UnwrittenRun};
 
@@ -240,7 +242,9 @@ async fn write_unwritten(shard: &Shard, disk: &DiskTier, class: StoreClass, dead
             if is_full[number] || areas.is_avoided(number) {
                 break;
             }
-            rest = offer(shard, areas.get(number), (class, run.block, &run.identity), rest);
+            // The next start finds the shares of all records.
+            let block = (run.block, ShareId::NONE);
+            rest = offer(shard, areas.get(number), (class, block, &run.identity), rest);
             if !rest.is_empty() {
                 areas.room(number).await;
             }
@@ -287,6 +291,8 @@ pub fn first_part(shard: &Shard, want: &BlockWant, run: ByteRange) -> (ByteRange
 /// what is found there is another object's, it will be found there again: the origin is to bring the rest.
 pub async fn read_into(shard: &Rc<Shard>, want: &BlockWant, permit: &mut FillPermit) -> FillSource {
     let Some(disk) = &shard.disk else { return FillSource::Disk };
+    // An object without a mapping in the journal has no share after a restart.
+    disk.of(want.class).set_share(want.id(), share_of(shard, &want.mapping));
     let _permit = disk.readers.acquire().await;
     let identity = want.mapping.full_identity(&shard.geometry);
     while let Some((area, held)) =
@@ -335,7 +341,11 @@ pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
     report_memory_hits(shard);
     let areas = disk.of(want.class);
     let number = areas.choose(want.id());
-    let is_protected = areas.is_protected(want.id(), run);
+    let share = share_of(shard, &want.mapping);
+    if !areas.has_room_in(share) {
+        return;
+    }
+    let is_protected = areas.is_protected(want.id(), run) || areas.is_guaranteed(share);
     let is_replica = is_replica(shard, want);
     if is_replica && !admits_replica(shard, disk, want, run) {
         return;
@@ -423,14 +433,15 @@ async fn keep_backlog(shard: Rc<Shard>) {
 /// Keeps what there is room for now; gives the rest. What the store holds no more is lost.
 fn keep_now(shard: &Shard, area: &AreaStore, want: &BlockWant, run: ByteRange) -> ByteRange {
     let identity = want.mapping.full_identity(&shard.geometry);
-    offer(shard, area, (want.class, want.id(), &identity), run)
+    let block = (want.id(), share_of(shard, &want.mapping));
+    offer(shard, area, (want.class, block, &identity), run)
 }
 
 /// Offers a run of a block from its store to its area; returns the part that has to wait for room.
 fn offer(
     shard: &Shard,
     area: &AreaStore,
-    (class, block, identity): (StoreClass, BlockId, &[u8]),
+    (class, (block, share), identity): (StoreClass, (BlockId, ShareId), &[u8]),
     run: ByteRange,
 ) -> ByteRange {
     let mut stores = shard.stores.borrow_mut();
@@ -449,7 +460,7 @@ fn offer(
             area.note_lost();
             return nothing;
         }
-        match area.offer_leased(block, identity, at as u32, (leases, &pieces)) {
+        match area.offer_in((block, share), identity, at as u32, (leases, &pieces)) {
             Offered::Taken | Offered::Held => at = end,
             Offered::Busy => return ByteRange::new(at, run.end),
             Offered::Refused => return nothing,

@@ -31,6 +31,7 @@ use crate::owner::disk::{self, FillSource};
 use crate::owner::protect::protect;
 use crate::prefetch;
 use crate::shard::Shard;
+use crate::shares::local::share_of;
 use schedule::class_of;
 use wait_queue::{Lack, SMALL_ANSWER_BYTES_MAX};
 
@@ -267,7 +268,8 @@ fn begin_missing(shard: &Rc<Shard>, want: &BlockWant, class: Class) -> Begun {
 
 /// Memory for a run of a block, for which others may have to leave; `None` where there is none.
 fn permit(shard: &Shard, want: &BlockWant, run: ByteRange) -> Option<FillPermit> {
-    evicting(shard, want.class, |store| store.begin_fill(want.id(), run)).ok()
+    let share = share_of(shard, &want.mapping);
+    evicting(shard, want.class, |store| store.begin_fill_in(want.id(), run, share)).ok()
 }
 
 /// Reserves memory in a store, and counts the blocks that leave for it.

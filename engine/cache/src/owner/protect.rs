@@ -7,7 +7,7 @@ use nilas_base::ByteRange;
 use nilas_shards::protection::Protection;
 
 use super::disk::{self, FillSource};
-use crate::call::BlockWant;
+use crate::call::{BlockWant, PINNED_USES};
 use crate::object::mapping::StoreClass;
 use crate::shard::Shard;
 
@@ -21,6 +21,7 @@ impl BlockWant {
             0 if self.is_own && self.class == StoreClass::Metadata => Some(Protection::Warmed),
             0 => None,
             WRITTEN_USES => Some(Protection::Written),
+            PINNED_USES => Some(Protection::Pinned),
             _ => Some(Protection::Warmed),
         }
     }
@@ -31,19 +32,23 @@ impl BlockWant {
 pub(crate) fn protect(shard: &Rc<Shard>, want: &BlockWant) {
     let Some(kind) = want.protection() else { return };
     // The first read of an upload is no sign that there will be a second.
-    let credit = if kind == Protection::Written { 0 } else { want.uses };
+    let credit = match kind {
+        Protection::Written => 0,
+        Protection::Pinned => 1,
+        _ => want.uses,
+    };
     shard.stores.borrow_mut().of(want.class).protect(want.id(), want.range, kind, credit);
     let Some(disk) = &shard.disk else { return };
     let is_new =
         disk.of(want.class).protect(want.id(), want.range, shard.geometry.block_bytes, kind);
     // Admission may have declined data when a client read it. Metadata is always admitted.
-    if is_new && kind == Protection::Warmed && want.class == StoreClass::Data {
+    if is_new && kind >= Protection::Warmed && want.class == StoreClass::Data {
         write_from_memory(shard, want);
     }
 }
 
 /// Writes the wanted sectors that are only in memory to the device.
-fn write_from_memory(shard: &Rc<Shard>, want: &BlockWant) {
+pub(crate) fn write_from_memory(shard: &Rc<Shard>, want: &BlockWant) {
     let sector_bytes = shard.settings.sector_bytes(want.class);
     let block_bytes = shard.geometry.block_range(want.index, want.mapping.length).len();
     let mut rest = want.range.rounded_out(sector_bytes);

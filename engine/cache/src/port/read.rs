@@ -22,6 +22,7 @@ use crate::object::identity::{Geometry, NameRef, ObjectName};
 use crate::object::mapping::Mapping;
 use crate::owner::fill;
 use crate::shard::Shard;
+use crate::shares::regroup;
 
 pub use serve::serve;
 
@@ -112,6 +113,7 @@ enum Order {
     /// For the shard with this index.
     MetadataEvictions(usize, oneshot::Sender<u64>),
     Demote(Arc<ObjectName>, oneshot::Sender<()>),
+    Unpin(Arc<ObjectName>, oneshot::Sender<()>),
     Forget(Arc<ObjectName>, oneshot::Sender<()>),
 }
 
@@ -125,9 +127,10 @@ impl Order {
             Order::LoadInOtherZones(name, range, ..) | Order::Resident(name, range, _) => {
                 (ObjectName::as_ref(name), Some(*range))
             }
-            Order::Holds(name, ..) | Order::Demote(name, _) | Order::Forget(name, _) => {
-                (ObjectName::as_ref(name), None)
-            }
+            Order::Holds(name, ..)
+            | Order::Demote(name, _)
+            | Order::Unpin(name, _)
+            | Order::Forget(name, _) => (ObjectName::as_ref(name), None),
             Order::MetadataEvictions(shard, _) => return *shard,
         };
         // A damaged manifest can name any offset.
@@ -225,6 +228,11 @@ impl ReadPort {
         self.ask(|reply| Order::Demote(NameRef { bucket, key }.to_name(), reply)).await
     }
 
+    /// Ends the pins of an object's bytes on this node.
+    pub async fn unpin(&self, (bucket, key): (&str, &str)) -> Result<(), ReadError> {
+        self.ask(|reply| Order::Unpin(NameRef { bucket, key }.to_name(), reply)).await
+    }
+
     /// Drops an object's mapping. Its blocks are found again if the origin still has that version.
     pub async fn forget(&self, (bucket, key): (&str, &str)) -> Result<(), ReadError> {
         self.ask(|reply| Order::Forget(NameRef { bucket, key }.to_name(), reply)).await
@@ -278,6 +286,10 @@ async fn carry_out(shard: &Rc<Shard>, order: Order) {
         }
         Order::Forget(name, reply) => {
             residency::forget(shard, name).await;
+            let _ = reply.send(());
+        }
+        Order::Unpin(name, reply) => {
+            regroup::unpin(shard, name).await;
             let _ = reply.send(());
         }
         Order::Demote(name, reply) => {

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use nilas_base::{ByteRange, ShardId};
 use nilas_shards::protection::Protection;
+use nilas_shards::share::ShareId;
 use nilas_shards::store::{BlockId, FillPermit, Read, ReadKind, leased_bytes};
 
 use super::parts::{Body, Part, Tag, UploadId};
@@ -17,6 +18,7 @@ use crate::object::mapping::StoreClass;
 use crate::owner::protect::protect;
 use crate::owner::{disk, fill};
 use crate::shard::Shard;
+use crate::shares::local::share_of;
 
 /// One read of a store leases so many.
 const SEGMENT_SECTORS: u64 = 4;
@@ -28,6 +30,8 @@ const UPLOAD_DIVISOR: u64 = 2;
 const OPEN_DIVISOR: u64 = 8;
 /// Segments move only while less than one part in so many of a store's leases is in use.
 const LEASES_DIVISOR: u64 = 4;
+/// Where staged bytes are. They join a share when they become blocks of an object.
+const STAGED: (StoreClass, ShareId) = (StoreClass::Data, ShareId::NONE);
 
 impl Body {
     pub(super) fn segments(&self) -> u32 {
@@ -131,7 +135,7 @@ impl PartWriter {
         let spare_bytes = (store_bytes / 2).saturating_sub(self.shard.geometry.block_bytes);
         let open_bytes = self.uploads.open_bytes.get() + self.part.body.segment_bytes;
         if open_bytes <= spare_bytes.min(store_bytes / OPEN_DIVISOR)
-            && let Some(permit) = reserve(&self.shard, StoreClass::Data, id, run)
+            && let Some(permit) = reserve(&self.shard, STAGED, id, run)
         {
             self.open = Some(permit);
             self.uploads.open_bytes.set(open_bytes);
@@ -159,7 +163,7 @@ impl PartWriter {
         let Read::Hit(leases) = store.peek(id, run, ReadKind::Large) else { return };
         let is_whole = leased_bytes(&leases) == run.len();
         let receive = move |shard: &Rc<Shard>| {
-            insert(shard, StoreClass::Data, id, run, leases.iter().map(|lease| &lease[..]));
+            insert(shard, STAGED, id, run, leases.iter().map(|lease| &lease[..]));
         };
         if is_whole && node.try_run_on(to, receive) {
             store.remove(id);
@@ -177,11 +181,16 @@ impl Drop for PartWriter {
 }
 
 /// Reserves memory for written bytes, and protects them. Reads that wait for memory go first.
-fn reserve(shard: &Shard, class: StoreClass, id: BlockId, run: ByteRange) -> Option<FillPermit> {
+fn reserve(
+    shard: &Shard,
+    (class, share): (StoreClass, ShareId),
+    id: BlockId,
+    run: ByteRange,
+) -> Option<FillPermit> {
     if shard.lines.borrow().has(class, fill::wait_queue::Lack::Fill) {
         return None;
     }
-    let permit = fill::evicting(shard, class, |store| store.begin_fill(id, run)).ok()?;
+    let permit = fill::evicting(shard, class, |store| store.begin_fill_in(id, run, share)).ok()?;
     shard.stores.borrow_mut().of(class).protect(id, run, Protection::Written, 0);
     Some(permit)
 }
@@ -189,12 +198,12 @@ fn reserve(shard: &Shard, class: StoreClass, id: BlockId, run: ByteRange) -> Opt
 /// Fills a missing run in one step, so that no read waits for it. Returns whether there was room.
 fn insert<'a>(
     shard: &Shard,
-    class: StoreClass,
+    (class, share): (StoreClass, ShareId),
     id: BlockId,
     run: ByteRange,
     pieces: impl Iterator<Item = &'a [u8]>,
 ) -> bool {
-    let Some(mut permit) = reserve(shard, class, id, run) else { return false };
+    let Some(mut permit) = reserve(shard, (class, share), id, run) else { return false };
     let mut stores = shard.stores.borrow_mut();
     pieces.for_each(|piece| stores.of(class).append(&mut permit, piece));
     stores.of(class).end_fill(permit);
@@ -257,7 +266,7 @@ pub(super) fn fill_block(shard: &Rc<Shard>, want: &BlockWant, segments: &[(u64, 
         });
         let covered_bytes: usize = pieces.clone().map(<[u8]>::len).sum();
         assert_eq!(covered_bytes as u64, run.len(), "the segments have no gap");
-        if insert(shard, want.class, want.id(), run, pieces) {
+        if insert(shard, (want.class, share_of(shard, &want.mapping)), want.id(), run, pieces) {
             disk::keep(shard, want, run);
         }
         start = run.end;

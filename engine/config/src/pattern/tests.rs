@@ -10,6 +10,7 @@ use crate::{Config, KEYS, Kind};
 fn with(key: &str, value: &str) -> Result<Config, String> {
     let file = "[[credentials]]\naccess_key = 'a'\nsecret_key = 's'\n\
                 [[catalog]]\nname = 'lake'\nurl = 'http://a'\n[[warm]]\ntables = ['lake.*']\n\
+                [[share]]\nname = 's'\nobjects = ['lake/**']\n\
                 [[bucket_group]]\nbuckets = ['g']\nkind = 'local'\npath = '/nonexistent'\n";
     attempt(file, &[], &[&format!("--{key}={value}")]).load()
 }

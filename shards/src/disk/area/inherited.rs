@@ -97,6 +97,11 @@ impl Area {
         is_kept
     }
 
+    /// Whether one of this shard's slots still holds a segment from another shard count.
+    pub(super) fn has_inherited(&self, segment: u32) -> bool {
+        self.share.as_ref().is_some_and(|share| !share.pool.is_released(share.slot(segment)))
+    }
+
     /// Evicts what one of this shard's slots has inherited. Returns whether there was any such record.
     pub(super) fn release_slot(&self, segment: u32) -> bool {
         let Some(share) = &self.share else { return false };

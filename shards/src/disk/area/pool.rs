@@ -165,6 +165,10 @@ impl Pool {
         self.slots[slot as usize].is_released.store(true, Ordering::SeqCst);
     }
 
+    pub(super) fn is_released(&self, slot: u32) -> bool {
+        self.slots[slot as usize].is_released.load(Ordering::SeqCst)
+    }
+
     /// Whether no slot of an inherited record has been released. Readers cannot pin another shard's slot, so they check
     /// this after the read.
     pub(super) fn is_intact(&self, run: Run) -> bool {

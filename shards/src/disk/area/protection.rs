@@ -47,6 +47,13 @@ impl AreaSet {
         self.protections.borrow_mut().remove(id);
     }
 
+    /// The same if that is a pin.
+    pub fn unpin(&self, id: BlockId) {
+        if self.protections.borrow().is_pinned(id) {
+            self.unprotect(id);
+        }
+    }
+
     /// Ends the protections whose time is up. New ones are timed from the last call, so call it regularly.
     pub fn expire_protections(&self, now: Monotonic) {
         let mut table = self.protections.borrow_mut();
@@ -67,7 +74,9 @@ fn remove_excess(table: &mut Protections) {
 }
 
 impl Area {
+    /// Whether a record has to stay, for its protection or for the guarantee of its share.
     pub(super) fn is_protected(&self, id: BlockId, range: ByteRange) -> bool {
         self.protections.get().is_some_and(|table| table.borrow().covers(id, range))
+            || self.is_guaranteed(id)
     }
 }

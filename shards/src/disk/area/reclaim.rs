@@ -74,6 +74,7 @@ impl Area {
 
     fn must_reclaim(&self) -> bool {
         self.is_recovered.get()
+            && !self.is_reclaim_held()
             && (self.segments.borrow().free() < FREE_MIN || self.index_is_short())
     }
 
@@ -131,7 +132,7 @@ impl Area {
 
     /// The blocks with records in a segment: by its summary, or by the index, which takes longer. Where writes were
     /// lost, head and summary may be those of an earlier life, which know nothing of this one's records.
-    async fn blocks_of(self: &Rc<Self>, segment: u32) -> HashSet<BlockId> {
+    pub(super) async fn blocks_of(self: &Rc<Self>, segment: u32) -> HashSet<BlockId> {
         let scanned = self.scan(segment, IoClass::CarryOver).await;
         let life = self.segments.borrow().life(segment);
         match scanned.is_sealed() && scanned.header.ok() == life {
@@ -212,7 +213,11 @@ impl Area {
         self.carry_over.borrow().worth(block, run.uses)
     }
 
-    fn runs_in(&self, segment: u32, block: BlockId) -> impl Iterator<Item = Run> + use<> {
+    pub(super) fn runs_in(
+        &self,
+        segment: u32,
+        block: BlockId,
+    ) -> impl Iterator<Item = Run> + use<> {
         let runs: Vec<Run> = self.index.borrow().runs(block).to_vec();
         runs.into_iter().filter(move |run| run.place.segment == segment)
     }
@@ -258,6 +263,7 @@ impl Area {
             first_byte,
             pieces: &slices,
             leases: Vec::new(),
+            share: self.index.borrow().share(block),
             carried_uses: Some(uses),
         };
         loop {

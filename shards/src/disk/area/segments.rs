@@ -202,6 +202,14 @@ impl Segments {
         Some(open)
     }
 
+    /// The segments that hold records, in the order in which they were written.
+    pub(super) fn with_records(&self) -> Vec<u32> {
+        let used = (0..self.count()).filter_map(|it| Some((self.life(it)?.generation, it)));
+        let mut used: Vec<(Generation, u32)> = used.collect();
+        used.sort_unstable();
+        used.into_iter().map(|(_, number)| number).collect()
+    }
+
     /// Segments sealed since the start.
     pub(super) fn seals(&self) -> u64 {
         self.seals

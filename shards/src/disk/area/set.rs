@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use nilas_base::ByteRange;
 
+use super::share::SetShares;
 use super::{AreaCounts, AreaStore, AreaUsage, IoClass};
 use crate::policy::protection::Protections;
 use crate::store::BlockId;
@@ -20,6 +21,7 @@ pub struct AreaSet {
     members: Vec<Member>,
     bytes: u64,
     pub(super) protections: Rc<RefCell<Protections>>,
+    pub(super) shares: Rc<SetShares>,
 }
 
 struct Member {
@@ -90,7 +92,8 @@ impl AreaSet {
             member.area.0.protections.get_or_init(|| Rc::clone(&protections));
         }
         let bytes = members.iter().map(|it| it.area.0.place.length).sum();
-        AreaSet { members, bytes, protections }
+        let shares = SetShares::of(members.iter().map(|it| &it.area.0));
+        AreaSet { members, bytes, protections, shares }
     }
 
     /// The area with this number.

@@ -14,6 +14,7 @@ use crate::disk::format::{
 };
 use crate::io::buffer::Buffer;
 use crate::io::gather::GatherList;
+use crate::policy::share::{ShareBytes, ShareId};
 use crate::store::{BlockId, Lease};
 
 /// Data of a record at most: with its header it fills one operation.
@@ -51,6 +52,8 @@ pub(super) struct Writer {
     writing: Vec<u32>,
     /// Records that were gathered, and are not in the index yet.
     unindexed: u64,
+    /// What those take of the device, by share.
+    unindexed_bytes: ShareBytes,
     /// Gatherings begun.
     begun: u64,
     paused_until: Option<Monotonic>,
@@ -70,6 +73,7 @@ struct Gathering {
 struct Gathered {
     run: Run,
     header: Rc<RecordHeader>,
+    share: ShareId,
 }
 
 /// A run of a block that is to be kept.
@@ -82,6 +86,7 @@ pub(super) struct Offer<'a> {
     pub(super) leases: Vec<Lease>,
     /// The rest, which is copied.
     pub(super) pieces: &'a [&'a [u8]],
+    pub(super) share: ShareId,
     /// For a record that is carried over, the reads that it keeps.
     pub(super) carried_uses: Option<u8>,
 }
@@ -117,6 +122,18 @@ impl Writer {
     /// Records that may come to the index when what is on its way has been written.
     pub(super) fn unindexed(&self) -> u64 {
         self.unindexed
+    }
+
+    pub(super) fn unindexed_bytes(&self, share: ShareId) -> u64 {
+        self.unindexed_bytes.of(share)
+    }
+
+    /// The write of these records has ended.
+    fn note_ended(&mut self, records: &[Gathered]) {
+        self.unindexed -= records.len() as u64;
+        for Gathered { run, share, .. } in records {
+            self.unindexed_bytes.subtract(*share, u64::from(run.pages()) * PAGE_BYTES as u64);
+        }
     }
 
     /// An empty buffer, if there is one to be had.
@@ -171,15 +188,30 @@ impl AreaStore {
         block: BlockId,
         identity: &[u8],
         first_byte: u32,
+        bytes: (Vec<Lease>, &[&[u8]]),
+    ) -> Offered {
+        self.offer_in((block, ShareId::NONE), identity, first_byte, bytes)
+    }
+
+    /// The same for a block of a share. Refused if the share would exceed its maximum.
+    pub fn offer_in(
+        &self,
+        (block, share): (BlockId, ShareId),
+        identity: &[u8],
+        first_byte: u32,
         (leases, pieces): (Vec<Lease>, &[&[u8]]),
     ) -> Offered {
-        let mut offer = Offer { block, identity, first_byte, leases, pieces, carried_uses: None };
+        let mut offer =
+            Offer { block, identity, first_byte, leases, pieces, share, carried_uses: None };
         let bytes = offer.data_bytes();
         assert!((1..=RECORD_DATA_BYTES_MAX as usize).contains(&bytes), "{bytes} bytes to keep");
         let start = u64::from(first_byte);
         let range = ByteRange::new(start, start + bytes as u64);
         if self.find(block, range) == Some(range) {
             return Offered::Held;
+        }
+        if !self.0.has_room_in(share, u64::from(offer.pages()) * PAGE_BYTES as u64) {
+            return Offered::Refused;
         }
         let offered = self.0.append(&mut offer);
         if offered == Offered::Refused {
@@ -364,8 +396,9 @@ impl Area {
         let uses = offer.carried_uses.unwrap_or(0);
         let run = Run { place, first_byte, data_bytes, header_pages, uses };
         debug_assert_eq!(run.pages(), pages, "a run knows its pages");
-        gathering.records.push(Gathered { run, header: Rc::new(header) });
+        gathering.records.push(Gathered { run, header: Rc::new(header), share: offer.share });
         writer.unindexed += 1;
+        writer.unindexed_bytes.add(offer.share, u64::from(pages) * PAGE_BYTES as u64);
     }
 
     /// Writes what was gathered.
@@ -377,7 +410,7 @@ impl Area {
             let Gathering { bytes, segment, life, first_page, records, .. } = gathering;
             let offset = area.segments.borrow().offset(segment, first_page);
             let (is_written, mut buffer) = area.write(bytes, offset).await;
-            area.writer.borrow_mut().unindexed -= records.len() as u64;
+            area.writer.borrow_mut().note_ended(&records);
             if is_written {
                 area.index_records(records, life);
             }
@@ -445,9 +478,12 @@ impl Area {
     fn index_records(&self, records: Vec<Gathered>, life: SegmentHeader) {
         let mut index = self.index.borrow_mut();
         let mut headers = self.headers.borrow_mut();
-        for Gathered { run, header } in records {
+        for Gathered { run, header, share } in records {
             debug_assert_eq!(header.life, life, "a record is of its segment's life");
             let superseded = index.insert(header.block, run);
+            if share != ShareId::NONE {
+                index.set_share(header.block, share);
+            }
             superseded.iter().for_each(|run| headers.forget(run.place));
             if !superseded.contains(&run) {
                 headers.keep(run.place, header);

@@ -7,7 +7,8 @@
 use arrayvec::ArrayVec;
 use nilas_base::{ByteRange, HashMap};
 
-use super::page::pages_of;
+use super::page::{PAGE_BYTES, pages_of};
+use crate::policy::share::{ShareBytes, ShareId};
 use crate::store::BlockId;
 
 /// Records of one block at most: of more, the shortest is forgotten. The longest block in records of the greatest
@@ -66,26 +67,28 @@ impl Run {
     }
 }
 
-/// The records of one block; nearly all have one.
+/// The records of one block, and its share, which fits into the padding. Nearly all blocks have one record.
 #[derive(Clone, Debug)]
 enum Runs {
-    One(Run),
-    Several(Box<[Run]>),
+    One(Run, ShareId),
+    Several(Box<[Run]>, ShareId),
 }
+
+const _: () = assert!(size_of::<Runs>() <= 24);
 
 impl Runs {
     fn as_slice(&self) -> &[Run] {
         match self {
-            Runs::One(run) => std::slice::from_ref(run),
-            Runs::Several(runs) => runs,
+            Runs::One(run, _) => std::slice::from_ref(run),
+            Runs::Several(runs, _) => runs,
         }
     }
 
-    fn of(runs: &[Run]) -> Option<Runs> {
+    fn of(runs: &[Run], share: ShareId) -> Option<Runs> {
         match runs {
             [] => None,
-            [run] => Some(Runs::One(*run)),
-            runs => Some(Runs::Several(runs.into())),
+            [run] => Some(Runs::One(*run, share)),
+            runs => Some(Runs::Several(runs.into(), share)),
         }
     }
 }
@@ -100,6 +103,7 @@ pub struct DiskIndex {
     /// Blocks with more than one record, and the records of those.
     several: u64,
     several_runs: u64,
+    share_bytes: ShareBytes,
 }
 
 impl DiskIndex {
@@ -120,7 +124,7 @@ impl DiskIndex {
     pub fn insert(&mut self, block: BlockId, run: Run) -> Superseded {
         let mut superseded = Superseded::new();
         // Nearly all: looked for once, and not three times.
-        if self.blocks.try_insert(block, Runs::One(run)).is_ok() {
+        if self.blocks.try_insert(block, Runs::One(run, ShareId::NONE)).is_ok() {
             return superseded;
         }
         let mut runs: ArrayVec<Run, { RECORDS_PER_BLOCK_MAX + 1 }> =
@@ -226,8 +230,8 @@ impl DiskIndex {
 
     fn run_mut(&mut self, block: BlockId, place: Place) -> Option<&mut Run> {
         let runs = match self.blocks.get_mut(&block)? {
-            Runs::One(run) => std::slice::from_mut(run),
-            Runs::Several(runs) => runs,
+            Runs::One(run, _) => std::slice::from_mut(run),
+            Runs::Several(runs, _) => runs,
         };
         runs.iter_mut().find(|run| run.place == place)
     }
@@ -251,12 +255,36 @@ impl DiskIndex {
         blocks.filter(move |(_, runs)| runs.as_slice().iter().any(lies_there)).map(|(id, _)| *id)
     }
 
+    pub(crate) fn share(&self, block: BlockId) -> ShareId {
+        let share = |(Runs::One(_, share) | Runs::Several(_, share)): &Runs| *share;
+        self.blocks.get(&block).map_or(ShareId::NONE, share)
+    }
+
+    /// Moves a block to a share, if it has a record. It leaves the share with its last record.
+    pub(crate) fn set_share(&mut self, block: BlockId, new: ShareId) {
+        let Some(runs) = self.blocks.get_mut(&block) else { return };
+        let bytes = device_bytes(runs.as_slice());
+        let (Runs::One(_, share) | Runs::Several(_, share)) = runs;
+        self.share_bytes.subtract(std::mem::replace(share, new), bytes);
+        self.share_bytes.add(new, bytes);
+    }
+
+    /// What the records of each share take of the device.
+    pub(crate) fn share_bytes(&self) -> &ShareBytes {
+        &self.share_bytes
+    }
+
     fn put(&mut self, block: BlockId, runs: &[Run]) {
+        let share = self.share(block);
+        if share != ShareId::NONE {
+            self.share_bytes.subtract(share, device_bytes(self.runs(block)));
+            self.share_bytes.add(share, device_bytes(runs));
+        }
         let before = self.runs(block).len();
         self.several = self.several + u64::from(runs.len() > 1) - u64::from(before > 1);
         let several = |runs: usize| if runs > 1 { runs as u64 } else { 0 };
         self.several_runs = self.several_runs + several(runs.len()) - several(before);
-        match Runs::of(runs) {
+        match Runs::of(runs, share) {
             Some(runs) => {
                 self.blocks.insert(block, runs);
             }
@@ -265,6 +293,10 @@ impl DiskIndex {
             }
         }
     }
+}
+
+fn device_bytes(runs: &[Run]) -> u64 {
+    runs.iter().map(|run| u64::from(run.pages()) * PAGE_BYTES as u64).sum()
 }
 
 /// Of more than a block may have, the shortest goes.

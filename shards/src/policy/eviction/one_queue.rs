@@ -24,6 +24,11 @@ impl<const READS_RENEW: bool> OneQueue<READS_RENEW> {
     pub fn new() -> Self {
         Self { nodes: Nodes::new(), queue: Queue::new() }
     }
+
+    /// The block that would leave next.
+    pub(crate) fn oldest(&self) -> Option<BlockId> {
+        self.queue.oldest().map(|place| self.nodes.get(place).id)
+    }
 }
 
 impl<const READS_RENEW: bool> Default for OneQueue<READS_RENEW> {

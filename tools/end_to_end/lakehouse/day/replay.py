@@ -8,6 +8,7 @@ import os
 import pathlib
 import socket
 import tempfile
+from collections.abc import Mapping
 from typing import Any
 
 from .. import handmade, tables, watch
@@ -28,7 +29,7 @@ RECEIVE_BUFFER_BYTES = 256 << 10
 DEVICE_LATENCY_SECONDS = 0.03
 
 
-def measure(trace: Trace, side: str, eviction: str | None) -> list[Cost]:
+def measure(trace: Trace, side: str, eviction: str | None, settings: Mapping[str, Any] | None = None) -> list[Cost]:
     with tempfile.TemporaryDirectory(prefix="nilas-day-") as name, contextlib.ExitStack() as stack:
         origin, catalog, folder = Origin(), stack.enter_context(ScriptedCatalog()), pathlib.Path(name)
         stack.callback(origin.stop)
@@ -38,7 +39,8 @@ def measure(trace: Trace, side: str, eviction: str | None) -> list[Cost]:
             if step.kind == Kind.LOAD:
                 lake.commit(step)
         watched = {"name": "lake", "url": catalog.url, "poll_interval": "1h", "hint_secret": watch.HINT_SECRET}
-        cache = sides.Nilas(origin.endpoint, folder, sides.node_settings(side, folder, trace.cache_bytes, eviction), watched)
+        settings = sides.node_settings(side, folder, trace.cache_bytes, eviction) | dict(settings or {})
+        cache = sides.Nilas(origin.endpoint, folder, settings, watched)
         stack.callback(cache.node.stop)
         cache.follow_commit(lake.metadata_locations)
         reader = stack.enter_context(contextlib.closing(_Reader(cache.endpoint)))

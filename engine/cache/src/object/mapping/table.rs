@@ -40,7 +40,9 @@ pub enum Walk {
     Unlisted,
 }
 
-const WALKS: usize = 2;
+/// The cursor of [`MappingTable::list_next`], after those of [`Walk`].
+const LISTING: usize = 2;
+const WALKS: usize = 3;
 
 /// An entry to look at.
 pub(crate) enum EntryRef<'a> {
@@ -281,6 +283,25 @@ impl MappingTable {
         // A changed record may be longer.
         self.evict_to_budget();
         is_done
+    }
+
+    /// Makes [`MappingTable::list_next`] start from the beginning.
+    pub(crate) fn begin_listing(&mut self) {
+        self.order.cursors[LISTING] = Some(0);
+    }
+
+    /// The mappings in the next so many places; `None` after the last. Unlike a walk, this revokes no replica.
+    pub(crate) fn list_next(&mut self, places: usize) -> Option<Vec<Arc<Mapping>>> {
+        let start = self.order.cursors[LISTING]?;
+        let end = start.saturating_add(places).min(self.order.end());
+        self.order.cursors[LISTING] = (end < self.order.end()).then_some(end);
+        let mappings = (start..end).filter_map(|position| match self.order.at(position)? {
+            (hash, record) if record.is_empty() => {
+                Some(Arc::clone(&self.unpacked.get(hash)?.mapping))
+            }
+            (_, record) => Some(self.packer.unpack(record).mapping),
+        });
+        Some(mappings.collect())
     }
 
     /// Installs a recovered mapping whose version is left as zeros. Computing all versions would take most of a restart's
