@@ -214,9 +214,11 @@ impl Protections {
         Some(entry)
     }
 
+    /// Where guarantees leave little room, written blocks give way to warmed ones, which are more likely to be read.
     fn written_bytes_max(&self) -> u64 {
-        let unpinned = |bytes: u64| bytes.saturating_sub(self.pinned_bytes());
-        (unpinned(self.capacity_bytes) / WRITTEN_DIVISOR).min(unpinned(self.room_bytes()))
+        let [.., warmed_bytes, pinned_bytes] = self.weights_bytes;
+        let part_bytes = self.capacity_bytes.saturating_sub(pinned_bytes) / WRITTEN_DIVISOR;
+        part_bytes.min(self.room_bytes().saturating_sub(warmed_bytes + pinned_bytes))
     }
 
     /// A block whose protection has to end: the oldest of a kind that is over its share, or one whose time is up.

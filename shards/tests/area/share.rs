@@ -68,6 +68,17 @@ fn a_guarantee_holds_against_a_neighbour_that_is_warmed_and_read() {
 }
 
 #[test]
+fn beside_a_full_guarantee_uploads_give_way_to_warming() {
+    let mut device = Device::new(CarryOverKind::Never, 60, 0.6, None);
+    device.tick(Duration::ZERO);
+    for (numbers, kind) in [(100..130, Protection::Written), (200..215, Protection::Warmed)] {
+        numbers.for_each(|it| assert!(device.set.protect(block(it), RANGE, 1 << 20, kind)));
+    }
+    assert!((200..215).all(|number| device.set.is_protected(block(number), RANGE)));
+    device.end();
+}
+
+#[test]
 fn a_guarantee_of_the_whole_device_leaves_room_for_the_log_to_turn() {
     let mut device = Device::new(CarryOverKind::Touched, 100, 1.0, None);
     device.life.keep_all(100..300);
