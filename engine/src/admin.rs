@@ -19,6 +19,7 @@ mod purge;
 mod query;
 mod reachability;
 mod record;
+mod residency;
 mod route;
 mod savings;
 mod signature;
@@ -135,6 +136,7 @@ pub struct AdminState {
     configured: RwLock<Configured>,
     start_time_s: u64,
     prices: Prices,
+    client_transfer_per_gb: f64,
     buckets_allow: Vec<Glob>,
     /// `block.location`, with a final slash.
     block_location: Option<String>,
@@ -155,6 +157,7 @@ impl AdminState {
             configured: RwLock::new(Configured::new(config, Default::default())),
             start_time_s: clock.wall().0 / 1000,
             prices: config.prices.clone(),
+            client_transfer_per_gb: config.client_transfer_per_gb(),
             buckets_allow: config.buckets_allow.clone(),
             block_location: config
                 .block

@@ -22,7 +22,7 @@ pub use io::parts::{
 };
 pub use io::paths::{IoPath, IoPaths, PathRequest, PathState};
 pub use io::received::Received;
-pub use policy::{admission, carry_over, eviction, protection};
+pub use policy::{admission, carry_over, eviction, protection, sizing};
 pub use ring::simulated::{
     ClockSkew, DiskCondition, DiskEvents, LinkCondition, NetworkCondition, SimulatedHost,
     SimulatedWorld, TraceEvent,

@@ -5,4 +5,5 @@ pub mod carry_over;
 pub mod eviction;
 pub(crate) mod kind;
 pub mod protection;
+pub mod sizing;
 pub(crate) mod sketch;

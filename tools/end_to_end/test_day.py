@@ -5,7 +5,7 @@ import random
 import pyarrow.parquet
 import pytest
 
-from lakehouse.day import footer, optimum, replay, run, sides, trace
+from lakehouse.day import footer, optimum, replay, run, sides, sizes, trace
 from lakehouse.day.measures import Day
 from lakehouse.day.trace import File, Kind, Read, Step, Trace
 from lakehouse.recorder import REPOSITORY
@@ -22,6 +22,14 @@ def test_a_full_cache_meets_the_targets_of_the_recorded_day(side, needs_node):
     day = Day(recorded, {side: replay.measure(recorded, side, None)})
     assert {it.name: round(it.value, 3) for it in day.measures(side) if it.target and it.value > it.target} == {}
     assert day.origin_bytes(side) >= sum(day.optimum) >= 3 * recorded.cache_bytes
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("side", "factor"), [(sides.MEMORY, 2.0), (sides.DEVICE, 0.5)])
+def test_the_size_estimate_predicts_a_real_run_at_another_size(side, factor, needs_node):
+    """The other two cases do not always meet the target: see docs/BENCHMARKS.md."""
+    comparisons = sizes.compare(trace.load(RECORDED), side, None, [factor])
+    assert [it for it in comparisons if it.error_points > sizes.ERROR_POINTS_MAX] == []
 
 
 def test_an_open_ended_request_takes_the_needed_chunks_before_the_next_request():

@@ -49,6 +49,25 @@ def doctor(config, *flags):
     return "\n".join("{status}: {message} {fix}".format(**check) for check in checks if check["check"] == "savings")
 
 
+def test_the_charge_for_the_clients_traffic_is_subtracted(tmp_path):
+    with MonitoredNode(tmp_path, PRICES | {"prices.client_transfer_per_gb": 256}) as node:
+        path = store(tmp_path, "db/hot/data/f", MIB)
+        assert [node.get(path).status for _ in range(3)] == [200] * 3
+        assert node.wire.ask(Question("PUT", "/lake/upload", body=bytes(MIB))).status == 200
+        # Two MiB were saved at 1 each. Three were read and one was written, at 0.25 each.
+        assert node.stats()["savings"] == node.page("live")["savings"]
+        assert [node.stats()["savings"][field] for field in ("money", "traffic_cost")] == pytest.approx([1, 1], abs=0.01)
+        total, tables = status(node)
+        assert (total["money"], tables["db/hot"]["savings"]["money"]) == ({"USD": pytest.approx(1, abs=0.01)}, {"USD": 1.25})
+        for flag, ending in {
+            "--get-per-1000=0": " USD (after 1.00 USD for the clients' traffic)",
+            "--client-transfer-per-gb=1024": " -2.00 USD (after 4.00 USD for the clients' traffic)",
+            "--client-transfer-per-gb=0": " 2.00 USD",
+        }.items():
+            text = nilas("status", admin(node), f"--token={TOKEN}", flag).stdout
+            assert re.search(f"^Saved .*{re.escape(ending)}$", text, re.MULTILINE), text
+
+
 def test_a_loss_is_shown_and_only_its_table_is_named(tmp_path):
     with MonitoredNode(tmp_path, PRICES) as node:
         hot, once = (store(tmp_path, f"db/{name}/data/day=1/f", MIB) for name in ("hot", "once"))

@@ -1,12 +1,16 @@
-//! `nilas status`: health, tiers, hit ratio and origin savings of one or more nodes since they
+//! `nilas status`: health, tiers, hit ratio, origin savings and size estimate of one or more nodes since they
 //! started. A node that fails is shown beside the others and sets the exit code.
 
 pub(crate) mod sample;
 mod savings;
+mod sizing;
 pub(crate) mod tables;
 
+use std::collections::BTreeMap;
+
 use clap::Args;
-use nilas_base::{Clock, counted};
+use nilas_base::{Clock, GIB, counted};
+use nilas_service::sizing::SizeEstimate;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -15,19 +19,28 @@ use crate::exit::{Exit, Failure, Report};
 use crate::output::{Style, escape, json_text, percent_text, size_text, table};
 use crate::write_back::backlog::figures_text;
 use sample::{Sample, Tier, Traffic, tiers, tiers_text};
-use savings::{Savings, reprice};
+use savings::{Savings, money_text, reprice};
 use tables::Balances;
 
 #[derive(Args)]
 pub(crate) struct StatusArguments {
+    #[command(flatten)]
+    prices: PriceArguments,
+    #[command(flatten)]
+    nodes: NodesArguments,
+}
+
+#[derive(Args, Clone, Copy, Default, PartialEq)]
+struct PriceArguments {
     /// Price of 1,000 origin GETs [default: the node's prices.get_per_1000]
     #[arg(long, value_name = "PRICE", value_parser = parse_price)]
     get_per_1000: Option<f64>,
     /// Price of a GiB from the origin [default: the node's prices.transfer_per_gb]
     #[arg(long, value_name = "PRICE", value_parser = parse_price)]
     transfer_per_gb: Option<f64>,
-    #[command(flatten)]
-    nodes: NodesArguments,
+    /// Price of a GiB between clients and a node [default: the node's prices.client_transfer_per_gb]
+    #[arg(long, value_name = "PRICE", value_parser = parse_price)]
+    client_transfer_per_gb: Option<f64>,
 }
 
 /// Of one node or of all.
@@ -37,6 +50,9 @@ struct Summary {
     hit_ratio: Option<f64>,
     tiers: Vec<Tier>,
     savings: Savings,
+    /// What was subtracted from the savings for the traffic between clients and nodes, by currency.
+    traffic_cost: BTreeMap<String, f64>,
+    size_estimate: Option<SizeEstimate>,
 }
 
 type Node<'a> = (&'a AdminPort, &'a Result<Sample, Failure>);
@@ -44,9 +60,7 @@ type Node<'a> = (&'a AdminPort, &'a Result<Sample, Failure>);
 impl StatusArguments {
     pub(crate) async fn run(self, json: bool) -> Result<Report, Failure> {
         let ports = self.nodes.ports()?;
-        let results =
-            ask_all(&ports, |port| priced_sample(port, self.get_per_1000, self.transfer_per_gb))
-                .await;
+        let results = ask_all(&ports, |port| priced_sample(port, self.prices)).await;
         if let ([Err(failure)], false) = (&results[..], json) {
             return Err(failure.clone());
         }
@@ -75,23 +89,24 @@ fn parse_price(text: &str) -> Result<f64, &'static str> {
         .ok_or("expected a number such as 0.02")
 }
 
-async fn priced_sample(
-    port: AdminPort,
-    get: Option<f64>,
-    transfer: Option<f64>,
-) -> Result<Sample, Failure> {
+async fn priced_sample(port: AdminPort, prices: PriceArguments) -> Result<Sample, Failure> {
     let mut sample = Sample::take_with_tables(port.clone()).await?;
     // Earlier releases report no negative money, so it is computed here for any node that has a loss.
     let has_loss = list(&sample.0["savings"]["balance"]).any(|it| it.as_i64() < Some(0));
-    if get.is_some() || transfer.is_some() || has_loss {
+    if prices != PriceArguments::default() || has_loss {
         let config = port.page("/admin/config").await?;
         let price =
             |given: Option<f64>, key: &str| given.or(config[key]["value"].as_f64()).unwrap_or(0.0);
-        let (get, transfer) =
-            (price(get, "prices.get_per_1000"), price(transfer, "prices.transfer_per_gb"));
-        reprice(&mut sample.0["savings"], get, transfer);
+        let get = price(prices.get_per_1000, "prices.get_per_1000");
+        let transfer = price(prices.transfer_per_gb, "prices.transfer_per_gb");
+        let client = price(prices.client_transfer_per_gb, "prices.client_transfer_per_gb");
+        let traffic_cost = |bytes: f64| (client > 0.0).then(|| bytes / GIB as f64 * client);
+        let uploaded_bytes = number(&sample.0["clients"]["received_bytes"]) as f64;
+        let cost = traffic_cost(sample.traffic().sent_bytes + uploaded_bytes);
+        reprice(&mut sample.0["savings"], get, transfer, cost);
         for table in sample.0["tables"].as_array_mut().into_iter().flatten() {
-            reprice(&mut table["savings"], get, transfer);
+            let cost = traffic_cost(number(&table["served_bytes"]) as f64);
+            reprice(&mut table["savings"], get, transfer, cost);
         }
     }
     Ok(sample)
@@ -100,9 +115,21 @@ async fn priced_sample(
 impl Summary {
     fn of(samples: &[&Sample]) -> Summary {
         let traffic = samples.iter().map(|it| it.traffic()).fold(Traffic::default(), Traffic::plus);
-        let mut savings = Savings::default();
-        samples.iter().for_each(|sample| savings.add(&sample.0["savings"]));
-        Summary { traffic, hit_ratio: traffic.hit_ratio(), tiers: tiers(samples), savings }
+        let (mut savings, mut traffic_cost) = (Savings::default(), BTreeMap::new());
+        for saved in samples.iter().map(|sample| &sample.0["savings"]) {
+            savings.add(saved);
+            if let Some(cost) = saved["traffic_cost"].as_f64() {
+                *traffic_cost.entry(text(&saved["currency"])).or_default() += cost;
+            }
+        }
+        Summary {
+            traffic,
+            hit_ratio: traffic.hit_ratio(),
+            tiers: tiers(samples),
+            savings,
+            traffic_cost,
+            size_estimate: sizing::total(samples),
+        }
     }
 }
 
@@ -151,6 +178,7 @@ fn report(nodes: &[Node], total: &Summary, balances: &Balances) -> String {
     if nodes.iter().any(|(_, result)| result.is_ok()) {
         parts.extend([tiers_text(&total.tiers), totals_text(total)]);
         parts.extend(balances.paragraphs());
+        parts.extend(total.size_estimate.as_ref().and_then(sizing::plot));
     }
     let streams = nodes.iter().filter_map(|(_, result)| Some(&result.as_ref().ok()?.0["wal"]));
     parts.extend(crate::wal::status::summary_text(streams));
@@ -165,12 +193,14 @@ fn report(nodes: &[Node], total: &Summary, balances: &Balances) -> String {
     parts.join("\n\n")
 }
 
-fn totals_text(Summary { traffic, hit_ratio, savings, .. }: &Summary) -> String {
+fn totals_text(Summary { traffic, hit_ratio, savings, traffic_cost, .. }: &Summary) -> String {
     let amount = |requests: f64, bytes: f64| {
         format!("{}, {}", counted(requests as u64, "request"), size_text(bytes as u64))
     };
     let peers = (traffic.peer_bytes > 0.0)
         .then(|| format!("; {} from peers", size_text(traffic.peer_bytes as u64)));
+    let charged = (!traffic_cost.is_empty())
+        .then(|| format!(" (after {} for the clients' traffic)", money_text(traffic_cost)));
     let lines = [
         (
             "Served",
@@ -185,7 +215,7 @@ fn totals_text(Summary { traffic, hit_ratio, savings, .. }: &Summary) -> String 
             "Hit ratio",
             format!("{} (by bytes{})", percent_text(*hit_ratio), peers.unwrap_or_default()),
         ),
-        ("Saved", savings.text()),
+        ("Saved", savings.text() + &charged.unwrap_or_default()),
     ];
     lines.map(|(label, value)| Style::Bold.paint(&format!("{label:11}")) + &value).join("\n")
 }

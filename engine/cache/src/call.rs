@@ -504,9 +504,16 @@ pub enum Stage {
 pub struct ResidentCall {
     pub(crate) mapping: Arc<Mapping>,
     pub(crate) range: ByteRange,
-    /// Whether bytes that are being filled count too.
-    pub(crate) counts_fills: bool,
+    pub(crate) scope: ResidentScope,
     pub(crate) found: Vec<ByteRange>,
+}
+
+/// Which bytes count as resident.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ResidentScope {
+    Memory,
+    BothTiers,
+    BothTiersAndFills,
 }
 
 /// One write through this node, from its first word to its last; not two of them are the same while

@@ -13,12 +13,13 @@ mod otlp;
 mod queue;
 pub(crate) mod record;
 pub mod scan_feed;
+pub(crate) mod sizing;
 pub(crate) mod top;
 pub mod trace;
 pub(crate) mod trace_context;
 mod worker;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use nilas_base::Clock;
 use nilas_service::settings::{QUEUED_RECORDS_MAX, QUEUED_SPANS_MAX, RECORD_BYTES};
@@ -47,6 +48,8 @@ pub(crate) struct Shared {
     pub(crate) access_log: Queues,
     pub(crate) spans: Queues,
     pub live: Live,
+    /// Set by the first shard that starts, unless the estimate is off.
+    pub(crate) sizing: OnceLock<Arc<sizing::SizeEstimator>>,
 }
 
 /// The running consumers. Dropping it flushes them.
@@ -76,6 +79,7 @@ impl TelemetryService {
             workers.push(otlp::start(tracing, shared.spans.clone())?);
         }
         control.spawn(live::follow(telemetry.clone(), metrics.clone(), clock.clone()));
+        control.spawn(sizing::follow(telemetry.clone(), clock.clone()));
         Ok(TelemetryService { telemetry, _workers: workers })
     }
 }
@@ -91,6 +95,7 @@ impl Telemetry {
             access_log: queues(settings.access_log_file.is_some(), QUEUED_RECORDS_MAX),
             spans: queues(settings.tracing.is_some(), QUEUED_SPANS_MAX),
             live: Live::new(shards),
+            sizing: OnceLock::new(),
         }))
     }
 

@@ -430,6 +430,8 @@ fn admin_cpu(reader: &Reader<'_>) -> CpuShares {
 }
 
 fn prices(reader: &Reader<'_>) -> Prices {
+    // `Config::client_transfer_per_gb` has this one.
+    reader.decimal("prices", "client_transfer_per_gb");
     Prices {
         get_per_1000: reader.decimal("prices", "get_per_1000"),
         transfer_per_gb: reader.decimal("prices", "transfer_per_gb"),
@@ -438,6 +440,8 @@ fn prices(reader: &Reader<'_>) -> Prices {
 }
 
 fn telemetry(reader: &Reader<'_>) -> TelemetrySettings {
+    // `Config::estimates_sizes` has this one.
+    reader.value("monitoring", "size_estimate");
     TelemetrySettings {
         slow_threshold: Some(reader.duration("monitoring", "slow_request_threshold")),
         top_samples_per_second: reader.count("monitoring", "top_samples_per_second") as u64,

@@ -471,6 +471,19 @@ impl Config {
         self.is_true("auth", "exchange")
     }
 
+    /// `monitoring.size_estimate`.
+    pub fn estimates_sizes(&self) -> bool {
+        self.is_true("monitoring", "size_estimate")
+    }
+
+    /// `prices.client_transfer_per_gb`.
+    pub fn client_transfer_per_gb(&self) -> f64 {
+        match self.settings.named("prices", "client_transfer_per_gb").map(|it| &it.value) {
+            Some(Value::Decimal(scaled)) => *scaled as f64 / kind::DECIMAL_SCALE,
+            _ => 0.0,
+        }
+    }
+
     /// `disk.register`.
     pub fn registers_devices(&self) -> bool {
         self.is_true("disk", "register")

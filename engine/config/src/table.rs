@@ -532,6 +532,9 @@ const NODE_KEYS: &[Key] = &[
         "What the origin charges for 1,000 GET or HEAD requests. Prices are used only to report savings."),
     key("prices", "transfer_per_gb", PRICE, Some("0"),
         "What the origin charges for each GB (2^30 bytes) sent to this node."),
+    key("prices", "client_transfer_per_gb", PRICE, Some("0"),
+        "What each GB between clients and this node costs, in either direction, for example in a load balancer or \
+         between zones. It is subtracted from the savings."),
     key("prices", "currency", Kind::Text, Some("USD"),
         "The currency of these prices."),
 
@@ -539,6 +542,8 @@ const NODE_KEYS: &[Key] = &[
         "Requests that take at least this long are listed on the dashboard and always written to the access log."),
     key("monitoring", "top_samples_per_second", Kind::Count { min: 0, max: 256 }, Some("64"),
         "Requests that each shard samples to find the hottest keys and tables; 0 turns this off."),
+    key("monitoring", "size_estimate", Kind::Boolean, Some("true"),
+        "Whether the node estimates what smaller and larger caches would fetch, for nilas status and the dashboard."),
     key("monitoring", "admin_busy_cpu_percent", Kind::Decimal { max: 100 }, Some("0.2"),
         "Percent of one core that the admin port may use while the node serves 1,000 requests a second or more. \
          Beyond it, admin requests are slowed to guaranteed minimum rates."),

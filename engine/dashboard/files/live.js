@@ -4,6 +4,7 @@ import { showBlock } from "./block.js";
 import { Chart } from "./chart.js";
 import { showCluster } from "./cluster.js";
 import { moneyText } from "./savings.js";
+import { showSizing } from "./sizing.js";
 import { NONE, bar, byId, bytes, clock, compact, count, counted, duration, element, empty, microseconds, pair, percent, show, table, totals, wrapped } from "./view.js";
 import { showWal } from "./wal.js";
 
@@ -36,6 +37,8 @@ export function showLive(live) {
   const uptime = duration(Math.ceil(now / 1000 - node.start_time_seconds));
   show("node", `${node.endpoint} · v${node.version} · ${counted(live.shards, "shard")} on ${node.ring} · up ${uptime} · origin: ${node.origin}`);
   show("figures", figures(live));
+  showSizing(live.size_estimate, Boolean(live.cluster));
+  byId("on-peers").hidden = !live.cluster;
   showWal(live.wal);
   showCluster(live.cluster);
   showWriteBack(live.write_back);
@@ -51,13 +54,14 @@ function figures({ savings, sent_bytes: sent, origin_requests, cluster }) {
   const last = history.at(-1) ?? { requests: 0, cache_bytes: 0, origin_bytes: 0 };
   const cached = sent.data + sent.metadata + sent.disk + sent.peer;
   const [hit, missed] = ["cache_bytes", "origin_bytes"].map((field) => history.slice(-60).reduce((sum, point) => sum + point[field], 0));
+  const trafficCost = savings.traffic_cost ? `after ${moneyText({ ...savings, money: savings.traffic_cost })} for traffic` : "since start";
   return [
     ["Requests", `${compact(last.requests)}/s`, `${bytes(last.cache_bytes + last.origin_bytes)}/s`],
     ["GET p99", microseconds(last.p99_us), `median ${microseconds(last.p50_us)}`],
     ["Byte hit ratio", percent(cached / (cached + sent.origin)), `last minute ${percent(hit / (hit + missed))}`],
     ["Requests saved", compact(savings.requests), `${compact(origin_requests)} sent to the origin`],
     ["Transfer saved", bytes(savings.bytes), cluster ? "this member's share" : "net of warming"],
-    ["Cost saved", moneyText(savings), "since start"],
+    ["Cost saved", moneyText(savings), trafficCost],
   ].map(([name, value, note]) =>
     element("div", { class: "card" }, element("dt", {}, name), element("dd", { class: "figure" }, value), element("dd", { class: "note" }, note)),
   );

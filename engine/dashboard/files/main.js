@@ -3,8 +3,9 @@
 import "./header.js";
 import { liveQuery, showLive } from "./live.js";
 import { showQuery } from "./query.js";
+import { showResidency } from "./residency.js";
 import { showSavings } from "./savings.js";
-import { showHeat, showOverview } from "./tables.js";
+import { showOverview } from "./tables.js";
 import { byId, counted, show, table, wrapped } from "./view.js";
 
 // Longer than what the admin port takes for a flood.
@@ -14,11 +15,13 @@ const TIMEOUT_MS = 20_000;
 const TYPING_MS = 250;
 const HEAT_ROWS = 12;
 
-const state = { isPaused: false, offset: 0, selected: null, overview: null, config: {} };
+const state = { isPaused: false, offset: 0, selected: null, overview: null, residencies: new Map(), config: {} };
 const feeds = {
   live: { intervalMs: 2000, load: loadLive },
   overview: { intervalMs: 20_000, load: loadOverview },
   heat: { intervalMs: 30_000, load: loadHeat },
+  // Each overview requests it.
+  residencies: { intervalMs: Infinity, load: loadResidencies },
   savings: { intervalMs: 30_000, load: async () => showSavings(await get("savings")) },
   config: { intervalMs: 60_000, load: loadConfig },
   query: { intervalMs: 5000, load: loadQuery },
@@ -54,13 +57,29 @@ async function loadLive() {
 async function loadOverview() {
   state.overview = await get("overview", { search: byId("search").value.trim(), faulty: byId("faulty").checked, offset: state.offset });
   if (!state.selected && state.overview.tables.length) select(state.overview.tables[0].table);
-  else showOverview(state.overview, state.selected);
+  else showTables();
+  request(feeds.residencies);
+}
+
+const showTables = () => showOverview(state.overview, state.selected, state.residencies);
+
+async function loadResidencies() {
+  const names = state.overview?.tables.map((each) => ["table", each.table]);
+  if (!names?.length) return;
+  try {
+    const { tables } = await get("residency", [...names, ["limit", 0]]);
+    state.residencies = new Map(tables.map((each) => [each.name, each]));
+    showTables();
+  } catch (error) {
+    // A table has been dropped, and will be missing from the next overview.
+    if (error.status !== 404) throw error;
+  }
 }
 
 async function loadHeat() {
   const name = state.selected;
   try {
-    showHeat(name, name && (await get("heat", { table: name, matrix: true, limit: HEAT_ROWS })));
+    showResidency(name, name && (await get("residency", { table: name, limit: HEAT_ROWS })));
   } catch (error) {
     if (error.status !== 404) throw error;
     select(null);
@@ -92,7 +111,7 @@ function showStatus(text, colour) {
 
 function select(name) {
   state.selected = name;
-  showOverview(state.overview, name);
+  showTables();
   request(feeds.heat);
 }
 

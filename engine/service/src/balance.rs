@@ -29,13 +29,23 @@ pub struct Reads {
     pub origin_bytes: u64,
     /// The part of those that no client's read caused: warming, and prefetch after commits.
     pub warming_bytes: u64,
+    /// The part of `served_bytes` that was no hit.
+    #[serde(default)]
+    pub missed_bytes: u64,
 }
 
-/// In the order of the fields.
+/// In the order of the fields, without misses.
 impl From<[u64; 5]> for Reads {
     fn from(counts: [u64; 5]) -> Reads {
         let [served_requests, served_bytes, origin_requests, origin_bytes, warming_bytes] = counts;
-        Reads { served_requests, served_bytes, origin_requests, origin_bytes, warming_bytes }
+        Reads {
+            served_requests,
+            served_bytes,
+            origin_requests,
+            origin_bytes,
+            warming_bytes,
+            missed_bytes: 0,
+        }
     }
 }
 
@@ -49,6 +59,7 @@ impl Reads {
             origin_requests: with(self.origin_requests, other.origin_requests),
             origin_bytes: with(self.origin_bytes, other.origin_bytes),
             warming_bytes: with(self.warming_bytes, other.warming_bytes),
+            missed_bytes: with(self.missed_bytes, other.missed_bytes),
         }
     }
 

@@ -7,5 +7,6 @@ pub mod balance;
 pub mod exposition;
 pub mod memory;
 pub mod settings;
+pub mod sizing;
 pub mod systemd;
 pub mod tls;

@@ -47,7 +47,8 @@ pub(super) async fn poll(
     let mut page = summary_json(&node.metrics, origin.as_ref());
     page["time_ms"] = json!(now.0);
     page["node"] = node_json(&state, node);
-    page["savings"] = json!(state.prices.savings(&node.metrics, origin.as_ref()));
+    page["savings"] = super::savings::total(&state, node, origin.as_ref());
+    page["size_estimate"] = json!(node.telemetry.size_estimate(state.clock.now()));
     page["block"] = super::block::summary_json(node);
     page["history"] = json!(live.history(query.since));
     page["slow"] = json!(live.slow_requests(LIVE_ROWS_MAX));

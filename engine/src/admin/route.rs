@@ -19,7 +19,7 @@ use super::listener::Backlogged;
 use super::pacer::{Lane, cpu_time};
 use super::{
     AdminState, NodeView, Phase, block, catalog, cluster, heat, hint, live, overview, purge, query,
-    record, savings, tables, trace, write_back,
+    record, residency, savings, tables, trace, write_back,
 };
 use crate::admin::metrics::{
     CONTENT_TYPE, NodeFacts, block_text, cluster_text, monitoring_text, named_logs_text,
@@ -47,6 +47,7 @@ pub(super) fn routes(state: Arc<AdminState>) -> Router {
         .route("/admin/tables/warm/{job}", get(tables::job))
         .route("/admin/heat", get(heat::answer))
         .route("/admin/heat/publish", post(heat::publish))
+        .route("/admin/residency", get(residency::report))
         .route("/admin/trace", get(trace::answer))
         .route("/admin/purge", post(purge::answer).fallback(purge::only_post))
         .route("/admin/cluster", get(cluster::status))
@@ -85,7 +86,8 @@ pub(super) fn lane(
             Lane::Bulk
         }
         "/metrics" => Lane::Scrape,
-        "/admin/tables" | "/admin/catalogs" | "/admin/heat" | "/admin/overview" => Lane::Report,
+        "/admin/tables" | "/admin/catalogs" | "/admin/heat" | "/admin/overview"
+        | "/admin/residency" => Lane::Report,
         _ if path.starts_with("/admin/") => Lane::Api,
         _ => Lane::Bulk,
     }
@@ -186,7 +188,8 @@ async fn stats(State(state): State<Arc<AdminState>>) -> Response {
     let Some(node) = state.node.get() else { return starting() };
     let origin = origin_snapshot(&state);
     let mut page = stats_json(&node.metrics, origin.as_ref());
-    page["savings"] = json!(state.prices.savings(&node.metrics, origin.as_ref()));
+    page["savings"] = savings::total(&state, node, origin.as_ref());
+    page["size_estimate"] = json!(node.telemetry.size_estimate(state.clock.now()));
     page["counted_tables"] = json!(node.metrics.counted_tables());
     page["audit"] = node.audit.counts().map_or(json!(null), |counts| {
         json!({"written": counts.written, "dropped": counts.dropped, "failed": counts.failed})
@@ -227,7 +230,7 @@ pub(super) fn starting() -> Response {
 
 async fn unknown(uri: http::Uri) -> Response {
     let pages = "/ /healthz /readyz /metrics /admin/stats /admin/config /admin/catalogs /admin/tables \
-                 /admin/tables/file /admin/tables/warm /admin/heat /admin/heat/publish \
+                 /admin/tables/file /admin/tables/warm /admin/heat /admin/heat/publish /admin/residency \
                  /admin/block /admin/block/create /admin/block/grow /admin/block/delete \
                  /admin/block/snapshot /admin/block/rollback \
                  /admin/savings /admin/top /admin/slow /admin/trace /admin/purge /admin/catalog/events /admin/catalog/refresh \

@@ -1,14 +1,24 @@
-//! `GET /admin/savings`: the balance of each table that this node counts, the largest loss first.
+//! The node's savings, and `GET /admin/savings`: the balance of each table that this node counts, the largest loss first.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Json, Response};
+use nilas_origin::OriginSnapshot;
+use nilas_service::settings::ServedReads;
 use serde_json::{Value, json};
 
-use super::AdminState;
 use super::route::starting;
+use super::{AdminState, NodeView};
+
+/// The savings since the start. Uploads save nothing, but take the same path as reads, and are charged alike.
+pub(super) fn total(state: &AdminState, node: &NodeView, origin: Option<&OriginSnapshot>) -> Value {
+    let uploaded_bytes = node.metrics.total(|shard| shard.received_bytes.get());
+    let traffic_bytes = node.metrics.served_bytes() + uploaded_bytes;
+    let savings = state.prices.savings(&node.metrics, origin);
+    json!(savings.less_traffic(traffic_bytes, state.client_transfer_per_gb))
+}
 
 /// Responds with the tables. In a cluster, they are this member's share.
 pub(super) async fn tables(State(state): State<Arc<AdminState>>) -> Response {
@@ -19,8 +29,10 @@ pub(super) async fn tables(State(state): State<Arc<AdminState>>) -> Response {
     let rows = tables.into_iter().map(|mut table| {
         table.table = names.remove(&table.location).map(|id| id.to_string());
         let (requests, bytes) = (table.total.saved_requests(), table.total.saved_bytes());
+        let savings = state.prices.of_balance(requests, bytes);
+        let savings = savings.less_traffic(table.total.served_bytes, state.client_transfer_per_gb);
         let mut row = json!(table);
-        row["savings"] = json!(state.prices.of_balance(requests, bytes));
+        row["savings"] = json!(savings);
         row
     });
     Json(json!({"tables": rows.collect::<Value>()})).into_response()

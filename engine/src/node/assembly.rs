@@ -45,6 +45,7 @@ use nilas_config::Config;
 use nilas_net::target::Addressing;
 use nilas_origin::{OriginPort, OriginSettings, Routes};
 use nilas_shards::area::{AreaPolicies, DevicePools};
+use nilas_shards::carry_over::CarryOverKind;
 use nilas_shards::eviction::EvictionKind;
 use nilas_shards::{ExchangeSeat, Lane, Listener, LocalSemaphore, Reactor};
 use nilas_tables::Tables;
@@ -77,6 +78,8 @@ pub struct Plan {
     budgets: Budgets,
     buffers: Arc<NodeBuffers>,
     eviction: EvictionKind,
+    /// `cache.data_bytes`, unless the estimate of other sizes is off.
+    estimated_bytes: Option<u64>,
     paths: paths::PathPlan,
     hot_reads_min: u32,
     /// Of the cache device, where there is one.
@@ -150,6 +153,7 @@ impl Plan {
             },
             buffers: NodeBuffers::new(clients_share(config.limits.buffer_bytes), shards),
             eviction: config.cache.eviction,
+            estimated_bytes: config.estimates_sizes().then_some(config.cache.data_bytes),
             paths: paths::PathPlan::new(config),
             hot_reads_min: HOT_READS_MIN,
             policies: config.disk.as_ref().map(|disk| disk.policies).unwrap_or_default(),
@@ -372,6 +376,15 @@ impl Plan {
         if shard.cluster.is_some() {
             // Other nodes may have written while this one was stopped.
             shard.epochs.borrow_mut().unconfirm_all();
+        }
+        if let Some(data_bytes) = self.estimated_bytes {
+            // A device has no eviction policy, but its log acts much like one.
+            let eviction = match (&shard.disk, self.policies.carry_over) {
+                (None, _) => self.eviction,
+                (Some(_), CarryOverKind::Never) => EvictionKind::Fifo,
+                (Some(_), _) => EvictionKind::S3Fifo,
+            };
+            shard.estimate_sizes(data_bytes, eviction);
         }
         self.uploads.start(shard);
         tasks::start(shard, listener, self.pressure.clone());

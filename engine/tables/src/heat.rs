@@ -1,10 +1,12 @@
 //! The keeper of the heat ledger: takes the shards' samples, has the mapper say whose they are, and writes
 //! checkpoints. The ledger is locked on blocking threads only, and nothing that serves waits for it.
-//! → `heat/report` for people, `heat/file` for restarts, `heat/publish` for other nodes; `prefetch` acts on it.
+//! → `heat/report` and `heat/residency` for people, `heat/file` for restarts, `heat/publish` for other nodes; `prefetch` acts on it.
 
 mod file;
 mod publish;
 mod report;
+mod residency;
+mod traffic;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -18,9 +20,10 @@ use tokio::sync::Semaphore;
 
 pub use publish::PublishError;
 pub use report::{HeatRow, TableHeat};
+pub use residency::{Residency, TableResidency};
 
 use nilas_cache::object::identity::ObjectName;
-use nilas_cache::telemetry::heat_sample::{HeatSample, HeatSamples};
+use nilas_cache::telemetry::heat_sample::{HeatSample, HeatSamples, OriginUse};
 
 use super::HeatSettings;
 use super::footers::{Footers, Keep, ParquetFile};
@@ -28,6 +31,7 @@ use super::index::Latest;
 use super::read::blocking;
 use super::reader::Reader;
 use super::registry::{Registry, TableId};
+use traffic::{Flow, Traffic};
 
 /// How often samples are taken.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(100);
@@ -80,6 +84,9 @@ pub struct HeatKeeper {
 
 struct Books {
     ledger: Ledger,
+    traffic: Traffic,
+    /// Misses and fetches that wait for their file's footer, each until a deadline.
+    deferred_traffic: Vec<(HeatSample, OriginUse, Monotonic)>,
     is_restored: bool,
     /// Whether there is heat that no checkpoint has.
     is_dirty: bool,
@@ -98,6 +105,8 @@ impl HeatKeeper {
         let HeatSettings { half_life, memory_bytes, .. } = parts.settings;
         let books = Books {
             ledger: Ledger::new(half_life, usize::try_from(memory_bytes).unwrap_or(usize::MAX)),
+            traffic: Traffic::default(),
+            deferred_traffic: Vec::new(),
             is_restored: false,
             is_dirty: false,
             tables: HashMap::default(),
@@ -160,7 +169,9 @@ impl HeatKeeper {
             self.restore(&mut books.ledger);
         }
         let samples = self.drain(&mut books);
-        self.has_deferred.store(!books.deferred.is_empty(), Ordering::Relaxed);
+        self.drain_origin_samples(&mut books);
+        let has_deferred = !books.deferred.is_empty() || !books.deferred_traffic.is_empty();
+        self.has_deferred.store(has_deferred, Ordering::Relaxed);
         let mut counts = lock(&self.counts);
         counts.samples += samples;
         counts.usage = books.ledger.usage();
@@ -185,10 +196,43 @@ impl HeatKeeper {
         for (table, partition, heat) in tally.sums() {
             if let Some(metadata) = self.metadata(books, &index, table) {
                 books.ledger.add(metadata.identity(), partition, heat, wall);
+                books.traffic.add(metadata.identity(), partition, Flow::Served, heat);
                 books.is_dirty = true;
             }
         }
         taken
+    }
+
+    /// Counts the misses and fetches that wait. They make the node read no footer, but wait for one like the reads.
+    fn drain_origin_samples(&self, books: &mut Books) {
+        let (index, now) = (self.parts.latest.get(), self.parts.clock.now());
+        let (mut missed, mut fetched) = (Tally::new(&index), Tally::new(&index));
+        let deadline = if self.parts.reads_footers { now.after(FOOTER_WAIT_MAX) } else { now };
+        let new = self.parts.samples.drain_origin().map(|(sample, kind)| (sample, kind, deadline));
+        let deferred = std::mem::take(&mut books.deferred_traffic);
+        for ((name, range), kind, deadline) in deferred.into_iter().chain(new) {
+            let (bucket, key) = (&*name.bucket, &*name.key);
+            let Some(fact) = index.file(bucket.as_bytes(), key.as_bytes()) else { continue };
+            let (counted, tally) = match kind {
+                OriginUse::Missed => (missed.count(bucket, key, range), &mut missed),
+                _ => (fetched.count_bytes((bucket, key), fact, range), &mut fetched),
+            };
+            let may_wait = now < deadline && books.deferred_traffic.len() < DEFERRED_SAMPLES_MAX;
+            match counted {
+                Counted::LacksFooter(_) if may_wait => {
+                    books.deferred_traffic.push(((name, range), kind, deadline));
+                }
+                Counted::LacksFooter(_) => tally.count_whole(fact, range),
+                Counted::Yes | Counted::NoData => {}
+            }
+        }
+        for (flow, tally) in [(Flow::Missed, &missed), (Flow::Fetched, &fetched)] {
+            for (table, partition, bytes) in tally.sums() {
+                if let Some(metadata) = self.metadata(books, &index, table) {
+                    books.traffic.add(metadata.identity(), partition, flow, bytes);
+                }
+            }
+        }
     }
 
     /// Until when a read may wait for its file's footer, if there is room for that.

@@ -31,7 +31,9 @@ use nilas_iceberg::state::TableState;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-pub use heat::{HeatCounts, HeatKeeper, HeatRow, PublishError, TableHeat};
+pub use heat::{
+    HeatCounts, HeatKeeper, HeatRow, PublishError, Residency, TableHeat, TableResidency,
+};
 pub use jobs::{Cause, Job, Jobs, OrderError, PrefetchCounts, WarmOrder};
 pub use nilas_catalog_client::Locations;
 pub use nilas_service::settings::{HeatSettings, Prefetch, TablesSettings, WarmRule};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use nilas_base::{ByteRange, Clock, Monotonic};
 use nilas_cache::port::pressure::Pressure;
-use nilas_cache::port::read::{ReadError, ReadPort, ReadRequest, ReadResponse};
+use nilas_cache::port::read::{ReadError, ReadPort, ReadRequest, ReadResponse, ResidentRanges};
 use nilas_cache::settings::DATA_SECTOR_BYTES;
 use nilas_net::range::{RangeForm, SingleRange};
 use tokio::sync::Semaphore;
@@ -217,6 +217,16 @@ impl Reader {
     ) -> Result<Vec<ByteRange>, ReadTrouble> {
         let name = self.object(location)?;
         patiently(|| self.port.resident(name, range)).await
+    }
+
+    /// The same, by tier.
+    pub(super) async fn resident_by_tier(
+        &self,
+        location: &str,
+        range: ByteRange,
+    ) -> Result<ResidentRanges, ReadTrouble> {
+        let name = self.object(location)?;
+        patiently(|| self.port.resident_by_tier(name, range)).await
     }
 
     /// Whether this node holds all of these bytes of an object.

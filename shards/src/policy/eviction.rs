@@ -72,6 +72,11 @@ impl EvictionKind {
 
     /// One that holds nothing.
     pub fn build(self) -> Box<dyn Eviction> {
+        self.build_sendable()
+    }
+
+    /// The same, for a user that moves between threads.
+    pub(crate) fn build_sendable(self) -> Box<dyn Eviction + Send> {
         match self {
             EvictionKind::Fifo => Box::new(Fifo::new()),
             EvictionKind::Lru => Box::new(Lru::new()),

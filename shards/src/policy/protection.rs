@@ -104,6 +104,11 @@ impl Protections {
         }
     }
 
+    /// The caller then takes the excess.
+    pub(crate) fn set_capacity(&mut self, capacity_bytes: u64) {
+        self.capacity_bytes = capacity_bytes;
+    }
+
     pub(crate) fn set_time(&mut self, now: Monotonic) {
         self.now = now;
     }
@@ -172,6 +177,12 @@ impl Protections {
         self.queues[entry.kind as usize].remove(&entry.serial);
         self.weights_bytes[entry.kind as usize] -= u64::from(entry.weight_bytes);
         Some(entry)
+    }
+
+    /// Whether so many more bytes that were read ahead would displace no others.
+    pub(crate) fn has_room_ahead(&self, bytes: u64) -> bool {
+        self.weights_bytes[Protection::Ahead as usize] + bytes
+            <= self.capacity_bytes / AHEAD_DIVISOR
     }
 
     /// A block whose protection has to end: the oldest of a kind that is over its share, or one whose time is up.

@@ -46,6 +46,21 @@ const steps = {
     await sees("#figures", /Requests saved[1-9]/);
   },
 
+  async "shows a charge for traffic, and no sign on a loss that rounds to zero"() {
+    const savings = { requests: 0, bytes: 0, money: -0.00001, traffic_cost: 1.5, currency: "USD" };
+    await page.route("**/admin/live?*", async (route) => route.fulfill({ json: { ...(await (await route.fetch()).json()), savings } }), { times: 2 });
+    await sees("#figures", /Cost saved0\.00 USDafter 1\.50 USD for traffic/);
+    await sees("#figures", /Requests saved[1-9]/);
+  },
+
+  async "shows what is warm, and what other sizes would fetch"() {
+    await sees("#tables li", /lake\.db\.orders.*hit ratio [1-9][\d.]*% · balance \+\d.* · [1-9][\d.]*% of .* resident/);
+    await sees("#heat tbody tr", /^kind=hot[1-9][\d.]*%\+\d/);
+    await sees("#heat tfoot tr", /^Resident, by column.*%100%/);
+    await sees("#sizing li[aria-current]", /iBnow1 GiB[1-9][\d.]*%$/);
+    assert.equal(await page.locator("#sizing li").count(), 5);
+  },
+
   async "shows in its header that a member is dead"() {
     const member = (name, state) => ({ name, state, address: "127.0.0.1:9002", share: 0.5, is_self: name === "a", agrees: true });
     const traffic = { requests: { served: 0, refused: 0, miss: 0 }, refusals: {}, received_bytes: 0, sent_bytes: 0, replica_bytes: 0, p50_us: 1, p99_us: 1 };
@@ -165,6 +180,7 @@ const steps = {
     await page.goto(bareUrl);
     await signIn(token);
     await sees("#catalogs", "No catalog is watched");
+    await sees("#sizing", "No data has been read");
     assert(await page.isHidden("#block-card"));
     assert(await page.isHidden("#write-back-card"));
     assert(await page.isHidden("#query-card"));

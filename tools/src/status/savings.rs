@@ -23,10 +23,17 @@ fn requests_and_bytes(saved: &Value) -> [i64; 2] {
 }
 
 /// Replaces the money in a node's `savings`.
-pub(super) fn reprice(saved: &mut Value, get_per_1000: f64, transfer_per_gb: f64) {
+pub(super) fn reprice(
+    saved: &mut Value,
+    get_per_1000: f64,
+    transfer_per_gb: f64,
+    traffic_cost: Option<f64>,
+) {
     let [requests, bytes] = requests_and_bytes(saved).map(|amount| amount as f64);
-    if let Some(money) = saved.get_mut("money") {
-        *money = json!(requests / 1000.0 * get_per_1000 + bytes / GIB as f64 * transfer_per_gb);
+    if saved.get("money").is_some() {
+        let money = requests / 1000.0 * get_per_1000 + bytes / GIB as f64 * transfer_per_gb;
+        saved["money"] = json!(money - traffic_cost.unwrap_or(0.0));
+        saved["traffic_cost"] = json!(traffic_cost);
     }
 }
 
@@ -48,9 +55,27 @@ impl Savings {
     }
 
     pub(super) fn money_text(&self) -> String {
-        let amounts = self.money.iter().map(|(currency, sum)| {
-            format!("{sum:.0$} {currency}", if sum.abs() < 1.0 { 4 } else { 2 })
-        });
-        amounts.collect::<Vec<_>>().join(", ")
+        money_text(&self.money)
+    }
+}
+
+/// Amounts by currency. One that rounds to zero has no sign.
+pub(super) fn money_text(amounts: &BTreeMap<String, f64>) -> String {
+    let amounts = amounts.iter().map(|(currency, &sum)| {
+        let sum = if sum.abs() < 0.000_05 { 0.0 } else { sum };
+        format!("{sum:.0$} {currency}", if sum.abs() < 1.0 { 4 } else { 2 })
+    });
+    amounts.collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loss_that_rounds_to_zero_has_no_sign() {
+        let text = |sum: f64| money_text(&BTreeMap::from([("USD".to_owned(), sum)]));
+        let expected = ["0.0000 USD", "0.0000 USD", "-0.0001 USD", "-2.50 USD"];
+        assert_eq!([-0.0, -0.000_049, -0.000_051, -2.5].map(text), expected);
     }
 }

@@ -6,17 +6,32 @@ use std::sync::Arc;
 use nilas_base::ByteRange;
 use nilas_net::range::{RangeForm, Resolved};
 
-use crate::call::{BlockWant, Call, ResidentCall};
+use crate::call::{BlockWant, Call, ResidentCall, ResidentScope};
 use crate::home::open;
 use crate::object::identity::{NameRef, ObjectName};
 use crate::object::mapping::Mapping;
-use crate::owner::{copy, disk};
+use crate::owner::{copy, disk, fill};
 use crate::shard::Shard;
 
 /// The parts of a range of an object that are in memory or on the device: disjoint, in no order.
 pub async fn resident(shard: &Shard, name: Arc<ObjectName>, range: ByteRange) -> Vec<ByteRange> {
     let Some(mapping) = peek(shard, name).await else { return Vec::new() };
-    ask_owners(shard, &mapping, range, false).await
+    ask_owners(shard, &mapping, range, ResidentScope::BothTiers).await
+}
+
+/// The parts of a range of an object that are in memory, and those that are in either tier.
+pub(crate) async fn resident_by_tier(
+    shard: &Shard,
+    name: Arc<ObjectName>,
+    range: ByteRange,
+) -> [Vec<ByteRange>; 2] {
+    let Some(mapping) = peek(shard, name).await else { return Default::default() };
+    let in_memory = ask_owners(shard, &mapping, range, ResidentScope::Memory).await;
+    let in_either = match shard.disk {
+        Some(_) => ask_owners(shard, &mapping, range, ResidentScope::BothTiers).await,
+        None => in_memory.clone(),
+    };
+    [in_memory, in_either]
 }
 
 /// The same of a known version, including the parts that are being filled.
@@ -25,7 +40,7 @@ pub(crate) async fn resident_or_filling(
     mapping: &Arc<Mapping>,
     range: ByteRange,
 ) -> Vec<ByteRange> {
-    ask_owners(shard, mapping, range, true).await
+    ask_owners(shard, mapping, range, ResidentScope::BothTiersAndFills).await
 }
 
 /// Where the first gap of a range starts, or else the range's end. Bytes that are being filled count as held.
@@ -47,7 +62,7 @@ pub(crate) async fn holds(shard: &Shard, name: Arc<ObjectName>, range: RangeForm
         Resolved::Slice(slice) => slice,
         Resolved::Whole | Resolved::Unsatisfiable | Resolved::Relay => whole(&mapping),
     };
-    covers(&ask_owners(shard, &mapping, range, false).await, range)
+    covers(&ask_owners(shard, &mapping, range, ResidentScope::BothTiers).await, range)
 }
 
 /// `parts` are disjoint parts of `range`.
@@ -59,11 +74,10 @@ async fn ask_owners(
     shard: &Shard,
     mapping: &Arc<Mapping>,
     range: ByteRange,
-    counts_fills: bool,
+    scope: ResidentScope,
 ) -> Vec<ByteRange> {
     let Some(range) = range.intersection(whole(mapping)) else { return Vec::new() };
-    let call =
-        ResidentCall { mapping: Arc::clone(mapping), range, counts_fills, found: Vec::new() };
+    let call = ResidentCall { mapping: Arc::clone(mapping), range, scope, found: Vec::new() };
     match call_owners(shard, mapping, range, Call::Resident(call)).await {
         Call::Resident(call) => call.found,
         _ => Vec::new(),
@@ -120,15 +134,14 @@ pub fn peek_here(shard: &Shard, name: NameRef<'_>) -> Option<Arc<Mapping>> {
 pub fn resident_here(shard: &Shard, call: &mut ResidentCall) {
     for mut want in owned(shard, &call.mapping, call.range) {
         let block = shard.geometry.block_range(want.index, call.mapping.length);
-        let sector_bytes = shard.settings.sector_bytes(want.class);
         while !want.range.is_empty() {
-            let (at, mut held) = (want.range.start, held_bytes(shard, &want));
-            if call.counts_fills {
+            let (at, mut held) = (want.range.start, held_bytes(shard, &want, call.scope));
+            if call.scope == ResidentScope::BothTiersAndFills {
                 let mut stores = shard.stores.borrow_mut();
                 let gap = stores.of(want.class).missing(want.id(), want.range, block.len());
                 held = held.max(gap.map_or(want.range.end, |gap| gap.start).saturating_sub(at));
             }
-            let end = if held > 0 { at + held } else { (at + 1).next_multiple_of(sector_bytes) };
+            let end = if held > 0 { at + held } else { gap_end(shard, &want, call.scope) };
             if held > 0 {
                 call.found.push(ByteRange::new(block.start + at, block.start + end));
             }
@@ -138,11 +151,25 @@ pub fn resident_here(shard: &Shard, call: &mut ResidentCall) {
 }
 
 /// How many of the first wanted bytes one tier holds.
-fn held_bytes(shard: &Shard, want: &BlockWant) -> u64 {
+fn held_bytes(shard: &Shard, want: &BlockWant, scope: ResidentScope) -> u64 {
     let mut stores = shard.stores.borrow_mut();
     let pieces = stores.of(want.class).pieces(want.id(), want.range);
     let in_memory: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
-    in_memory.max(disk::held_bytes(shard, want))
+    match scope {
+        ResidentScope::Memory => in_memory,
+        _ => in_memory.max(disk::held_bytes(shard, want)),
+    }
+}
+
+/// The next sector that may be held, if the first wanted byte is not. So an absent block takes one step.
+fn gap_end(shard: &Shard, want: &BlockWant, scope: ResidentScope) -> u64 {
+    let at = want.range.start;
+    let in_memory = fill::missing(shard, want, want.range).filter(|gap| gap.start <= at);
+    let mut end = in_memory.map_or(at, |gap| gap.end);
+    if let Some(disk) = shard.disk.as_ref().filter(|_| scope != ResidentScope::Memory) {
+        end = end.min(at + disk.of(want.class).gap(want.id(), want.range));
+    }
+    end.max(at + 1).next_multiple_of(shard.settings.sector_bytes(want.class))
 }
 
 /// Answers [`Call::Demote`].

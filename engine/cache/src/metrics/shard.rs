@@ -110,8 +110,11 @@ impl ShardCounters {
 
     /// Clients' reads of an object, which count for its table if it has one.
     #[inline]
-    pub(crate) fn table_read(&self, name: NameRef<'_>, requests: u64, bytes: u64) {
+    pub(crate) fn table_read(&self, name: NameRef<'_>, requests: u64, tier: Tier, bytes: u64) {
         self.tables.served(self.shard, name, requests, bytes);
+        if matches!(tier, Tier::Origin) {
+            self.tables.missed(name, bytes);
+        }
     }
 
     /// What counts the response to an origin request for its table, if it reads one.

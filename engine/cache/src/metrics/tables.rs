@@ -52,6 +52,7 @@ struct Slot {
     origin_requests: AtomicU64,
     origin_bytes: AtomicU64,
     warming_bytes: AtomicU64,
+    missed_bytes: AtomicU64,
 }
 
 #[derive(Default)]
@@ -100,6 +101,14 @@ impl TableCounters {
         }
     }
 
+    /// Counts served bytes that were no hit.
+    #[cold]
+    pub(super) fn missed(&self, name: NameRef<'_>, bytes: u64) {
+        if let Some((index, _)) = self.slot_of(name) {
+            self.slots[index].missed_bytes.fetch_add(bytes, Relaxed);
+        }
+    }
+
     /// `None` unless the request reads a table's file.
     pub(super) fn fetch(self: &Arc<Self>, request: &OriginRequest) -> Option<TableFetch> {
         let key = request.key.as_deref().filter(|_| request.is_read())?;
@@ -144,13 +153,15 @@ impl TableCounters {
     fn counts(&self, index: usize) -> Reads {
         let served = || self.served[index..].iter().step_by(TABLES_MAX);
         let slot = &self.slots[index];
-        Reads::from([
+        let mut reads = Reads::from([
             served().map(|it| it.requests.get()).sum(),
             served().map(|it| it.bytes.get()).sum(),
             slot.origin_requests.load(Relaxed),
             slot.origin_bytes.load(Relaxed),
             slot.warming_bytes.load(Relaxed),
-        ])
+        ]);
+        reads.missed_bytes = slot.missed_bytes.load(Relaxed);
+        reads
     }
 
     /// The location of the table in a slot, as `s3://BUCKET/PATH`.

@@ -28,9 +28,11 @@ use crate::call::{BlockWant, Call, ReadAnswer, Requester};
 use crate::metrics::FillEnd;
 use crate::object::mapping::{Mapping, StoreClass};
 use crate::owner::disk::{self, FillSource};
-use crate::owner::protect::protect;
+use crate::owner::protect::{WRITTEN_USES, protect};
 use crate::prefetch;
 use crate::shard::Shard;
+use crate::telemetry::heat_sample::OriginUse;
+use crate::telemetry::sizing;
 use schedule::class_of;
 use wait_queue::{Lack, SMALL_ANSWER_BYTES_MAX};
 
@@ -325,7 +327,10 @@ pub fn begin_ahead(shard: &Rc<Shard>, want: &BlockWant) {
             .of(&want.mapping.name.bucket)
             .is_at_ease(want.mapping.name.as_ref().as_ref())
     {
-        begin_missing(shard, want, Class::Speculative);
+        let begun = begin_missing(shard, want, Class::Speculative);
+        if want.is_own && begun == Begun::First {
+            sizing::note_load(shard, want, Protection::Ahead);
+        }
     }
     match shard.stores.borrow_mut().of(want.class) {
         // The scan follower predicts exact chunks, which may share their block with chunks that are read earlier.
@@ -399,11 +404,25 @@ pub fn append(
 fn end(shard: &Rc<Shard>, want: &BlockWant, permit: FillPermit, result: Result<(), FillError>) {
     let how = if result.is_ok() { FillEnd::Complete } else { FillEnd::Failed };
     let (run, came_to) = settle(shard, want, permit, how);
+    note_fetch(shard, want, ByteRange::new(run.start, came_to));
     disk::keep(shard, want, ByteRange::new(run.start, kept_to(shard, want, (run, came_to))));
     match result {
         Ok(()) => wake(shard, want.id(), FillSource::Origin),
         Err(error) => fail(shard, want, &error),
     }
+}
+
+/// Reports a run that has arrived, unless it came from an upload or from the member that owns the key.
+fn note_fetch(shard: &Shard, want: &BlockWant, run: ByteRange) {
+    let name = &want.mapping.name;
+    let owner = shard.cluster.as_deref().and_then(|it| it.remote_owner(name.as_ref().as_ref()));
+    if want.uses == WRITTEN_USES || run.is_empty() || owner.is_some() {
+        return;
+    }
+    sizing::note_fetch(shard, want, run);
+    let start = u64::from(want.index) * shard.geometry.block_bytes;
+    let range = ByteRange::new(start + run.start, start + run.end);
+    shard.s3.samples.note_origin(shard.id, name, range, OriginUse::Fetched);
 }
 
 /// Ends a fill in its store, and counts it; gives its run and how far it came.

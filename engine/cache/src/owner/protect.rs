@@ -10,6 +10,7 @@ use super::disk::{self, FillSource};
 use crate::call::BlockWant;
 use crate::object::mapping::StoreClass;
 use crate::shard::Shard;
+use crate::telemetry::sizing;
 
 /// The [`BlockWant::uses`] of bytes that a client has written. Warming asks for more.
 pub(crate) const WRITTEN_USES: u8 = 1;
@@ -30,6 +31,7 @@ impl BlockWant {
 /// filling, so call this again after a fill has begun.
 pub(crate) fn protect(shard: &Rc<Shard>, want: &BlockWant) {
     let Some(kind) = want.protection() else { return };
+    sizing::note_load(shard, want, kind);
     // The first read of an upload is no sign that there will be a second.
     let credit = if kind == Protection::Written { 0 } else { want.uses };
     shard.stores.borrow_mut().of(want.class).protect(want.id(), want.range, kind, credit);

@@ -24,6 +24,7 @@ use crate::owner::fill::{self, span};
 use crate::port::read::{self, ReadError, ReadRequest};
 use crate::prefetch;
 use crate::shard::Shard;
+use crate::telemetry::sizing;
 
 /// The longest error document that is passed on.
 const ERROR_BYTES_MAX: usize = 16 << 10;
@@ -211,6 +212,7 @@ impl Serving<'_> {
     ) -> Result<(Leases, Body), Failure> {
         if requester == Requester::Peer && !self.is_own {
             prefetch::note_peer_read(self.shard, mapping, &self.signer, range);
+            sizing::note_peer_read(self.shard, mapping, range);
         }
         let first = self.block_want(mapping, range, requester).filter(|_| leases.is_empty());
         let overhang = first.map_or(0, |first| span::overhang(self.shard, &first, range));

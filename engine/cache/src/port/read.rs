@@ -77,6 +77,18 @@ impl ReadResponse {
     }
 }
 
+/// Where the parts of an object are cached. The ranges of each list are disjoint, and in no order.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ResidentRanges {
+    /// In this node's memory.
+    pub in_memory: Vec<ByteRange>,
+    /// In its memory or on its devices.
+    pub on_this_node: Vec<ByteRange>,
+    /// On the other member that owns the key. If that member responds, this node's own copies are left out.
+    pub on_owner: Vec<ByteRange>,
+}
+
 /// Why nothing was read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
@@ -108,6 +120,7 @@ enum Order {
     Read(ReadRequest, u8, oneshot::Sender<Answer>),
     LoadInOtherZones(Arc<ObjectName>, ByteRange, u8, oneshot::Sender<Result<u64, ReadError>>),
     Resident(Arc<ObjectName>, ByteRange, oneshot::Sender<Vec<ByteRange>>),
+    ResidentByTier(Arc<ObjectName>, ByteRange, oneshot::Sender<ResidentRanges>),
     Holds(Arc<ObjectName>, RangeForm, oneshot::Sender<bool>),
     /// For the shard with this index.
     MetadataEvictions(usize, oneshot::Sender<u64>),
@@ -122,9 +135,9 @@ impl Order {
             Order::Read(what, ..) => {
                 (NameRef { bucket: &what.bucket, key: &what.key }, what.slice())
             }
-            Order::LoadInOtherZones(name, range, ..) | Order::Resident(name, range, _) => {
-                (ObjectName::as_ref(name), Some(*range))
-            }
+            Order::LoadInOtherZones(name, range, ..)
+            | Order::Resident(name, range, _)
+            | Order::ResidentByTier(name, range, _) => (ObjectName::as_ref(name), Some(*range)),
             Order::Holds(name, ..) | Order::Demote(name, _) | Order::Forget(name, _) => {
                 (ObjectName::as_ref(name), None)
             }
@@ -202,6 +215,16 @@ impl ReadPort {
         self.ask(|reply| Order::Resident(NameRef { bucket, key }.to_name(), range, reply)).await
     }
 
+    /// The same, by tier.
+    pub async fn resident_by_tier(
+        &self,
+        (bucket, key): (&str, &str),
+        range: ByteRange,
+    ) -> Result<ResidentRanges, ReadError> {
+        let name = NameRef { bucket, key }.to_name();
+        self.ask(|reply| Order::ResidentByTier(name, range, reply)).await
+    }
+
     /// Whether this node, and not another member, holds all of a range of an object.
     pub async fn holds(
         &self,
@@ -265,6 +288,17 @@ async fn carry_out(shard: &Rc<Shard>, order: Order) {
                 None => residency::resident(shard, name, range).await,
             };
             drop(reply.send(ranges));
+        }
+        Order::ResidentByTier(name, range, reply) => {
+            let mut held = ResidentRanges::default();
+            match owner_node::resident(shard, &name, range).await {
+                Some(ranges) => held.on_owner = ranges,
+                None => {
+                    [held.in_memory, held.on_this_node] =
+                        residency::resident_by_tier(shard, name, range).await
+                }
+            }
+            drop(reply.send(held));
         }
         Order::Holds(name, range, reply) => {
             let _ = reply.send(residency::holds(shard, name, range).await);

@@ -93,7 +93,7 @@ impl<'a> Request<'a> {
             && let Some(name) = self.name()
         {
             let bytes = if status < 300 { self.notes.taken_bytes() } else { 0 };
-            shard.counters.table_read(name, 1, bytes);
+            shard.counters.table_read(name, 1, tier, bytes);
         }
     }
 }

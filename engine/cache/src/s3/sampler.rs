@@ -15,6 +15,7 @@ use crate::metrics::Tier;
 use crate::s3::client::Client;
 use crate::s3::request::Request;
 use crate::telemetry::record::{Record, truncated};
+use crate::telemetry::sizing::BlockSampler;
 use crate::telemetry::top::Stride;
 use crate::telemetry::trace_context::TraceContext;
 use crate::telemetry::{RequestId, Telemetry};
@@ -35,6 +36,8 @@ pub struct Sampler {
     shard: usize,
     telemetry: Telemetry,
     clock: Clock,
+    /// Samples blocks for the estimate of other cache sizes.
+    pub(crate) blocks: BlockSampler,
 }
 
 /// A finished request, admitted or not.
@@ -60,7 +63,12 @@ impl Sampler {
             shard: shard.0.into(),
             telemetry: telemetry.clone(),
             clock: clock.clone(),
+            blocks: BlockSampler::default(),
         }
+    }
+
+    pub(crate) fn telemetry(&self) -> &Telemetry {
+        &self.telemetry
     }
 
     /// Whether the access log or tracing is on.
@@ -72,6 +80,7 @@ impl Sampler {
     /// Adapts the sampling rate; called once a second.
     pub fn tick(&self) {
         self.stride.restart(&mut self.rng.borrow_mut());
+        self.blocks.tick();
     }
 
     /// A part of a response is about to be sent.

@@ -1,5 +1,6 @@
 //! Clients' reads on their way to the heat ledger. All that a GET does for heat is one push into its shard's bounded
 //! queue: no allocation, no lock, no lookup. A sample that finds the queue full is dropped and counted.
+//! Misses and fetches have a second queue, from which the hit ratio and balance of partitions and columns follow.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,6 +14,19 @@ use crate::object::identity::ObjectName;
 /// One read.
 pub type HeatSample = (Arc<ObjectName>, ByteRange);
 
+/// Samples of [`OriginUse`] that a shard may queue. Each stands for a request to the origin.
+const ORIGIN_SAMPLES_MAX: usize = 1024;
+
+/// How bytes involved the origin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OriginUse {
+    /// A client had to wait for them.
+    Missed,
+    /// The origin sent them.
+    Fetched,
+}
+
 const _: () = assert!(size_of::<(usize, HeatSample)>() as u64 <= SAMPLE_BYTES);
 
 /// A queue for each shard, or none where no heat is kept; clones are the same.
@@ -21,13 +35,18 @@ pub struct HeatSamples(Arc<[Queue]>);
 
 struct Queue {
     samples: ArrayQueue<HeatSample>,
+    origin_samples: ArrayQueue<(HeatSample, OriginUse)>,
     dropped: AtomicU64,
 }
 
 impl HeatSamples {
     /// Queues of `samples_max` each.
     pub fn new(shards: u16, samples_max: usize) -> HeatSamples {
-        let queue = |_| Queue { samples: ArrayQueue::new(samples_max), dropped: 0.into() };
+        let queue = |_| Queue {
+            samples: ArrayQueue::new(samples_max),
+            origin_samples: ArrayQueue::new(ORIGIN_SAMPLES_MAX),
+            dropped: 0.into(),
+        };
         HeatSamples((0..shards).map(queue).collect())
     }
 
@@ -40,6 +59,27 @@ impl HeatSamples {
         }
     }
 
+    /// Notes a miss or a fetch; never waits.
+    pub(crate) fn note_origin(
+        &self,
+        shard: ShardId,
+        name: &Arc<ObjectName>,
+        range: ByteRange,
+        kind: OriginUse,
+    ) {
+        if let Some(queue) = self.0.get(usize::from(shard.0))
+            && queue.origin_samples.push(((Arc::clone(name), range), kind)).is_err()
+        {
+            queue.dropped.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// As [`HeatSamples::drain`], for misses and fetches.
+    pub fn drain_origin(&self) -> impl Iterator<Item = (HeatSample, OriginUse)> {
+        let queues = self.0.iter().map(|it| &it.origin_samples);
+        queues.flat_map(|it| (0..it.len()).map_while(|_| it.pop()))
+    }
+
     /// Takes what waits now; what comes meanwhile stays, so that this ends.
     pub fn drain(&self) -> impl Iterator<Item = HeatSample> {
         self.0.iter().flat_map(|it| (0..it.samples.len()).map_while(|_| it.samples.pop()))
@@ -47,7 +87,7 @@ impl HeatSamples {
 
     /// Whether none waits.
     pub fn is_empty(&self) -> bool {
-        self.0.iter().all(|queue| queue.samples.is_empty())
+        self.0.iter().all(|queue| queue.samples.is_empty() && queue.origin_samples.is_empty())
     }
 
     /// How many were dropped so far.

@@ -30,7 +30,20 @@ pub struct Savings<'a> {
     /// The same two again, where earlier releases had their signs.
     balance: [i64; 2],
     money: f64,
+    /// What was subtracted from `money` for the traffic between clients and the node, if that has a price.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    traffic_cost: Option<f64>,
     currency: &'a str,
+}
+
+impl Savings<'_> {
+    /// The same, less the cost of the bytes that passed between clients and the node.
+    #[must_use]
+    pub fn less_traffic(self, bytes: u64, price_per_gb: f64) -> Self {
+        let cost = bytes as f64 / f64::from(1 << 30) * price_per_gb;
+        let traffic_cost = (price_per_gb > 0.0).then_some(cost);
+        Savings { money: self.money - cost, traffic_cost, ..self }
+    }
 }
 
 impl Prices {
@@ -55,6 +68,7 @@ impl Prices {
             + bytes as f64 / f64::from(1 << 30) * self.transfer_per_gb;
         // A loss at a price of zero is -0.0, which the addition turns into 0.0.
         let money = money + 0.0;
-        Savings { requests, bytes, balance: [requests, bytes], money, currency: &self.currency }
+        let (balance, currency) = ([requests, bytes], &self.currency);
+        Savings { requests, bytes, balance, money, traffic_cost: None, currency }
     }
 }

@@ -223,7 +223,7 @@ impl Survey {
     }
 }
 
-fn column_name(metadata: &TableMetadata, id: i32) -> &str {
+pub(super) fn column_name(metadata: &TableMetadata, id: i32) -> &str {
     match id {
         WHOLE_FILE => "(whole files)",
         DELETES => "(delete files)",

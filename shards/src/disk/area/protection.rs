@@ -13,7 +13,7 @@ impl AreaSet {
     /// Allows protection, with a table of at most this much memory.
     #[must_use]
     pub fn with_protection(self, table_bytes_max: u64) -> AreaSet {
-        let capacity_bytes = self.iter().map(|area| area.0.usable_bytes()).sum();
+        let capacity_bytes = self.usable_bytes();
         let entries_max = usize::try_from(table_bytes_max / ENTRY_BYTES_MAX).unwrap_or(usize::MAX);
         self.protections.replace(Protections::new(capacity_bytes, entries_max));
         self

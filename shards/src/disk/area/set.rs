@@ -113,6 +113,11 @@ impl AreaSet {
         self.bytes
     }
 
+    /// The part of that which holds records when the areas are full.
+    pub fn usable_bytes(&self) -> u64 {
+        self.iter().map(|area| area.0.usable_bytes()).sum()
+    }
+
     /// Whether every area has been recovered.
     pub fn is_recovered(&self) -> bool {
         self.iter().all(AreaStore::is_recovered)

@@ -9,7 +9,7 @@ from .. import node, programs, spark, trino
 from ..query_speed.report import add_output_flags, machine_facts
 from ..recorder import REPOSITORY
 from ..wave.run import build_recorder
-from . import output, replay, run, sides, trace
+from . import output, replay, run, sides, sizes, trace
 from .measures import Day
 
 SCALE = 3
@@ -20,6 +20,7 @@ def main() -> None:
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--scale", type=int, default=SCALE, metavar="N", help="the cache has N × 88 MiB (default: %(default)s)")
     mode.add_argument("--replay", type=pathlib.Path, metavar="TRACE", help="repeat a trace on the nodes, without the engines")
+    parser.add_argument("--sizes", action="store_true", help="with --replay: check the size estimate against runs at other sizes")
     parser.add_argument("--eviction", metavar="POLICY", help="the nodes' cache.eviction (default: their own)")
     parser.add_argument("--server-binary", type=pathlib.Path, default=REPOSITORY / "target/release/nilas-server")
     parser.add_argument("--trace", type=pathlib.Path, metavar="FILE", help="write the day's trace")
@@ -28,6 +29,8 @@ def main() -> None:
     arguments = parser.parse_args()
     if arguments.scale < 1:
         parser.error("--scale must be at least 1")
+    if arguments.sizes and (not arguments.replay or arguments.trace or arguments.plot):
+        parser.error("--sizes needs --replay, and writes neither a trace nor a plot")
     node.SERVER = arguments.server_binary
     if not node.SERVER.is_file():
         parser.error(f"{node.SERVER} does not exist: cargo build --release --bin nilas-server")
@@ -41,8 +44,12 @@ def main() -> None:
             recorded = trace.load(arguments.replay)
         except (OSError, ValueError) as error:
             parser.error(f"{arguments.replay}: {error}")
-        day = Day(recorded, {side: replay.measure(recorded, side, arguments.eviction) for side in sides.NODES})
         facts["trace"] = arguments.replay.name
+        if arguments.sizes:
+            comparisons = [it for side in sides.NODES for it in sizes.compare(recorded, side, arguments.eviction)]
+            sizes.SizesReport(facts, comparisons).finish("day-sizes", arguments)
+            return
+        day = Day(recorded, {side: replay.measure(recorded, side, arguments.eviction) for side in sides.NODES})
     else:
         facts |= {"scale": arguments.scale, **install_engines()}
         day = Day(*run.measure(arguments.scale, arguments.eviction))

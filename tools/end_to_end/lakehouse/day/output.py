@@ -46,7 +46,7 @@ class DayReport(Report):
                 is_missed = side in NODES and target is not None and round(measure.value, 3) > target
                 cells.append(f"**{measure.value:.2f}**" if is_missed else f"{measure.value:.2f}")
             measures.append([row[0].title, *cells, f"≤ {target}" if target else ""])
-        return f"{_markdown(totals)}\n\n{_markdown(measures)}"
+        return f"{markdown(totals)}\n\n{markdown(measures)}"
 
     def record(self, folder: pathlib.Path, suite: str) -> pathlib.Path:
         """Writes the facts, ratios and figures as comments, then a row for each step of the day."""
@@ -95,6 +95,6 @@ def plot(day: Day) -> str:
     return "\n".join([head, '<g transform="translate(56 50)">', *parts, "</g></svg>\n"])
 
 
-def _markdown(rows: Sequence[Sequence[str]]) -> str:
+def markdown(rows: Sequence[Sequence[str]]) -> str:
     lines = [f"| {' | '.join(row)} |" for row in rows]
     return "\n".join([lines[0], "|---|" + "---:|" * (len(rows[0]) - 1), *lines[1:]])

@@ -8,12 +8,14 @@ import os
 import pathlib
 import socket
 import tempfile
+from collections.abc import Callable
 from typing import Any
 
 from .. import handmade, tables, watch
 from ..client import Client, presigned
 from ..endpoint import Endpoint
 from ..large_node.origin import BUCKET, Content, Origin
+from ..node import Node
 from ..recorder import ANSWER_SECONDS_MAX
 from ..scripted_catalog import ScriptedCatalog
 from . import footer, plan, sides
@@ -28,7 +30,9 @@ RECEIVE_BUFFER_BYTES = 256 << 10
 DEVICE_LATENCY_SECONDS = 0.03
 
 
-def measure(trace: Trace, side: str, eviction: str | None) -> list[Cost]:
+def measure(
+    trace: Trace, side: str, eviction: str | None, after_step: Callable[[Step, Node], None] | None = None, starts_full: bool = True
+) -> list[Cost]:
     with tempfile.TemporaryDirectory(prefix="nilas-day-") as name, contextlib.ExitStack() as stack:
         origin, catalog, folder = Origin(), stack.enter_context(ScriptedCatalog()), pathlib.Path(name)
         stack.callback(origin.stop)
@@ -44,7 +48,7 @@ def measure(trace: Trace, side: str, eviction: str | None) -> list[Cost]:
         reader = stack.enter_context(contextlib.closing(_Reader(cache.endpoint)))
         costs, counted_bytes = [], 0
         for before, step in zip([trace.steps[0], *trace.steps], trace.steps, strict=False):
-            if step.kind.is_counted and not before.kind.is_counted:
+            if starts_full and step.kind.is_counted and not before.kind.is_counted:
                 cache.check_full()
             for read in step.reads:
                 reader.take(lake.paths[read.file], read, trace.files[read.file].length)
@@ -55,6 +59,8 @@ def measure(trace: Trace, side: str, eviction: str | None) -> list[Cost]:
             total_bytes = origin.requested_bytes(list(origin.requested))
             costs.append(Cost(total_bytes - counted_bytes))
             counted_bytes = total_bytes
+            if after_step:
+                after_step(step, cache.node)
         return costs
 
 

@@ -17,6 +17,7 @@ use crate::owner::fill;
 use crate::s3::client::Client;
 use crate::s3::request::Request;
 use crate::shard::Shard;
+use crate::telemetry::sizing;
 
 /// Sends the whole response. `None` if that is left to a stream, which continues with the leases in `found`.
 pub(super) async fn send(
@@ -65,4 +66,5 @@ fn count(shard: &Shard, request: &Request<'_>, found: &Found, (tier, bytes): (Ti
     shard.counters.sent(tier, bytes.len());
     request.notes.took(bytes.len());
     shard.s3.samples.note(shard.id, &found.mapping.name, bytes);
+    sizing::note_read(shard, &found.mapping, bytes);
 }

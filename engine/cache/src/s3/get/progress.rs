@@ -63,6 +63,11 @@ impl ServedBytes {
         ServedBytes { tier, uncounted_bytes: 0 }
     }
 
+    /// The source of the bytes that are not counted yet.
+    pub(super) fn tier(&self) -> Tier {
+        self.tier
+    }
+
     /// Adds bytes that are about to be sent. Returns how many earlier ones now count as served.
     #[inline]
     pub(super) fn add(&mut self, counters: &ShardCounters, tier: Tier, bytes: u64) -> u64 {

@@ -24,6 +24,8 @@ use crate::prefetch;
 use crate::s3::client::{Client, SendError};
 use crate::s3::request::{Next, Request};
 use crate::shard::Shard;
+use crate::telemetry::heat_sample::OriginUse;
+use crate::telemetry::sizing;
 
 /// Blocks beyond the one being read whose fills are begun ahead. At 30 ms and 100 MB/s a connection,
 /// sixteen of 2 MiB bring some 600 MB/s.
@@ -51,6 +53,8 @@ pub(super) struct Stream<'a> {
     ahead_end: u64,
     /// The slowest source that it has waited for. What follows was read ahead from there, and counts as its.
     tier: Tier,
+    /// The bytes before it were looked up before `tier` became the origin.
+    hits_end: u64,
     /// Whether this shard has all of the bytes, whoever owns them.
     is_replica: bool,
     /// Whether the last piece was waited for. Its receive was paced, and it is still in the processor's cache.
@@ -108,6 +112,7 @@ impl<'a> Stream<'a> {
             kind,
             ahead_end: if is_replica { bytes.end } else { bytes.start },
             tier,
+            hits_end: bytes.start,
             is_replica,
             is_just_received: false,
         }
@@ -191,6 +196,11 @@ impl<'a> Stream<'a> {
         }
         if !wanted.is_empty() {
             shard.s3.samples.note(shard.id, &self.mapping.name, wanted);
+            sizing::note_read(shard, &self.mapping, wanted);
+        }
+        if self.hits_end < wanted.end {
+            let missed = ByteRange::new(self.hits_end, wanted.end);
+            shard.s3.samples.note_origin(shard.id, &self.mapping.name, missed, OriginUse::Missed);
         }
     }
 
@@ -315,7 +325,10 @@ impl<'a> Stream<'a> {
         client.keep_ahead(Scarce::Leases { owner, class });
         let bytes = leased_bytes(leases);
         self.rest.start += bytes;
-        let tier = class.tier();
+        let (tier, earlier_tier) = (class.tier(), self.served.tier());
+        if self.tier != Tier::Origin {
+            self.hits_end = self.rest.start;
+        }
         let served_bytes = if matches!(self.tier, Tier::Disk | Tier::Peer | Tier::Origin) {
             self.shard.counters.miss(tier);
             self.served.add(&self.shard.counters, self.tier, bytes)
@@ -325,7 +338,8 @@ impl<'a> Stream<'a> {
         };
         // Not only at the end, or a long download would look like a loss while it lasts.
         if served_bytes > 0 {
-            self.shard.counters.table_read(self.mapping.name.as_ref().as_ref(), 0, served_bytes);
+            let name = self.mapping.name.as_ref().as_ref();
+            self.shard.counters.table_read(name, 0, earlier_tier, served_bytes);
         }
     }
 
