@@ -50,7 +50,7 @@ def test_the_examples_work_as_pasted(name, request, tmp_path):
     variables = {} if is_engine else dict(NODE_KEY)
     for need in {block.markers["needs"] for block in blocks if "needs" in block.markers}:
         variables |= variables_for(need, tmp_path)
-    has_node = not any("nilas up" in block.code for block in blocks)
+    has_node = not any("nilas up" in block.code or "& node=$!" in block.code for block in blocks)
     result = request.getfixturevalue("run_page")(text=text, variables=variables, has_node=has_node)
     assert not result["errors"], "\n".join([name, *result["errors"]])
     if is_engine:
