@@ -6,4 +6,5 @@ pub mod eviction;
 pub(crate) mod kind;
 pub mod protection;
 pub mod share;
+pub mod sizing;
 pub(crate) mod sketch;

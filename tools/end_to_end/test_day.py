@@ -5,7 +5,7 @@ import random
 import pyarrow.parquet
 import pytest
 
-from lakehouse.day import footer, optimum, replay, run, shares, sides, trace
+from lakehouse.day import footer, optimum, replay, run, shares, sides, sizes, trace
 from lakehouse.day.measures import Day
 from lakehouse.day.trace import File, Kind, Read, Step, Trace
 from lakehouse.recorder import REPOSITORY
@@ -29,6 +29,14 @@ def test_a_full_cache_meets_the_targets_of_the_recorded_day(side, needs_node):
 def test_a_guaranteed_share_keeps_the_dashboards_from_a_hostile_scan(side, needs_node):
     without, guaranteed = (shares.measure(trace.load(RECORDED), side, 3, has_rule) for has_rule in (False, True))
     assert without.after_scan < shares.HIT_RATE_MIN <= min(guaranteed.after_scan, guaranteed.all_day)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("side", "factor"), [(sides.MEMORY, 2.0), (sides.DEVICE, 0.5)])
+def test_the_size_estimate_predicts_a_real_run_at_another_size(side, factor, needs_node):
+    """The other two cases do not always meet the target: see docs/BENCHMARKS.md."""
+    comparisons = sizes.compare(trace.load(RECORDED), side, None, [factor])
+    assert [it for it in comparisons if it.error_points > sizes.ERROR_POINTS_MAX] == []
 
 
 def test_an_open_ended_request_takes_the_needed_chunks_before_the_next_request():

@@ -118,6 +118,12 @@ impl Protections {
     }
 
     /// The caller then takes the excess.
+    pub(crate) fn set_capacity(&mut self, capacity_bytes: u64) {
+        self.capacity_bytes = capacity_bytes;
+        self.pinned_bytes_max = ShareLimits::default().pinned_bytes_max(capacity_bytes);
+    }
+
+    /// Likewise.
     pub(crate) fn set_pinned_bytes_max(&mut self, bytes: u64) {
         self.pinned_bytes_max = bytes;
     }
@@ -219,6 +225,12 @@ impl Protections {
         let [.., warmed_bytes, pinned_bytes] = self.weights_bytes;
         let part_bytes = self.capacity_bytes.saturating_sub(pinned_bytes) / WRITTEN_DIVISOR;
         part_bytes.min(self.room_bytes().saturating_sub(warmed_bytes + pinned_bytes))
+    }
+
+    /// Whether so many more bytes that were read ahead would displace no others.
+    pub(crate) fn has_room_ahead(&self, bytes: u64) -> bool {
+        self.weights_bytes[Protection::Ahead as usize] + bytes
+            <= self.capacity_bytes / AHEAD_DIVISOR
     }
 
     /// A block whose protection has to end: the oldest of a kind that is over its share, or one whose time is up.
