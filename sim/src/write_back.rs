@@ -13,6 +13,7 @@ mod history;
 pub mod hot_key;
 mod linearizability;
 mod origin;
+pub mod promises;
 pub mod retirement;
 mod scenario;
 mod short_term;
@@ -126,6 +127,8 @@ struct Model {
     is_accepting_loss: Cell<bool>,
     /// The numbers of the processes that cannot reach the origin, each with how long its requests take to fail.
     cut_off_from_origin: RefCell<BTreeMap<usize, Duration>>,
+    /// The process whose writes the origin refuses.
+    read_only_member: Cell<Option<ProcessId>>,
     /// When the last request that is held up at the origin goes on.
     last_delay_end: Cell<Monotonic>,
     /// Periods in progress during which the origin throttles written-back versions, which keeps them dirty.
@@ -247,6 +250,7 @@ impl Simulation {
             has_origin_faults: Cell::new(false),
             is_accepting_loss: Cell::new(false),
             cut_off_from_origin: RefCell::default(),
+            read_only_member: Cell::new(None),
             last_delay_end: Cell::new(Monotonic(0)),
             throttles: Cell::new(0),
             awaited: Cell::new(None),
@@ -379,8 +383,8 @@ impl Simulation {
         self.run.wait_until(FINISH_TIME_MAX, Run::check_clients_done)
     }
 
-    /// What the bucket holds at the end is a last read of each key.
-    fn read_bucket(&self) -> Result<(), String> {
+    /// What the bucket holds at the end is a last read of each key. Returns its other objects.
+    fn read_keys_in_bucket(&self) -> BTreeMap<String, Object> {
         let (mut history, now) = (self.model.history.borrow_mut(), self.model.scene.now());
         let mut objects = self.model.bucket.borrow().objects.clone();
         for key in 0..history.keys.len() {
@@ -389,6 +393,12 @@ impl Simulation {
             let period = Period { start: now, end: now };
             history.add_read(key, period, write.map_or(Test::Absent, Test::Write));
         }
+        objects
+    }
+
+    /// Reads the keys in the bucket, and checks that nothing else is left there.
+    fn read_bucket(&self) -> Result<(), String> {
+        let mut objects = self.read_keys_in_bucket();
         if self.model.scenario.switches_policy {
             // A node that fails during `enable` cannot delete them.
             objects.retain(|name, _| !name.contains(PROBE_MARK));

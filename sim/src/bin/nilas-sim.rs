@@ -2,6 +2,7 @@
 //! first wrong one. Ends with a failure if anything was wrong; with `--mutation`, if nothing was.
 #![allow(clippy::print_stdout, reason = "a tool that speaks to a terminal")]
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use nilas_sim::mistake::Mistake;
 use nilas_sim::never_worse::{self, Fault};
 use nilas_sim::run::Outcome;
 use nilas_sim::scenario::DeviceShare;
-use nilas_sim::write_back::{self, Coverage, block, wal};
+use nilas_sim::write_back::{self, Coverage, block, promises, wal};
 
 /// Plays whole nodes from seeds.
 #[derive(Parser)]
@@ -70,6 +71,12 @@ struct Arguments {
     /// Checks that a node with a full cache is never worse than no cache, for query engines and throttled prefixes.
     #[arg(long, conflicts_with_all = ["reshard", "cluster", "write_back", "block", "wal"])]
     never_worse: bool,
+    /// Holds two to six nodes to the manual's promises while they are stopped, drained and destroyed.
+    #[arg(long, conflicts_with_all = ["devices", "reshard", "mutation", "cluster", "write_back", "block", "wal", "never_worse"])]
+    promises: bool,
+    /// Also plays the seeds that may run into a known fault.
+    #[arg(long, requires = "promises")]
+    known_faults: bool,
 }
 
 impl Arguments {
@@ -96,6 +103,8 @@ impl Arguments {
     /// The flags that decide what a seed runs.
     fn flags(&self) -> String {
         match (self.cluster, self.size(), self.devices) {
+            _ if self.known_faults => " --promises --known-faults".to_owned(),
+            _ if self.promises => " --promises".to_owned(),
             _ if self.write_back => " --write-back".to_owned(),
             _ if self.block => " --block".to_owned(),
             _ if self.wal => " --wal".to_owned(),
@@ -138,6 +147,9 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse_from(std::env::args().filter(|argument| argument != "--"));
     if arguments.never_worse {
         return run_never_worse(&arguments);
+    }
+    if arguments.promises {
+        return run_promises(&arguments);
     }
     let planted = arguments.mutation.as_deref();
     let (mistake, loss) = (planted.and_then(Mistake::named), planted.and_then(Loss::named));
@@ -223,6 +235,30 @@ fn run_never_worse(arguments: &Arguments) -> ExitCode {
     code
 }
 
+fn run_promises(arguments: &Arguments) -> ExitCode {
+    if arguments.journal {
+        return print_journal(&promises::run(arguments.first_seed, true));
+    }
+    let known = Mutex::new(BTreeMap::<&str, Vec<u64>>::new());
+    let run_seed = |seed| {
+        let Some(fault) = promises::known_fault(seed) else { return promises::run(seed, false) };
+        let outcome =
+            if arguments.known_faults { promises::run(seed, false) } else { promises::skip(seed) };
+        if !arguments.known_faults || !outcome.violations.is_empty() {
+            known.lock().expect("adding does not panic").entry(fault).or_default().push(seed);
+        }
+        outcome
+    };
+    let code = report(&play_until(&arguments.batch(None), false, run_seed), arguments);
+    for (fault, seeds) in known.into_inner().expect("adding does not panic") {
+        match arguments.known_faults {
+            true => println!("known fault: {fault}: wrong in seeds {seeds:?}"),
+            false => println!("known fault: {fault}: {} of the seeds are left out", seeds.len()),
+        }
+    }
+    code
+}
+
 fn print_journal(outcome: &Outcome) -> ExitCode {
     outcome.journal.iter().chain(&outcome.violations).for_each(|line| println!("{line}"));
     ExitCode::SUCCESS
@@ -271,7 +307,8 @@ fn report(tally: &Tally, arguments: &Arguments) -> ExitCode {
     if wrong > 1 {
         println!("wrong in seeds {wrong_seeds:?}");
     }
-    if !arguments.cluster && !arguments.write_back && !arguments.block && !arguments.wal {
+    let has_stores = arguments.write_back || arguments.block || arguments.wal || arguments.promises;
+    if !arguments.cluster && !has_stores {
         tell(&tally.device);
     }
     if (wrong > 0) == mutation.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -61,7 +61,26 @@ pub struct Faults<'a> {
     kept_down: Vec<usize>,
 }
 
-impl Faults<'_> {
+impl<'a> Faults<'a> {
+    fn new(run: &'a mut Run, end: Monotonic, begin: &'a dyn Fn(&mut Faults<'_>)) -> Faults<'a> {
+        Faults {
+            addresses: run.scene.scenario.nodes,
+            run,
+            begin,
+            end,
+            agenda: BTreeMap::new(),
+            steps: 0,
+            cuts: BTreeMap::new(),
+            kept_down: Vec::new(),
+        }
+    }
+
+    /// Lets `play` begin all faults itself. It must also wait for their end.
+    pub fn direct<T>(run: &mut Run, play: impl FnOnce(&mut Faults<'_>) -> T) -> T {
+        let now = run.scene.now();
+        play(&mut Faults::new(run, now, &|_| {}))
+    }
+
     /// Lets time pass until `end`, and then until the last fault is over.
     pub fn inject(
         run: &mut Run,
@@ -69,16 +88,7 @@ impl Faults<'_> {
         begin: &dyn Fn(&mut Faults<'_>),
     ) -> Result<(), String> {
         let scene = Rc::clone(&run.scene);
-        let mut faults = Faults {
-            run,
-            begin,
-            end,
-            agenda: BTreeMap::new(),
-            steps: 0,
-            cuts: BTreeMap::new(),
-            addresses: scene.scenario.nodes,
-            kept_down: Vec::new(),
-        };
+        let mut faults = Faults::new(run, end, begin);
         for machine in scene.scenario.first_nodes..scene.scenario.nodes {
             let delay = faults.draw_up_to(scene.scenario.duration);
             faults.schedule(delay, Step::Start(machine));

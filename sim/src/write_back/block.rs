@@ -4,7 +4,7 @@
 //! have a write-back policy too, which shares the stores.
 
 mod clone;
-mod connection;
+pub(super) mod connection;
 mod disk;
 mod upkeep;
 mod user;

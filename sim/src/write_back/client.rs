@@ -63,6 +63,11 @@ impl Client {
         Client { model: Rc::clone(model), rng, node: None }
     }
 
+    /// Makes it use only one node.
+    pub fn through(self, node: ProcessId) -> Client {
+        Client { node: Some(node), ..self }
+    }
+
     /// Follows a takeover: writes through the new owner, while requests of the old one may still be on their way, and
     /// then reads through every node, since one may not know of the takeover yet.
     pub async fn chase(mut self, owner: ProcessId) {

@@ -81,6 +81,9 @@ impl Origin {
             Ok(Err(error)) => return replier.reply(Err(error)),
             Err(_) => return reply(replier, &request, Response::error(400, "RequestTimeout")),
         }
+        if model.read_only_member.get() == Some(sender) && !is_read(&request) {
+            return reply(replier, &request, Response::error(403, "AccessDenied"));
+        }
         let (arrival, is_struck) = self.register(sender, &request, arrived);
         let is_upload = !arrival.is_relayed && request.key.as_deref() != Some(LAYOUT_KEY);
         // Only the owner knows the MD5 before it sends a body.

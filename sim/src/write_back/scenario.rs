@@ -43,6 +43,8 @@ pub struct Scenario {
     pub partitions: u64,
     /// Whether stores and logs are large enough for all that is written.
     pub has_room: bool,
+    /// Whether the stores outside the first zone are small, whatever `has_room` says.
+    pub has_small_zones: bool,
     pub disk: DiskCondition,
     pub repair_delay: Duration,
     pub scrub_interval: Duration,
@@ -110,6 +112,7 @@ impl Scenario {
             geometry: rng.chance(1, 3).then(|| draw_geometry(rng, cluster.first_nodes, tolerate)),
             partitions: pick(rng, &[1, 2, 4]),
             has_room,
+            has_small_zones: false,
             disk: DiskCondition {
                 sync_delay_us_max: pick(rng, &[200, 2000, 30_000]),
                 alignment_bytes: 512,

@@ -109,7 +109,8 @@ impl Backend for Stores {
 
 impl Stores {
     pub fn new(world: &SimulatedWorld, model: &Rc<Model>, rng: &mut Rng) -> Stores {
-        let stores = (0..model.scene.scenario.nodes).map(|_| format(world, model, rng)).collect();
+        let stores =
+            (0..model.scene.scenario.nodes).map(|it| format(world, model, it, rng)).collect();
         let mut fork = || RefCell::new(Rng::from_seed(rng.next_u64()));
         Stores {
             model: Rc::clone(model),
@@ -125,7 +126,8 @@ impl Stores {
     pub fn wipe(&self, world: &SimulatedWorld, machine: usize) {
         self.model.scene.note(|| format!("node-{machine} is wiped"));
         self.note_absence(self.id(machine));
-        self.stores.borrow_mut()[machine] = format(world, &self.model, &mut self.rng.borrow_mut());
+        self.stores.borrow_mut()[machine] =
+            format(world, &self.model, machine, &mut self.rng.borrow_mut());
     }
 
     /// Fails all syncs from now on, or else all writes for lack of space.
@@ -216,8 +218,10 @@ impl Stores {
     }
 }
 
-fn format(world: &SimulatedWorld, model: &Model, rng: &mut Rng) -> Store {
-    let (lanes, batches) = match model.scenario.has_room {
+fn format(world: &SimulatedWorld, model: &Model, machine: usize, rng: &mut Rng) -> Store {
+    let is_small =
+        model.scenario.has_small_zones && !machine.is_multiple_of(model.scene.scenario.zones);
+    let (lanes, batches) = match model.scenario.has_room && !is_small {
         true => (pick(rng, &[1, 1, 2, 3]), ROOMY_RING_BATCHES),
         false => (1, TIGHT_RING_BATCHES),
     };

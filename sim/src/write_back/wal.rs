@@ -83,13 +83,18 @@ pub fn run(seed: u64, mistake: Option<Mistake>, keeps_journal: bool) -> (Outcome
     let outcome = catch_panic(seed, mistake, || {
         let mut rng = Rng::from_seed(seed);
         let mut simulation = Simulation::start(draw_scenario(seed, &mut rng), rng, keeps_journal);
-        let database = Database::new(&simulation.model, &mut simulation.run.rng);
-        sender::start(&simulation.run.world, &database);
+        let database = start_database(&mut simulation);
         let result = play(&mut simulation, &database);
         coverage = Coverage { fleet: simulation.coverage().fleet, ..*database.coverage.borrow() };
         simulation.outcome(seed, result)
     });
     (outcome, coverage)
+}
+
+pub(super) fn start_database(simulation: &mut Simulation) -> Rc<Database> {
+    let database = Database::new(&simulation.model, &mut simulation.run.rng);
+    sender::start(&simulation.run.world, &database);
+    database
 }
 
 fn draw_scenario(seed: u64, rng: &mut Rng) -> Scenario {
@@ -141,13 +146,18 @@ fn play(simulation: &mut Simulation, database: &Rc<Database>) -> Result<(), Stri
     if scene.scenario.nodes > 1 && run.rng.chance(1, 2) {
         partition::outlast(run, &stores, database)?;
     }
-    run.wait_until(FINISH_TIME_MAX, |run| {
-        flush(run);
-        archive::check(database)
-    })?;
+    await_archive(run, database)?;
     // A former owner's late upload must take nothing away.
     run.pass(model.last_delay_end.get().since(scene.now()))?;
     archive::check(database)
+}
+
+/// Waits until the archive has all acknowledged WAL.
+pub(super) fn await_archive(run: &Run, database: &Database) -> Result<(), String> {
+    run.wait_until(FINISH_TIME_MAX, |run| {
+        flush(run);
+        archive::check(database)
+    })
 }
 
 /// Appends about so many bytes until `end`.

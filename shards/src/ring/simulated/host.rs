@@ -121,6 +121,12 @@ impl SimulatedWorld {
         self.network.borrow_mut().set_dialable(address, is_dialable);
     }
 
+    /// Makes a route drop packets of more than so many bytes without a word, or with `None` ends that. A connection
+    /// stalls at its first such packet, as with a wrong MTU.
+    pub fn limit_packets(&self, from: IpAddr, to: IpAddr, bytes_max: Option<usize>) {
+        self.network.borrow_mut().limit_packets((from, to), bytes_max);
+    }
+
     /// Exempts connections to `ip` from delays and random resets: their bytes arrive before time moves on, and
     /// `abort` resets them. For a server whose timing and faults are modelled elsewhere.
     pub fn set_instant(&self, ip: IpAddr) {

@@ -1,6 +1,6 @@
 //! The part of an orderly stop that concerns the store, in the order of `nilas_engine::node::Node::stop`. A machine may
-//! erase its disk when it stops, as one with instance storage does. That happens only if the node has reported that
-//! nothing depends on its store, so it does not count as a loss, and any number of machines may do it.
+//! erase its disk when it stops, as one with instance storage does. That does not count as a loss, and any number of
+//! machines may do it.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -25,21 +25,34 @@ const OVERRUN_MAX: Duration = Duration::from_secs(45);
 pub struct StopPlan {
     /// `write_back.stop_timeout`.
     limit: Duration,
-    /// Whether the disk is erased if nothing depends on it.
-    erases: bool,
+    erasure: Erasure,
     /// Whether it is a violation if something still depends on the disk.
     must_release: bool,
+}
+
+/// Whether a machine's disk is erased after its stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Erasure {
+    Never,
+    IfReleased,
+    Always,
 }
 
 impl StopPlan {
     /// For a healthy cluster.
     pub const MUST_ERASE: StopPlan =
-        StopPlan { limit: STOP_TIMEOUT, erases: true, must_release: true };
+        StopPlan { limit: STOP_TIMEOUT, erasure: Erasure::IfReleased, must_release: true };
+
+    /// For a machine that has so long to stop. If that `is_final`, it is erased whatever its node says.
+    pub fn after(notice: Duration, is_final: bool) -> StopPlan {
+        let erasure = if is_final { Erasure::Always } else { Erasure::IfReleased };
+        StopPlan { limit: notice, erasure, must_release: false }
+    }
 
     /// For a cluster with other faults.
     pub fn erasing(rng: &mut Rng) -> StopPlan {
         let limit = Duration::from_secs(pick(rng, &[1, 5, 20, STOP_TIMEOUT.as_secs()]));
-        StopPlan { limit, erases: true, must_release: false }
+        StopPlan { limit, erasure: Erasure::IfReleased, must_release: false }
     }
 
     /// For a stop that no fault has planned. Short limits leave the takeover to the remaining nodes.
@@ -48,7 +61,7 @@ impl StopPlan {
             return StopPlan::erasing(rng);
         }
         let limit = Duration::from_millis(pick(rng, &[0, 0, 500, 3000]));
-        StopPlan { limit, erases: false, must_release: false }
+        StopPlan { limit, erasure: Erasure::Never, must_release: false }
     }
 }
 
@@ -79,8 +92,9 @@ impl Stores {
         }
         let dependents = node.leave(plan.limit).await;
         scene.note(|| format!("{process} leaves with {plan:?}; dependents: {dependents:?}"));
-        if dependents.is_empty() {
-            self.stores.borrow_mut()[process.machine].is_erased_at_exit = plan.erases;
+        if dependents.is_empty() || plan.erasure == Erasure::Always {
+            let is_erased = plan.erasure != Erasure::Never;
+            self.stores.borrow_mut()[process.machine].is_erased_at_exit = is_erased;
         } else if plan.must_release {
             model.violation(&format!("{process} is still needed without a fault: {dependents:?}"));
         } else {

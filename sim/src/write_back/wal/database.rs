@@ -89,7 +89,7 @@ impl Database {
         (timelines.len(), timelines[timelines.len() - 1].end())
     }
 
-    pub(super) fn append(&self, bytes: u64) {
+    pub fn append(&self, bytes: u64) {
         let (mut timelines, mut rng) = (self.timelines.borrow_mut(), self.rng.borrow_mut());
         let wal = &mut timelines.last_mut().expect("there is a timeline").wal;
         let length = wal.len() + bytes as usize;
@@ -101,7 +101,7 @@ impl Database {
     }
 
     /// Whether no commit waits.
-    pub(super) fn is_acknowledged(&self) -> bool {
+    pub fn is_acknowledged(&self) -> bool {
         self.timelines.borrow().last().is_some_and(|it| it.acknowledged >= it.end())
     }
 

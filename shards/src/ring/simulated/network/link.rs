@@ -20,6 +20,10 @@ pub(super) struct Links {
     silent: BTreeSet<IpAddr>,
     /// Addresses to which new connections are held.
     undialable: BTreeSet<SocketAddr>,
+    /// The longest piece of a send that passes, for the routes that have a limit.
+    piece_bytes_max: BTreeMap<Route, usize>,
+    /// The sockets that wait for a longer piece. All that follows it waits too.
+    stalled: BTreeSet<EndpointKey>,
     /// An address whose connections have no delay and no random resets.
     pub(super) instant: Option<IpAddr>,
     /// What could not pass, oldest first.
@@ -35,6 +39,16 @@ impl Links {
         self.conditions.get(&route).is_some_and(|link| link.is_cut)
             || self.silent.contains(&route.0)
             || self.silent.contains(&route.1)
+    }
+
+    /// Whether a connection is held up by a piece that is too long for its route, which may be this one.
+    fn stalls(&mut self, route: Route, to: EndpointKey, what: &What) -> bool {
+        if let (What::Bytes { bytes, .. }, Some(limit)) = (what, self.piece_bytes_max.get(&route))
+            && bytes.len() > *limit
+        {
+            self.stalled.insert(to);
+        }
+        self.stalled.contains(&to) && !matches!(what, What::Reset { .. })
     }
 
     /// Removes a ring's held connects that `which` selects, and returns their tokens.
@@ -87,6 +101,15 @@ impl Network {
         }
     }
 
+    pub(in crate::ring::simulated) fn limit_packets(&mut self, route: Route, bytes: Option<usize>) {
+        match bytes {
+            Some(bytes) => self.links.piece_bytes_max.insert(route, bytes),
+            None => self.links.piece_bytes_max.remove(&route),
+        };
+        self.links.stalled.clear();
+        self.release_held();
+    }
+
     pub(in crate::ring::simulated) fn power_off(&mut self, ip: IpAddr) {
         self.links.silent.insert(ip);
         for socket in self.sockets.values_mut() {
@@ -128,7 +151,8 @@ impl Network {
                         if stream.is_orphaned && !matches!(what, What::Reset { .. }) {
                             return;
                         }
-                        self.links.is_blocked((stream.peer.ip(), stream.local.ip()))
+                        let route = (stream.peer.ip(), stream.local.ip());
+                        self.links.is_blocked(route) || self.links.stalls(route, to, &what)
                     }
                     Some(Socket::Listener(_)) | None => false,
                 }

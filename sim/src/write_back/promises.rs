@@ -1,0 +1,79 @@
+//! Fleet operations from one seed, judged by the manual and not by what the nodes say:
+//!
+//! 1. An acknowledged write may be lost only if more members than the tolerance were destroyed without notice. So a
+//!    machine that is told to stop loses its disk, whether or not its node has released the store.
+//! 2. If the status says that the redundancy is complete, the next such loss is survived. The same goes for a zone.
+//! 3. A planned action causes no client error, and it ends.
+//! 4. A member that cannot do its work is worked around.
+//!
+//! A seed draws a `plan`: a fleet with objects, a WAL stream and a device in any combination, and a few steps. Each `step`
+//! combines an action with a state of the origin and of one member, while the `clients` write. All that excuses a failure
+//! is in `exemptions`. What the nodes are known to get wrong is in `known_faults`.
+
+mod clients;
+mod exemptions;
+mod known_faults;
+mod plan;
+mod step;
+
+use std::rc::Rc;
+
+use nilas_base::Rng;
+
+use super::Simulation;
+use crate::batch::catch_panic;
+use crate::cluster::fault::Faults;
+use crate::cluster::{AGREEMENT_TIME_MAX, FINISH_TIME_MAX, Run};
+use crate::run::Outcome;
+use clients::Clients;
+use plan::Plan;
+
+/// The known fault that a seed may run into, if any. CI leaves such seeds out.
+pub fn known_fault(seed: u64) -> Option<&'static str> {
+    known_faults::find(&Plan::draw(&mut Rng::from_seed(seed)))
+}
+
+/// Runs one seed. A panic is reported as a violation.
+pub fn run(seed: u64, keeps_journal: bool) -> Outcome {
+    let mut rng = Rng::from_seed(seed);
+    run_plan(seed, &Plan::draw(&mut rng), rng, keeps_journal)
+}
+
+/// The outcome of a seed that is left out.
+pub fn skip(seed: u64) -> Outcome {
+    let (violations, device, journal) = Default::default();
+    Outcome { seed, violations, trace_hash: 0, answers: 0, device, journal }
+}
+
+fn run_plan(seed: u64, plan: &Plan, mut rng: Rng, keeps_journal: bool) -> Outcome {
+    catch_panic(seed, None, || {
+        let mut simulation = Simulation::start(plan.scenario(&mut rng), rng, keeps_journal);
+        simulation.model.scene.note(|| format!("{plan:?}"));
+        let result = play(&mut simulation, plan).map_err(|wrong| format!("{wrong}; {plan:?}"));
+        simulation.outcome(seed, result)
+    })
+}
+
+fn play(simulation: &mut Simulation, plan: &Plan) -> Result<(), String> {
+    let stores = Rc::clone(&simulation.stores);
+    let clients = Clients::new(simulation, plan);
+    simulation.run.wait_until(AGREEMENT_TIME_MAX, Run::check_agreement)?;
+    if plan.has_policy {
+        simulation.enable()?;
+    }
+    clients.start(&mut simulation.run)?;
+    Faults::direct(&mut simulation.run, |faults| {
+        let mut fleet = step::Fleet { faults, stores: &stores, clients: &clients, plan };
+        fleet.await_health()?;
+        plan.steps.iter().try_for_each(|step| fleet.take(*step))
+    })?;
+    clients.stop();
+    simulation.run.wait_until(FINISH_TIME_MAX, Run::check_clients_done)?;
+    clients.check_archive(&simulation.run)?;
+    if plan.has_policy {
+        // A cache could hide a loss, and the bucket cannot.
+        simulation.drain()?;
+        simulation.read_keys_in_bucket();
+    }
+    Ok(())
+}
