@@ -14,8 +14,8 @@ use std::rc::Rc;
 
 use nilas_base::Monotonic;
 
-use crate::Blob;
 use crate::mutation::Mutation;
+use crate::{Blob, BlobId};
 
 /// A key that is dirty or has attempts without an outcome.
 #[derive(Clone, Debug, Default)]
@@ -256,17 +256,39 @@ impl State {
         upload.parts.values().for_each(|part| self.size.subtract(Size::of_part(&key, part)));
     }
 
-    fn move_blob(&mut self, name: Name, blob: &Blob) {
+    /// The record that changes nothing, except that `new` holds the bytes of the blob `old`. It repeats a version or a
+    /// part, as a snapshot does, so every release can read it. `None` if the key no longer needs that blob.
+    pub fn record_replacing(&self, name: &Name, old: BlobId, new: &Blob) -> Option<Record> {
+        if let Some(((name, id), part)) = self.part_replacing(name, old, new) {
+            return Some(Record::Part(name, id, part));
+        }
+        let version = self.version(name).filter(|it| it.blobs().any(|blob| blob.id == old))?;
+        let mut version = Version::clone(version);
+        version.replace_blob(old, new);
+        Some(Record::Version(name.clone(), version))
+    }
+
+    /// The open upload that has the blob `old`, and its part with `new` instead.
+    fn part_replacing(
+        &self,
+        name: &Name,
+        old: BlobId,
+        new: &Blob,
+    ) -> Option<((Name, String), Part)> {
         let uploads = self.uploads.range((name.clone(), String::new())..);
-        let mut uploads = uploads.take_while(|((other, _), _)| *other == name);
-        let found = uploads.find_map(|(key, upload)| {
-            let part = upload.parts.values().find(|it| it.content.is_blob(blob.id))?;
-            Some((key.clone(), Part { content: Content::Staged(blob.clone()), ..part.clone() }))
-        });
-        match found {
+        uploads.take_while(|((other, _), _)| other == name).find_map(|(key, upload)| {
+            let part = upload.parts.values().find(|it| it.content.is_blob(old))?;
+            Some((key.clone(), Part { content: Content::Staged(new.clone()), ..part.clone() }))
+        })
+    }
+
+    fn move_blob(&mut self, name: Name, blob: &Blob) {
+        match self.part_replacing(&name, blob.id, blob) {
             Some((upload, part)) => self.put_part(&upload, part),
             None => self.change_key(name, |key| {
-                key.version.iter_mut().for_each(|version| Rc::make_mut(version).replace_blob(blob));
+                key.version
+                    .iter_mut()
+                    .for_each(|version| Rc::make_mut(version).replace_blob(blob.id, blob));
             }),
         }
     }

@@ -8,6 +8,8 @@ mod fleet;
 #[cfg(any(debug_assertions, feature = "mutations"))]
 #[path = "write_back/planted.rs"]
 mod planted;
+#[path = "write_back/promises.rs"]
+mod promises;
 #[path = "write_back/wal.rs"]
 mod wal;
 

@@ -93,7 +93,7 @@ def test_nodes_that_all_stop_upload_their_backlog_and_empty_ones_take_over(fleet
 def test_half_of_the_nodes_hand_dirty_keys_to_the_others(fleet, folder):
     launch(fleet, NAMES)
     with fleet.faults(*refused_uploads(folder)):
-        objects = write_dirty(fleet, folder, [SMALL] * 40)
+        objects = write_dirty(fleet, folder, [SMALL, LARGE] * 20)
         stop_and_erase(fleet, "c", "d")
         assert replica_nodes(fleet) == {"a", "b"}
         assert missing(objects, fleet["b"].read) == []

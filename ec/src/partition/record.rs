@@ -149,13 +149,13 @@ impl Version {
         }
     }
 
-    pub(super) fn replace_blob(&mut self, blob: &Blob) {
+    pub(super) fn replace_blob(&mut self, old: BlobId, blob: &Blob) {
         let parts = match self.object.as_mut().map(|object| &mut object.body) {
             Some(Body::Whole(part)) => std::slice::from_mut(part),
             Some(Body::Parts { parts, .. }) => parts,
             None => return,
         };
-        for part in parts.iter_mut().filter(|part| part.content.is_blob(blob.id)) {
+        for part in parts.iter_mut().filter(|part| part.content.is_blob(old)) {
             part.content = Content::Staged(blob.clone());
         }
     }

@@ -1,11 +1,12 @@
 //! Blobs: `stage` encodes them and spreads their fragments, `fetch` reads them, and `repair` rebuilds lost fragments.
 //! All three work stripe by stripe, so their memory does not depend on a blob's length. `place` chooses the stores of a new
-//! blob, and `reserve` holds room there.
+//! blob, and `reserve` holds room there. `restage` writes a blob again that cannot be repaired.
 
 mod fetch;
 mod place;
 mod repair;
 mod reserve;
+mod restage;
 mod stage;
 
 pub use fetch::Unreadable;

@@ -33,6 +33,8 @@ const BATCH_BYTES: u64 = 32 << 10;
 /// The length of a lane's ring in batches, with room for a whole run and without.
 const ROOMY_RING_BATCHES: u64 = 48;
 const TIGHT_RING_BATCHES: u64 = 8;
+/// The same in a small zone. A tight ring refuses fragments long before it reports that it is full, unlike a real one.
+const SMALL_ZONE_RING_BATCHES: u64 = 20;
 /// What an empty store still holds: the layout's revision and a header for each replica.
 const EMPTY_BYTES_MAX: u64 = 1024;
 
@@ -219,9 +221,12 @@ impl Stores {
 }
 
 fn format(world: &SimulatedWorld, model: &Model, machine: usize, rng: &mut Rng) -> Store {
-    let is_small =
-        model.scenario.has_small_zones && !machine.is_multiple_of(model.scene.scenario.zones);
-    let (lanes, batches) = match model.scenario.has_room && !is_small {
+    let (lanes, batches) = match model.scenario.has_room {
+        // With more lanes, an owner would relay writes for lack of room in its log before any store is full.
+        _ if model.scenario.has_small_zones => {
+            let is_in_first_zone = machine.is_multiple_of(model.scene.scenario.zones);
+            (1, if is_in_first_zone { ROOMY_RING_BATCHES } else { SMALL_ZONE_RING_BATCHES })
+        }
         true => (pick(rng, &[1, 1, 2, 3]), ROOMY_RING_BATCHES),
         false => (1, TIGHT_RING_BATCHES),
     };

@@ -1,5 +1,5 @@
 //! Chooses the geometry and the stores of a new blob. With zones, it takes the most economical geometry that survives the
-//! loss of one, if there is any.
+//! loss of one, if there is any. A blob that only lacks the room for that is not staged, so its write is relayed.
 
 use nilas_ec::placement::{Directory, Presence};
 use nilas_ec::{Blob, BlobId, Geometry, Holder, StreamId};
@@ -13,7 +13,7 @@ pub(super) struct BlobPlan {
     pub(super) holders: Vec<Holder>,
     /// The fragments that must be synced.
     pub(super) quorum: usize,
-    survives_zone_loss: bool,
+    pub(super) survives_zone_loss: bool,
 }
 
 /// The stores that can take a fragment of this length, in the blob's rendezvous order.
@@ -32,7 +32,7 @@ pub(super) fn stores_with_room(
 }
 
 impl Local {
-    /// `None` if too few stores have room for the blob to become durable.
+    /// `None` if too few stores have room for the blob to become as safe as it would be on empty ones.
     pub(super) fn plan_blob(
         &self,
         id: BlobId,
@@ -40,8 +40,24 @@ impl Local {
         tolerate: u8,
         fixed: Option<Geometry>,
     ) -> Option<BlobPlan> {
+        let could_survive_zone_loss = || {
+            !self.node.fleet().zones.is_empty()
+                && self.best_plan(id, 0, tolerate, fixed).is_some_and(|it| it.survives_zone_loss)
+        };
+        let plan = self.best_plan(id, length, tolerate, fixed)?;
+        (plan.survives_zone_loss || !could_survive_zone_loss()).then_some(plan)
+    }
+
+    /// `None` if too few stores have room for the blob to become durable. Every store has room for a length of zero.
+    pub(super) fn best_plan(
+        &self,
+        id: BlobId,
+        length: u64,
+        tolerate: u8,
+        fixed: Option<Geometry>,
+    ) -> Option<BlobPlan> {
         let (view, fleet) = (self.view(), self.node.fleet());
-        let available = stores_with_room(&view.directory, id, 1).len();
+        let available = stores_with_room(&view.directory, id, length.min(1)).len();
         let mut geometries: Vec<Geometry> = (1..=available)
             .rev()
             .filter_map(|nodes| fixed.or_else(|| Geometry::fitting(tolerate, nodes)))

@@ -76,7 +76,7 @@ impl Local {
         (zones.count_beside(&target, &holders) + 1 < most).then_some((fragment, target))
     }
 
-    /// Whether a fragment must leave its store, and no other can take it. Only an upload ends that.
+    /// Whether a fragment must leave its store, and no other can take it. Only an upload or [`Local::restage`] ends that.
     pub fn is_beyond_repair(&self, blob: &Blob) -> bool {
         let gone = blob.holders.iter().flatten().filter(|it| self.is_gone(it)).count();
         gone > 0 && gone > self.spare_stores(blob, &[]).len()

@@ -111,21 +111,25 @@ impl Stager {
         tolerate: u8,
         geometry: Option<Geometry>,
     ) -> Option<Stager> {
-        let BlobPlan { geometry, holders, quorum, .. } =
-            local.plan_blob(id, length, tolerate, geometry)?;
+        Some(Stager::with_plan(local, id, length, local.plan_blob(id, length, tolerate, geometry)?))
+    }
+
+    pub(super) fn with_plan(local: &Rc<Local>, id: BlobId, length: u64, plan: BlobPlan) -> Stager {
+        let BlobPlan { geometry, holders, quorum, .. } = plan;
+        assert!((geometry.quorum.into()..=holders.len()).contains(&quorum), "a plan has a quorum");
         let mut holders: Vec<_> = holders.into_iter().map(Some).collect();
         holders.resize(geometry.fragments(), None);
         let pending =
             RefCell::new(holders.iter().map(|holder| holder.as_ref().map(|_| 0)).collect());
         let chunk_bytes = local.node.settings.chunk_bytes;
-        Some(Stager {
+        Stager {
             local: Rc::clone(local),
             blob: Blob { id, length, data: geometry.data, chunk_bytes, holders },
             quorum,
             stripe: BytesMut::new(),
             next_stripe: 0,
             progress: Rc::new(Progress { pending, ..Progress::default() }),
-        })
+        }
     }
 
     /// Reserves room at the stores, before any bytes are written. Returns false if too few have it. Without this, a blob

@@ -110,9 +110,12 @@ impl Partition {
                 ((sender, request.body), is_complete) =
                     (RequestBody::channel(blob.length), Cell::new(false));
                 let log = Some(&*self.log).filter(|_| confirms);
+                // A blob that was staged again is freed, and the next try reads its replacement.
+                let name = Name::new(&request.bucket, request.key.as_deref().unwrap_or_default());
+                let is_needed = || self.blob(&name, blob.id).is_some();
                 let result = tokio::select! {
                     biased;
-                    Err(error) = content::feed(&self.service, &part.content, sender, log, &is_complete) => Err(match error.is_permanent {
+                    Err(error) = content::feed(&self.service, &part.content, sender, log, &is_complete) => Err(match error.is_permanent && is_needed() {
                         true => SendFailure::Stuck("too many of its fragments are lost".to_owned()),
                         false => SendFailure::Declined,
                     }),

@@ -5,8 +5,9 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use nilas_durable::Lease;
 use nilas_ec::partition::{Backlog, Name, Record, Stuck, Timer};
-use nilas_ec::{Blob, BlobId};
+use nilas_ec::{Blob, BlobId, wire};
 
 use super::Partition;
 use crate::deferred::is_deferred;
@@ -168,7 +169,7 @@ impl Partition {
             .collect()
     }
 
-    fn blob(&self, name: &Name, id: BlobId) -> Option<Blob> {
+    pub(super) fn blob(&self, name: &Name, id: BlobId) -> Option<Blob> {
         let state = self.state();
         let uploads = state
             .uploads()
@@ -186,6 +187,9 @@ impl Partition {
         let local = &self.service.local;
         loop {
             self.service.shard.reactor.sleep(local.jittered(REPAIR_INTERVAL)).await;
+            for (name, id) in self.blob_ids(|blob| local.can_restage(blob)) {
+                Box::pin(self.restage(&name, id)).await;
+            }
             for (name, id) in self.blob_ids(|blob| !local.plan_repair(blob).is_empty()) {
                 if let Some(blob) = self.blob(&name, id)
                     && let Some(repaired) = Box::pin(local.repair(&blob)).await
@@ -195,6 +199,25 @@ impl Partition {
                 }
             }
         }
+    }
+
+    /// Replaces a blob that cannot be repaired. After any failure it stays as it is, and the next round tries again.
+    async fn restage(self: &Rc<Self>, name: &Name, id: BlobId) -> Option<()> {
+        let (local, old, new_id) =
+            (&self.service.local, self.blob(name, id)?, self.log.begin_blob());
+        let lease = Lease::new(local, new_id);
+        let new = local.restage(&old, new_id).await?;
+        let record = self.state().record_replacing(name, id, &new)?;
+        if wire::size(&record) > local.record_bytes_max() || !self.log.take_blob(new_id) {
+            return None;
+        }
+        let before = self.state().size().blob_bytes;
+        self.append(record);
+        assert_eq!(self.state().size().blob_bytes, before, "a blob is replaced by its own bytes");
+        assert!(self.log.writer().names(new_id), "a record keeps the new blob");
+        lease.committed();
+        local.node.counters.repairs.add(new.holders.iter().flatten().count() as u64);
+        Some(())
     }
 
     /// Scrubs follow the wall clock, so takeovers do not put them off. The partitions take turns.

@@ -26,8 +26,8 @@ use crate::write_back::{Model, Simulation, wal};
 const PAUSE: Duration = Duration::from_secs(2);
 /// The objects that a step writes before its action.
 const BACKLOG_OBJECTS: usize = 8;
-/// The length of those that are to fill small stores.
-const FILLING_BYTES: u64 = 48 * CHUNK_BYTES;
+/// The lengths of those that are to fill small stores. Five of them do.
+const FILLING_BYTES: Range<u64> = 96 * CHUNK_BYTES..128 * CHUNK_BYTES;
 const DEVICE: &str = "disk";
 const DEVICE_BYTES: u64 = 1 << 20;
 /// The virtual machine appends records of this length.
@@ -155,7 +155,7 @@ impl Clients {
     pub async fn write_backlog(self: Rc<Self>) {
         for _ in 0..BACKLOG_OBJECTS * usize::from(self.plan.has_policy) {
             if self.plan.has_small_zones {
-                self.put(FILLING_BYTES..FILLING_BYTES + 1).await;
+                self.put(FILLING_BYTES).await;
                 // The stores report their room every second.
                 self.model.scene.reactor.sleep(PAUSE / 2).await;
             } else {

@@ -35,16 +35,6 @@ const KNOWN_FAULTS: &[(&str, Applies)] = &[
         let falls_short = |choice| choice != Some(Durability::Quorum) || plan.tolerate > 1;
         step.action == Action::Destroy && plan.named_logs().any(falls_short)
     }),
-    ("fragments stay on members that leave", |plan, step| {
-        matches!(step.action, Action::Stop { count, .. } if count < plan.nodes)
-            && step.origin == OriginState::Throttling
-            && plan.has_policy
-    }),
-    ("full zones give up the protection of objects", |plan, step| {
-        step.action == Action::DestroyZone
-            && step.origin == OriginState::Throttling
-            && plan.has_small_zones
-    }),
 ];
 
 /// The first that a plan may run into.

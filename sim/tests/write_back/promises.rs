@@ -1,0 +1,22 @@
+//! Fleet operations that once broke a promise of the manual. A seed's plan does not depend on the node's code, so each seed
+//! keeps its operations.
+
+use nilas_sim::write_back::promises::{known_fault, run};
+
+fn assert_kept(seeds: &[u64]) {
+    for &seed in seeds {
+        assert_eq!(known_fault(seed), None, "seed {seed}");
+        assert_eq!(run(seed, false).violations, Vec::<String>::new(), "seed {seed}");
+    }
+}
+
+/// Four members become one, and six become two.
+#[test]
+fn large_objects_outlast_a_scale_in_while_the_origin_throttles() {
+    assert_kept(&[685, 369]);
+}
+
+#[test]
+fn writes_to_full_zones_outlast_the_loss_of_another_zone() {
+    assert_kept(&[414]);
+}
