@@ -170,7 +170,7 @@ class Lifecycle:
             print("the node is ready, but not in DNS yet; see `journalctl -u nilas-dns`")
         else:
             is_overdue = time.monotonic() - self._last_unready > LAUNCH_REDUNDANCY_SECONDS_MAX
-            if not node.has_store or is_overdue or node.status().get("is_redundancy_complete"):
+            if not node.has_store or is_overdue or is_repaired(node.status()):
                 self._instance.complete("launch")
                 return
         # A node that runs may already hold data. One that does not start is left to the hook's timeout.
@@ -219,9 +219,14 @@ class Lifecycle:
             # A member that has not noticed the failure yet reports complete redundancy too, but still lists the store.
             if node.store_state(status) not in (None, "failed"):
                 return False
-            if status.get("is_redundancy_complete"):
+            if is_repaired(status):
                 return True
         return False
+
+
+def is_repaired(status: dict[str, Any]) -> bool:
+    """A `local` log keeps the redundancy incomplete for good. Nodes up to 0.2.0 ignore that, and have only the second field."""
+    return bool(status.get("is_repair_complete") or status.get("is_redundancy_complete"))
 
 
 def main() -> None:

@@ -177,6 +177,11 @@ impl Layout {
             })
     }
 
+    /// The lost nodes that the cluster should tolerate: those of its policies, or else one.
+    pub fn tolerance(&self) -> u8 {
+        if self.policies.is_empty() { 1 } else { self.tolerate }
+    }
+
     /// The oldest format that can hold it.
     pub fn required_format(&self) -> u32 {
         if self.has_named_logs() { NAMED_FORMAT_VERSION } else { FORMAT_VERSION }

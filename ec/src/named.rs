@@ -59,7 +59,7 @@ pub enum Durability {
     /// Crashes and power loss. The only replica is on the owner.
     #[default]
     Local,
-    /// Also the loss of one node with its store.
+    /// Also the loss of as many nodes with their stores as the cluster tolerates, and of at least one.
     Quorum,
 }
 
@@ -69,7 +69,7 @@ impl Durability {
         if tolerate == 0 { Durability::Local } else { Durability::Quorum }
     }
 
-    /// The lost nodes that it tolerates.
+    /// The lost nodes that it tolerates at least.
     pub fn tolerance(self) -> u8 {
         u8::from(self == Durability::Quorum)
     }

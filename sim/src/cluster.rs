@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use nilas_base::{Monotonic, Rng};
 use nilas_engine::origin::OriginQueue;
-use nilas_engine::wal::{Connector, StreamSettings};
+use nilas_engine::wal::{Connector, Durability, StreamSettings};
 use nilas_shards::{ClockSkew, Reactor, SimulatedWorld};
 use nilas_write_back::WriteBack;
 
@@ -95,7 +95,7 @@ pub(crate) trait Backend {
     }
 
     /// The nodes' WAL stream, if they have one.
-    fn wal_entry(&self) -> Option<(StreamSettings, Connector)> {
+    fn wal_entry(&self) -> Option<(StreamSettings, Connector, Option<Durability>)> {
         None
     }
 

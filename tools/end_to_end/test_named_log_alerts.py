@@ -37,7 +37,7 @@ def test_failing_uploads_and_a_lost_server_show_in_a_streams_metrics(origin, tmp
 def test_a_device_whose_only_store_is_gone_shows_on_the_other_nodes(origin, tmp_path):
     with BlockCluster(origin, tmp_path) as cluster:
         owner, other = cluster.form("a", "b")
-        cluster.block("create", "disk", "--size", "1MiB")
+        cluster.block("create", "disk", "--size", "1MiB", "--durability", "local")
         wait_until(lambda: other.metric("nilas_write_back_named_logs", "ok") == 1, cluster.describe)
         owner.kill()
         wait_until(lambda: other.metric("nilas_write_back_named_logs", "unavailable") == 1, cluster.describe)

@@ -136,7 +136,7 @@ def test_a_single_node_closes_the_log_of_an_attached_stream(tmp_path, is_forgott
 def test_a_stopping_owner_serves_its_device_until_it_closes_the_connection(origin, tmp_path):
     with BlockCluster(origin, tmp_path, {"server.drain_delay": "3s"}) as cluster:
         cluster.form("a", "b")
-        cluster.block("create", "disk", "--size", "1MiB")
+        cluster.block("create", "disk", "--size", "1MiB", "--durability", "local")
         count = 0
         with connect(cluster, "a") as disk, pytest.raises(ConnectionError):
             cluster["a"].signal(signal.SIGTERM)
@@ -152,11 +152,11 @@ def test_a_stopping_owner_serves_its_device_until_it_closes_the_connection(origi
 def test_local_logs_leave_a_hung_store_through_the_bucket(origin, tmp_path):
     with Site() as site:
         primary, archive = site.create().start(), Archive(origin)
-        with BlockCluster(origin, tmp_path, {"wal": [archive.entry(primary)]}) as cluster:
+        with BlockCluster(origin, tmp_path, {"wal": [archive.entry(primary, durability="local")]}) as cluster:
             hung = cluster.start("a", ring="epoll")
             archive.wait_for_state(hung, "streaming")
             [healthy] = cluster.form("b")
-            cluster.block("create", "disk", "--size", "1MiB")
+            cluster.block("create", "disk", "--size", "1MiB", "--durability", "local")
             primary.require_standby(STREAM)
             backup = primary.base_backup()
             with primary.load(clients=1) as acknowledged, connect(cluster, "a") as stale:

@@ -152,7 +152,7 @@ def test_an_owner_that_stops_after_the_other_replicas_uploads_all_that_it_has_ac
 def test_a_local_log_moves_when_idle_and_continues_from_the_bucket_after_an_accepted_loss(origin, tmp_path):
     with BlockCluster(origin, tmp_path) as cluster:
         cluster.form("a", "b")
-        cluster.block("create", "disk", "--size", "1MiB")
+        cluster.block("create", "disk", "--size", "1MiB", "--durability", "local")
         with connect(cluster, "a") as disk:
             disk.write(0, b"uploaded", fua=True)
             with pytest.raises(Refused, match="node a"):

@@ -40,7 +40,7 @@ def test_copies_of_an_unused_store_get_ids_of_their_own(origin, tmp_path):
 def test_a_copy_of_a_used_store_is_refused_and_its_original_may_move(origin, tmp_path, name):
     with BlockCluster(origin, tmp_path) as cluster:
         cluster.form("a", "original")
-        cluster.block("create", "disk", "--size", "1MiB", node="original")
+        cluster.block("create", "disk", "--size", "1MiB", "--durability", "local", node="original")
         with cluster.connect("disk", "original") as disk:
             disk.write(0, b"old")
             shutil.copy(cluster.store("original"), cluster.store("copy"))
@@ -64,7 +64,7 @@ def test_a_copy_of_a_used_store_is_refused_and_its_original_may_move(origin, tmp
 def test_the_original_wins_if_it_starts_together_with_its_copies(origin, tmp_path):
     with BlockCluster(origin, tmp_path) as cluster:
         cluster.form("a", "original")
-        cluster.block("create", "disk", "--size", "1MiB", node="original")
+        cluster.block("create", "disk", "--size", "1MiB", "--durability", "local", node="original")
         for name in "bc":
             shutil.copy(cluster.store("original"), cluster.store(name))
         write_and_kill(cluster, "original", b"newest")

@@ -220,10 +220,10 @@ def test_a_stream_leaves_a_draining_member_and_a_missing_store_fails_the_detach(
     with three_members(tmp_path) as cluster:
         a, b, c = cluster
         archive = Archive(c.endpoint)
-        attach(a, archive, primary)
+        attach(a, archive, primary, durability="local")
         primary.require_standby(STREAM)
         requests.post(f"http://127.0.0.1:{a.admin_port}/admin/cluster/drain", json={}, timeout=SECONDS_MAX).raise_for_status()
-        wait_until(lambda: attach(b, archive, primary) and call(b, "GET", "")["streams"], cluster.describe)
+        wait_until(lambda: attach(b, archive, primary, durability="local") and call(b, "GET", "")["streams"], cluster.describe)
         primary.sql(COMMITS_TABLE)
         b.kill()
         assert "accept-loss" in detach(c, archive, status=503)["error"]

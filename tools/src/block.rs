@@ -44,14 +44,17 @@ pub(crate) enum BlockCommand {
         #[command(flatten)]
         node: NodeArguments,
     },
-    /// Set how many clients may have a device open
-    #[command(after_help = examples(&["block set disk --writers many"]))]
+    /// Change a device's durability, or how many clients may have it open
+    #[command(after_help = examples(&["block set disk --durability quorum", "block set disk --writers many"]))]
     Set {
-        /// A device without clients
+        /// A device, which must have no clients for --writers
         device: String,
+        /// local (one disk) or quorum (several nodes)
+        #[arg(long, value_name = "KIND", required_unless_present = "writers")]
+        durability: Option<Durability>,
         /// one, or many if the clients coordinate their writes
         #[arg(long, value_name = "one|many")]
-        writers: Writers,
+        writers: Option<Writers>,
         #[command(flatten)]
         node: NodeArguments,
     },
@@ -126,23 +129,31 @@ pub(crate) struct SizeArguments {
 
 #[derive(Args)]
 pub(crate) struct CreationArguments {
-    /// Where a write is until it is uploaded: local (one disk) or quorum (several nodes)
-    #[arg(long, value_name = "KIND", default_value = "local")]
-    durability: Durability,
+    /// Where a write is until it is uploaded: local (one disk) or quorum (several nodes) [default: as the cluster tolerates]
+    #[arg(long, value_name = "KIND")]
+    durability: Option<Durability>,
     /// How many clients may have it open [default: one]
     #[arg(long, value_name = "one|many")]
     writers: Option<Writers>,
 }
 
 impl CreationArguments {
-    /// Adds them to a request. `writers` is sent only if it was given, since older nodes refuse the field.
+    /// Adds them to a request. Each is sent only if it was given, since older nodes refuse some.
     fn add_to(self, mut body: Value) -> Value {
-        body["durability"] = json!(self.durability);
+        if let Some(durability) = self.durability {
+            body["durability"] = json!(durability);
+        }
         if let Some(writers) = self.writers {
             body["writers"] = json!(writers);
         }
         body
     }
+}
+
+fn set_text(device: &str, durability: Option<Durability>, writers: Option<Writers>) -> String {
+    let writers = writers.map(|it| format!("Set the writers of {device} to {it}."));
+    let durability = durability.map(|it| format!("Set the durability of {device} to {it}."));
+    writers.into_iter().chain(durability).collect::<Vec<_>>().join(" ")
 }
 
 fn parse_snapshot(text: &str) -> Result<String, &'static str> {
@@ -156,7 +167,7 @@ fn parse_export(text: &str) -> Result<String, &'static str> {
 
 impl BlockCommand {
     pub(crate) async fn run(self, json: bool) -> Result<Report, Failure> {
-        let (command, node, body, done) = match self {
+        let (command, node, mut body, done) = match self {
             BlockCommand::Export(arguments) => return arguments.run(json).await,
             BlockCommand::List(node) => {
                 let page = node.port()?.page(PATH).await?;
@@ -170,9 +181,10 @@ impl BlockCommand {
                 let body = options.add_to(json!({"device": device, "source": source}));
                 ("clone", node, body, format!("Created {device} as a clone of {source}."))
             }
-            BlockCommand::Set { device, writers, node } => {
-                let done = format!("Set the writers of {device} to {writers}.");
-                ("set", node, json!({"device": device, "writers": writers}), done)
+            BlockCommand::Set { device, durability, writers, node } => {
+                let body =
+                    CreationArguments { durability, writers }.add_to(json!({"device": device}));
+                ("set", node, body, set_text(&device, durability, writers))
             }
             BlockCommand::Adopt { device, yes, node } => {
                 Consent::new(yes)?.obtain(&format!(
@@ -201,6 +213,9 @@ impl BlockCommand {
             }
         };
         send(&node, command, &body).await?;
+        if matches!(command, "create" | "clone") && body["durability"].is_null() {
+            body["durability"] = json!("default");
+        }
         Ok(if json { json_text(&body) } else { escape(&done) }.into())
     }
 }

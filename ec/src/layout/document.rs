@@ -37,6 +37,10 @@ pub struct Guards {
     /// For partitions without a term that were not quite empty when they were closed, and for closed named logs.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub closed: BTreeMap<StreamId, ClosedLog>,
+    /// The named logs whose users have chosen no durability. Releases up to f44778d4 drop this. Such a log then keeps its
+    /// tolerance as if that had been chosen.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub following: BTreeSet<StreamId>,
 }
 
 /// The records with which a closed partition's next term starts. They hold no data, only the requests that may still take
@@ -93,6 +97,7 @@ impl Document {
             (stream.is_named() || !closed.records.is_empty())
                 && layout.logs.get(stream).is_some_and(|log| log.active.is_none())
         });
+        guards.following.retain(|stream| layout.logs.contains_key(stream));
         if guards.closed.keys().any(|stream| !stream.is_named()) {
             layout.format = CLOSED_LOGS_FORMAT_VERSION;
         }

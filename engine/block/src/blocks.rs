@@ -237,7 +237,18 @@ impl Blocks {
         durability: Durability,
         writers: Writers,
     ) -> Result<(), Error> {
-        self.manage(name, Operation::Create(Creation::empty(size_bytes, durability, writers))).await
+        self.create_device(name, size_bytes, Some(durability), writers).await
+    }
+
+    /// The same, but without a `choice` the device has the cluster's tolerance.
+    pub async fn create_device(
+        &self,
+        name: &str,
+        size_bytes: u64,
+        choice: Option<Durability>,
+        writers: Writers,
+    ) -> Result<(), Error> {
+        self.manage(name, Operation::Create(Creation::empty(size_bytes, choice, writers))).await
     }
 
     /// Creates a device that starts with the content of `source`, a `device@snapshot`, and shares its objects. That
@@ -247,6 +258,17 @@ impl Blocks {
         source: &str,
         name: &str,
         durability: Durability,
+        writers: Writers,
+    ) -> Result<(), Error> {
+        self.create_clone(source, name, Some(durability), writers).await
+    }
+
+    /// The same, but without a `choice` the clone has the cluster's tolerance.
+    pub async fn create_clone(
+        &self,
+        source: &str,
+        name: &str,
+        choice: Option<Durability>,
         writers: Writers,
     ) -> Result<(), Error> {
         let (device, Some(snapshot)) = split_export(source) else {
@@ -264,12 +286,21 @@ impl Blocks {
         self.manage(device, Operation::Hold(hold)).await?;
         let revision = old.map(|old| old.revision);
         let source = Source { device: device.to_owned(), snapshot: snapshot.to_owned(), revision };
-        self.manage(name, Operation::Create(Creation::clone_of(source, durability, writers))).await
+        self.manage(name, Operation::Create(Creation::clone_of(source, choice, writers))).await
     }
 
     /// Sets how many clients may have a device open. A change requires that it has none.
     pub async fn set_writers(&self, name: &str, writers: Writers) -> Result<(), Error> {
         self.manage(name, Operation::SetWriters(writers)).await
+    }
+
+    /// Changes what a device's writes survive. It may have clients.
+    pub async fn set_durability(&self, name: &str, durability: Durability) -> Result<(), Error> {
+        let own = name.to_owned();
+        let set = self.run_at_home(name, move |devices| async move {
+            devices.set_durability(&own, durability).await
+        });
+        set.await.ok_or_else(Error::stopping)?
     }
 
     /// Takes a device from another write-back layout. The writes that are only in that layout's log are lost.
@@ -338,6 +369,7 @@ async fn describe(devices: Rc<Devices>, name: String) -> Result<DeviceDetails, E
     let (head, view) = (&stored.head, store.local.view());
     let stream = view.layout.find(&store.shared.log_name(&name));
     let active = stream.and_then(|stream| view.layout.active(stream));
+    let log = stream.and_then(|stream| view.layout.logs.get(&stream));
     let snapshots = head.snapshots.iter().map(|snapshot| SnapshotInfo {
         name: snapshot.name.clone(),
         size_bytes: snapshot.size_bytes,
@@ -348,7 +380,7 @@ async fn describe(devices: Rc<Devices>, name: String) -> Result<DeviceDetails, E
         size_bytes: head.size_bytes,
         allocated_bytes: head.allocated_bytes,
         stored_bytes: head.stored_bytes,
-        durability: head.durability(),
+        durability: log.map_or(head.durability(), |log| Durability::from_tolerance(log.tolerate)),
         owner: active.map(|active| active.owner.node.clone()),
         clients: device.as_ref().map_or(0, |device| device.clients.get()),
         dirty_bytes: device.as_ref().map_or(0, |device| device.dirty_bytes()),

@@ -140,10 +140,22 @@ impl Store {
         self.local.rebalance_lane(&self.shared.log_name(name));
     }
 
-    /// Creates a device's log, or sets its durability.
-    pub(crate) async fn create_log(&self, name: &str, durability: Durability) -> Result<(), Error> {
+    /// Gives a device's log the durability of its head, unless the log follows the cluster, which no head can say.
+    pub(crate) async fn match_log(&self, name: &str, durability: Durability) -> Result<(), Error> {
+        if self.local.node.follows_cluster(&self.shared.log_name(name)) {
+            return Ok(());
+        }
+        self.create_log(name, Some(durability)).await
+    }
+
+    /// Creates a device's log, or sets its durability. Without a choice, it has the cluster's tolerance.
+    pub(crate) async fn create_log(
+        &self,
+        name: &str,
+        choice: Option<Durability>,
+    ) -> Result<(), Error> {
         let (Settings { bucket, prefix, .. }, log) = (self.settings(), self.shared.log_name(name));
-        let created = self.local.create_log(&log, durability, bucket, prefix).await;
+        let created = self.local.create_log_with(&log, choice, bucket, prefix).await;
         created.map(drop).map_err(|error| Error::of_log(name, error))
     }
 

@@ -83,6 +83,16 @@ impl Config {
         string.password = stream.password.clone().or(string.password);
         string
     }
+
+    /// The durability that the user has chosen for an entry. Without one, its log has the cluster's tolerance.
+    pub fn wal_durability(&self, stream: &WalConfig) -> Option<Durability> {
+        let (settings, section) = (&self.settings, WAL_STREAMS);
+        let mut items =
+            (0..settings.items(section)).map(|number| Item { settings, section, number });
+        let item = items.find(|item| item.text("name").as_ref() == Some(&stream.name));
+        let is_unset = item.is_some_and(|item| !item.is_set("durability"));
+        (!is_unset || stream.durability != Durability::default()).then_some(stream.durability)
+    }
 }
 
 /// Turns each connection string that may hold a password into a secret.

@@ -189,6 +189,11 @@ impl Local {
         self.stage_of(holder) >= Some(Stage::Leaving)
     }
 
+    /// Whether a store's node is being removed by a drain, and has not begun to stop.
+    pub(crate) fn is_drained(&self, holder: &Holder) -> bool {
+        self.node.fleet().condition(&holder.node).is_some_and(|it| it.stage == Stage::Draining)
+    }
+
     /// Whether any member was told to stop.
     pub fn is_anyone_leaving(&self) -> bool {
         self.node.fleet().conditions.values().any(|it| it.stage >= Stage::Leaving)

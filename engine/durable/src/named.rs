@@ -64,6 +64,12 @@ impl Node {
             && document.layout.logs.get(&stream).is_some_and(|log| stores > log.tolerate.into())
     }
 
+    /// Whether a log exists, and its user has chosen no durability for it.
+    pub fn follows_cluster(&self, name: &LogName) -> bool {
+        let document = self.document();
+        document.layout.find(name).is_some_and(|it| document.guards.following.contains(&it))
+    }
+
     /// Starts `work` on that shard, as [`crate::Mailboxes::run`] does.
     pub fn run_at_home<R, F, W>(
         &self,
@@ -89,8 +95,19 @@ impl Local {
         bucket: &str,
         prefix: &str,
     ) -> Result<StreamId, LogError> {
+        self.create_log_with(name, Some(durability), bucket, prefix).await
+    }
+
+    /// The same, but without a `choice` the log gets the cluster's tolerance.
+    pub async fn create_log_with(
+        self: &Rc<Self>,
+        name: &LogName,
+        choice: Option<Durability>,
+        bucket: &str,
+        prefix: &str,
+    ) -> Result<StreamId, LogError> {
         self.check_bucket(bucket).map_err(LogError::Invalid)?;
-        if durability == Durability::Quorum && self.shard.cluster.is_none() {
+        if choice == Some(Durability::Quorum) && self.shard.cluster.is_none() {
             return Err(LogError::Invalid(
                 "quorum durability needs a cluster; form one, or choose local durability"
                     .to_owned(),
@@ -104,20 +121,34 @@ impl Local {
         if !is_probed {
             self.probe_for_log(bucket, prefix).await?;
         }
-        let (created, tolerate) = (name.clone(), durability.tolerance());
-        let layout = self.change_layout(move |layout| {
-            let named = layout.logs.keys().filter(|stream| stream.is_named()).count();
-            let new = (named < NAMED_LOGS_MAX).then(|| created.stream(layout.revision));
-            if let Some(stream) = layout.find(&created).or(new) {
-                let log = layout.logs.entry(stream).or_default();
-                (log.name, log.tolerate) = (Some(created.clone()), tolerate);
-            }
+        let created = name.clone();
+        let layout = self.on_current_layout(move |first| async move {
+            first.put_log(&created, choice, None).await
         });
         layout.await?.find(name).ok_or_else(|| {
             LogError::Invalid(format!(
                 "a cluster has at most {NAMED_LOGS_MAX} WAL streams and block devices; delete one"
             ))
         })
+    }
+
+    /// Adds a log unless the layout is full, under the number that it had `before` if there is one, and records the choice
+    /// of its durability. Only for the first shard.
+    pub async fn put_log(
+        &self,
+        name: &LogName,
+        choice: Option<Durability>,
+        before: Option<StreamId>,
+    ) -> Result<Arc<Layout>, LayoutError> {
+        let updating = self.update_document(|layout, guards| {
+            let named = layout.logs.keys().filter(|stream| stream.is_named()).count();
+            let new = before.unwrap_or(name.stream(layout.revision));
+            if let Some(stream) = layout.find(name).or((named < NAMED_LOGS_MAX).then_some(new)) {
+                layout.logs.entry(stream).or_default().name = Some(name.clone());
+                self.apply_choice((layout, guards), stream, choice);
+            }
+        });
+        Ok(Arc::clone(&updating.await?.layout))
     }
 
     /// The number of a log. The layout is read again before a name is declared unknown.
@@ -265,6 +296,16 @@ impl Local {
         self: &Rc<Self>,
         change: impl Fn(&mut Layout) + Send + 'static,
     ) -> Result<Arc<Layout>, LogError> {
+        self.on_current_layout(|first| async move { first.update_layout(change).await }).await
+    }
+
+    async fn on_current_layout<F>(
+        self: &Rc<Self>,
+        update: impl FnOnce(Rc<Local>) -> F + Send + 'static,
+    ) -> Result<Arc<Layout>, LogError>
+    where
+        F: Future<Output = Result<Arc<Layout>, LayoutError>> + 'static,
+    {
         let changing = self.node.mailboxes.run(0, |first| async move {
             let deadline = first.now().after(RECOVERY_TIME_MAX);
             while !first.keeper.is_ready() && first.now() < deadline {
@@ -272,7 +313,7 @@ impl Local {
             }
             // A change that seems to be in place already must be judged against the current layout.
             first.read_layout().await?;
-            first.update_layout(change).await
+            update(first).await
         });
         let stopping = || LogError::Unavailable("the node is stopping".to_owned());
         let layout = changing.await.ok_or_else(stopping)??;
@@ -326,7 +367,8 @@ fn describe_obstacle(view: &View, name: &LogName, entry: &LogEntry, can_recover:
             "this node is draining; use another one".to_owned()
         }
         _ if stores <= entry.tolerate.into() => format!(
-            "it needs {} nodes with working stores, and the cluster has {stores}; start more nodes",
+            "it needs {} nodes with working stores, and the cluster has {stores}; start more \
+             nodes, or give it local durability",
             entry.tolerate + 1
         ),
         _ => "the takeover did not finish in time; check that the origin responds, and try again"

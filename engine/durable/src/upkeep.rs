@@ -3,7 +3,8 @@
 //! `survey` finds its copies and `recover` starts the new one. `release` lets go of stores, and `loss` writes them off.
 //! The greetings of each `contact` also show broken `links` and this node's `isolation`, and can `confirm` the layout.
 //! `fitness` judges whether this node can work, and `close_partitions` ends the logs that no member is left to take.
-//! `close_named` does that for named logs, and `admission` keeps copies of a store out.
+//! `close_named` does that for named logs, and `admission` keeps copies of a store out. `tolerance` gives named logs the
+//! tolerance of the cluster.
 
 mod admission;
 mod close_named;
@@ -21,6 +22,7 @@ mod recover;
 mod release;
 mod survey;
 mod takeover;
+mod tolerance;
 
 pub(crate) use admission::{Admission, Identity};
 pub(crate) use close_named::Closer;

@@ -28,7 +28,11 @@ const COMMANDS: [(&str, &str, &str); 8] = [
         "CloneDevice",
         r#"{"device": "D", "source": "DEVICE@SNAPSHOT"}, optionally with "durability" and "writers""#,
     ),
-    ("set", "SetDevice", r#"{"device": "D", "writers": "one" or "many"}"#),
+    (
+        "set",
+        "SetDevice",
+        r#"{"device": "D"}, with "writers": "one" or "many", or "durability": "local" or "quorum""#,
+    ),
     ("adopt", "AdoptDevice", r#"{"device": "D"}"#),
     ("grow", "GrowDevice", r#"{"device": "D", "size_bytes": N}"#),
     ("delete", "DeleteDevice", r#"{"device": "D"}, with "snapshot": "S" to delete only that"#),
@@ -106,24 +110,33 @@ async fn run(
     task.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
 
+async fn set(blocks: &Blocks, body: &Body) -> Result<(), Error> {
+    if let Some(writers) = body.writers {
+        blocks.set_writers(&body.device, writers).await?;
+    }
+    match body.durability {
+        Some(durability) => blocks.set_durability(&body.device, durability).await,
+        None => Ok(()),
+    }
+}
+
 async fn execute(blocks: &Blocks, name: &str, body: Body, example: &str) -> Result<(), Refusal> {
     let Body { device, snapshot, size_bytes, durability, writers, source } = &body;
     let is_creation = matches!(name, "create" | "clone");
     let malformed = || {
         (StatusCode::BAD_REQUEST, format!("a field is missing or does not apply; send {example}"))
     };
-    if !is_creation && (durability.is_some() || writers.is_some() != (name == "set")) {
+    if !is_creation && (durability.is_some() || writers.is_some()) != (name == "set") {
         return Err(malformed());
     }
-    let (durability, writers) = (durability.unwrap_or_default(), writers.unwrap_or_default());
     let result = match (name, snapshot.as_deref(), *size_bytes, source.as_deref()) {
         ("create", None, Some(size_bytes), None) => {
-            blocks.create_with(device, size_bytes, durability, writers).await
+            blocks.create_device(device, size_bytes, *durability, writers.unwrap_or_default()).await
         }
         ("clone", None, None, Some(source)) => {
-            blocks.clone_snapshot(source, device, durability, writers).await
+            blocks.create_clone(source, device, *durability, writers.unwrap_or_default()).await
         }
-        ("set", None, None, None) => blocks.set_writers(device, writers).await,
+        ("set", None, None, None) => set(blocks, &body).await,
         ("adopt", None, None, None) => blocks.adopt(device).await,
         ("grow", None, Some(size_bytes), None) => blocks.grow(device, size_bytes).await,
         ("delete", None, None, None) => blocks.delete(device).await,

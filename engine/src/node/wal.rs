@@ -34,11 +34,11 @@ pub(super) fn start(
             location: Location { bucket: stream.bucket.clone(), prefix: stream.prefix.clone() },
             durability: stream.durability,
         };
-        Ok((settings, Connector::new(string, Some(control.clone()))))
+        Ok((settings, Connector::new(string, Some(control.clone())), config.wal_durability(stream)))
     });
     let (settings, shards) =
         (settings.collect::<Result<_, StartError>>()?, config.server.shard_count);
-    Ok(Some(Wal::with_connectors(settings, write_back.durable(), shards)))
+    Ok(Some(Wal::with_choices(settings, write_back.durable(), shards)))
 }
 
 impl Node {

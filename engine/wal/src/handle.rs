@@ -27,7 +27,7 @@ use crate::archive::Location;
 use crate::backlog::Backlog;
 use crate::status::{Report, State, Status};
 use crate::stream::{RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN, Stream};
-use crate::{Connector, StreamSettings, relief};
+use crate::{Connector, Durability, StreamSettings, relief};
 
 const KIND: &str = "wal";
 /// How long a flush waits for the log to open, as after a restart or a takeover.
@@ -81,7 +81,23 @@ impl Wal {
         node: &Arc<Node>,
         shards: u16,
     ) -> Wal {
-        let entry = |(settings, connector)| Arc::new(Entry::new(settings, connector));
+        let chosen = |(settings, connector): (StreamSettings, _)| {
+            let choice = Some(settings.durability);
+            (settings, connector, choice)
+        };
+        Wal::with_choices(entries.into_iter().map(chosen).collect(), node, shards)
+    }
+
+    /// The same with the user's choice in place of [`StreamSettings::durability`]. A stream without one has the cluster's
+    /// tolerance.
+    pub fn with_choices(
+        entries: Vec<(StreamSettings, Connector, Option<Durability>)>,
+        node: &Arc<Node>,
+        shards: u16,
+    ) -> Wal {
+        let entry = |(settings, connector, choice)| {
+            Arc::new(Entry::new(settings, connector).with_durability(choice))
+        };
         let entries = Mutex::new(entries.into_iter().map(entry).collect());
         let mailboxes = Mailboxes::new(shards);
         let probed_buckets = tokio::sync::Mutex::default();
@@ -209,7 +225,7 @@ fn entry_for_upload(log: &Log) -> Option<Arc<Entry>> {
 
 /// Adds the log to the layout, which needs the origin, and then reports what keeps it from opening.
 async fn watch_log(local: Rc<Local>, entry: Arc<Entry>) {
-    let StreamSettings { location, durability, .. } = &entry.settings;
+    let (location, choice) = (&entry.settings.location, entry.durability);
     let report = |problem: Option<String>| {
         if entry.status().state == State::Waiting {
             entry.set_state(State::Waiting, problem.as_deref());
@@ -217,7 +233,7 @@ async fn watch_log(local: Rc<Local>, entry: Arc<Entry>) {
     };
     let (bucket, prefix) = (&location.bucket, location.key(""));
     loop {
-        while let Err(error) = local.create_log(&entry.log, *durability, bucket, &prefix).await {
+        while let Err(error) = local.create_log_with(&entry.log, choice, bucket, &prefix).await {
             report(Some(format!("its log cannot be opened: {error}")));
             let is_refused = matches!(error, LogError::Invalid(_));
             let pause = if is_refused { INVALID_RETRY_INTERVAL } else { RETRY_INTERVAL_MAX };

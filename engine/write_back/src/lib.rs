@@ -39,7 +39,7 @@ pub use nilas_durable::SYNC_BOUNDS_US;
 pub use nilas_ec::partition::{Backlog, Stuck};
 pub use nilas_ec::{Geometry, StoreId};
 pub use status::{
-    Hold, HoldKind, LogStatus, Metrics, PolicyStatus, Status, StatusReport, StoreStatus,
+    Hold, HoldKind, LogStatus, Metrics, PolicyStatus, Shortfall, Status, StatusReport, StoreStatus,
     SyncLatency,
 };
 pub use unconfigured::start_unconfigured;

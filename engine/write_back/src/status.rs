@@ -5,8 +5,8 @@ mod logs;
 mod redundancy;
 mod report;
 
-pub use logs::LogStatus;
 pub(crate) use logs::count_logs;
+pub use logs::{LogStatus, Shortfall};
 pub use report::{Hold, HoldKind, StatusReport};
 pub(crate) use report::{is_own_backlog_complete, report};
 

@@ -69,8 +69,8 @@ pub struct Scenario {
     pub focus: Option<Focus>,
     /// `None` for nodes without block devices.
     pub block: Option<nilas_block::Settings>,
-    /// That of the nodes' WAL stream, if they have one.
-    pub wal: Option<Durability>,
+    /// The durability that is chosen for the nodes' WAL stream, if they have one.
+    pub wal: Option<Option<Durability>>,
 }
 
 impl Scenario {

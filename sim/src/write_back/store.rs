@@ -14,7 +14,7 @@ use nilas_base::Rng;
 use nilas_ec::StoreId;
 use nilas_ec::store::Superblock;
 use nilas_engine::origin::OriginQueue;
-use nilas_engine::wal::{Connector, StreamSettings};
+use nilas_engine::wal::{Connector, Durability, StreamSettings};
 use nilas_shards::{DiskCondition, File, SimulatedWorld};
 use nilas_write_back::{Status, WriteBack};
 
@@ -84,7 +84,7 @@ impl Backend for Stores {
         self.model.scenario.block.clone()
     }
 
-    fn wal_entry(&self) -> Option<(StreamSettings, Connector)> {
+    fn wal_entry(&self) -> Option<(StreamSettings, Connector, Option<Durability>)> {
         self.model.scenario.wal.map(super::wal::entry)
     }
 

@@ -102,7 +102,7 @@ fn draw_scenario(seed: u64, rng: &mut Rng) -> Scenario {
     let mut scenario = Scenario::draw_for(rng, nodes).with_fleet(seed, rng);
     (scenario.geometry, scenario.has_room, scenario.cluster.first_nodes) = (None, true, nodes);
     let is_quorum = scenario.tolerate > 0 || (nodes > 1 && rng.chance(1, 2));
-    scenario.wal = Some(if is_quorum { Durability::Quorum } else { Durability::Local });
+    scenario.wal = Some(Some(if is_quorum { Durability::Quorum } else { Durability::Local }));
     scenario
 }
 
@@ -111,7 +111,7 @@ fn location() -> Location {
 }
 
 /// The `[[wal]]` entry of every node.
-pub(super) fn entry(durability: Durability) -> (StreamSettings, Connector) {
+pub(super) fn entry(choice: Option<Durability>) -> (StreamSettings, Connector, Option<Durability>) {
     let [first, second] = SERVER_IPS;
     let text = format!("host={first},{second} user=nilas sslmode=disable");
     let string: ConnectionString = text.parse().expect("it is valid");
@@ -121,9 +121,9 @@ pub(super) fn entry(durability: Durability) -> (StreamSettings, Connector) {
         server: Server { host, port: sender::PORT, user, password: None, tls: None },
         slot: STREAM.to_owned(),
         location: location(),
-        durability,
+        durability: choice.unwrap_or_default(),
     };
-    (settings, Connector::new(string, None))
+    (settings, Connector::new(string, None), choice)
 }
 
 fn play(simulation: &mut Simulation, database: &Rc<Database>) -> Result<(), String> {

@@ -20,3 +20,9 @@ fn large_objects_outlast_a_scale_in_while_the_origin_throttles() {
 fn writes_to_full_zones_outlast_the_loss_of_another_zone() {
     assert_kept(&[414]);
 }
+
+/// A default device, a default stream, a `quorum` stream under a tolerance of 2, and a `local` stream.
+#[test]
+fn the_losses_that_a_complete_status_allows_are_survived() {
+    assert_kept(&[41, 25, 592, 153]);
+}

@@ -33,10 +33,23 @@ pub(super) fn status_text(page: &Value) -> String {
         parts.push(table(["STUCK KEY", "REASON"], list(&page["stuck"]).map(row)));
     }
     parts.extend(holds_text(page));
+    parts.extend(list(&page["shortfalls"]).map(shortfall_text));
     parts.extend(problems(page).iter().map(|Finding { cause, consequence, cure, .. }| {
         format!("{}: {cause} {consequence}\n    fix: {cure}", Style::Red.paint("problem"))
     }));
     parts.join("\n\n")
+}
+
+/// Not among the problems, since `local` may be what the user wants.
+fn shortfall_text(log: &Value) -> String {
+    format!(
+        "{}: The log {} survives {}, and the cluster tolerates {}.\n    fix: {}",
+        Style::Yellow.paint("under-replicated"),
+        text(&log["name"]),
+        counted(number(&log["tolerates"]), "lost node"),
+        number(&log["wanted"]),
+        text(&log["fix"])
+    )
 }
 
 fn policies_text(page: &Value) -> String {
@@ -94,6 +107,7 @@ fn redundancy_text(page: &Value) -> String {
         (number(&page["backlog"]["degraded_blobs"]), "degraded object"),
         (list(&page["broken_links"]).count() as u64, "broken link"),
         (list(&page["logs"]).filter(|it| it["state"] != "ok").count() as u64, "impaired log"),
+        (list(&page["shortfalls"]).count() as u64, "under-replicated log"),
     ];
     let found = counts.iter().filter(|(count, _)| *count > 0);
     let mut found: Vec<String> = found.map(|(count, noun)| counted(*count, noun)).collect();

@@ -5,7 +5,7 @@ admin() {
   printf 'Authorization: Bearer %s' "$(cat /etc/nilas/secrets/admin-token)" |
     curl --fail --silent --show-error --insecure --noproxy '*' --max-time 5 --header @- "$1"
 }
-admin "$1/admin/write-back" | grep -q '"is_redundancy_complete": *true' && exit 0
+admin "$1/admin/write-back" | grep -Eq '"is_(redundancy|repair)_complete": *true' && exit 0
 started=$(admin "$1/metrics" | sed -n 's/^nilas_start_time_seconds \([0-9]*\).*/\1/p')
 [ -n "$started" ] && [ "$(date +%s)" -ge $((started + $2)) ] && exit 0
 echo "redundancy is not complete yet; see nilas write-back status"

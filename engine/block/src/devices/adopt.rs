@@ -4,7 +4,7 @@
 
 use std::rc::Rc;
 
-use nilas_durable::LogError;
+use nilas_durable::{Durability, LogError};
 
 use super::{Devices, Entry, Operation};
 use crate::Error;
@@ -13,6 +13,11 @@ use crate::format::{Head, Replay, check_name};
 /// How far an adoption advances the head's sequence number. No log holds so many writes, so those that any log still
 /// has from before count as uploaded, and are never replayed over later ones.
 const SEQUENCE_GAP: u64 = 1 << 32;
+
+/// The durability of a device in a layout that lacks its log. A head does not say whether `local` was chosen.
+fn choice_of(head: &Head) -> Option<Durability> {
+    head.is_quorum.then_some(Durability::Quorum)
+}
 
 impl Devices {
     async fn has_log(&self, name: &str) -> Result<bool, Error> {
@@ -33,7 +38,7 @@ impl Devices {
             return Err(Error::foreign(name));
         }
         self.store.check_layout(name, &stored)?;
-        self.store.create_log(name, stored.head.durability()).await
+        self.store.create_log(name, choice_of(&stored.head)).await
     }
 
     /// Makes a device belong to this layout, with the content that the bucket has.
@@ -47,7 +52,7 @@ impl Devices {
                 Some(extension) if extension.layout == store.layout_id() => return Ok(()),
                 _ => {}
             }
-            store.create_log(name, old.head.durability()).await?;
+            store.create_log(name, choice_of(&old.head)).await?;
             let mut extension = old.extended(store.layout_id());
             extension.layout = store.layout_id();
             let sequence = old.head.sequence.saturating_add(SEQUENCE_GAP);

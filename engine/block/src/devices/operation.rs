@@ -41,17 +41,25 @@ pub(crate) struct Creation {
     /// A clone gets that of its source instead.
     pub(crate) size_bytes: u64,
     pub(crate) durability: Durability,
+    /// Whether the user has chosen none. Only the node that creates the log needs that, so it does not travel.
+    #[serde(skip)]
+    follows_cluster: bool,
     pub(crate) writers: Writers,
     pub(crate) source: Option<Source>,
 }
 
 impl Creation {
-    pub(crate) fn empty(size_bytes: u64, durability: Durability, writers: Writers) -> Creation {
-        Creation { size_bytes, durability, writers, source: None }
+    pub(crate) fn empty(size_bytes: u64, choice: Option<Durability>, writers: Writers) -> Creation {
+        let (durability, follows_cluster) = (choice.unwrap_or_default(), choice.is_none());
+        Creation { size_bytes, durability, follows_cluster, writers, source: None }
     }
 
-    pub(crate) fn clone_of(source: Source, durability: Durability, writers: Writers) -> Creation {
-        Creation { size_bytes: SECTOR_BYTES, durability, writers, source: Some(source) }
+    pub(crate) fn clone_of(
+        source: Source,
+        choice: Option<Durability>,
+        writers: Writers,
+    ) -> Creation {
+        Creation { source: Some(source), ..Creation::empty(SECTOR_BYTES, choice, writers) }
     }
 }
 
@@ -63,13 +71,13 @@ impl Devices {
     ) -> Result<(), Error> {
         check_name(name)?;
         match &operation {
-            Operation::Create(Creation { size_bytes, durability, .. }) => {
+            Operation::Create(Creation { size_bytes, durability, follows_cluster, .. }) => {
                 check_size(*size_bytes)?;
                 // Checked first, since creating the log would change the durability of an existing one.
                 if self.store.head(name).await?.is_some_and(|it| !it.head.is_deleted) {
                     return Err(Error::exists(name));
                 }
-                self.store.create_log(name, *durability).await?;
+                self.store.create_log(name, (!follows_cluster).then_some(*durability)).await?;
             }
             Operation::Grow(size_bytes) => check_size(*size_bytes)?,
             Operation::Snapshot(snapshot) => check_name(snapshot)?,
@@ -83,6 +91,14 @@ impl Devices {
             Err(error) if error.kind == ErrorKind::Conflict => self.forward(name, operation).await,
             Err(error) => Err(error),
         }
+    }
+
+    /// Only the layout changes, and the owner follows it, so the device may have clients.
+    pub(crate) async fn set_durability(&self, name: &str, choice: Durability) -> Result<(), Error> {
+        check_name(name)?;
+        self.store.check_layout(name, &self.store.live_head(name).await?)?;
+        self.ensure_log(name).await?;
+        self.store.create_log(name, Some(choice)).await
     }
 
     async fn forward(&self, name: &str, operation: Operation) -> Result<(), Error> {
@@ -118,7 +134,7 @@ impl Devices {
         let device = self.load(name, entry);
         match operation {
             Operation::CreateEmpty(size_bytes, durability) => {
-                let creation = Creation::empty(size_bytes, durability, Writers::default());
+                let creation = Creation::empty(size_bytes, Some(durability), Writers::default());
                 self.create(name, entry, creation).await
             }
             Operation::Create(creation) => self.create(name, entry, creation).await,
@@ -159,17 +175,17 @@ impl Devices {
     }
 
     async fn create(&self, name: &str, entry: &Entry, creation: Creation) -> Result<(), Error> {
-        let Creation { size_bytes, durability, writers, source } = creation;
+        let Creation { size_bytes, durability, writers, source, .. } = creation;
         let _lock = entry.lock.lock().await;
         let log = entry.open_log().ok_or_else(|| Error::fenced(name))?;
         let old = self.store.head(name).await?;
         confirm(&self.store, name, &log).await?;
         // A concurrent attempt may have given the log another durability.
         if let Some(winner) = old.as_ref().filter(|old| !old.head.is_deleted) {
-            self.store.create_log(name, winner.head.durability()).await?;
+            self.store.match_log(name, winner.head.durability()).await?;
             return Err(Error::exists(name));
         }
-        self.store.create_log(name, durability).await?;
+        self.store.match_log(name, durability).await?;
         let epoch = old.as_ref().map_or(0, |old| old.head.epoch);
         let mut head =
             Head { epoch, ..Head::new(self.store.local.random(), size_bytes, durability) };

@@ -14,7 +14,7 @@ use nilas_ec::{Holder, StreamId};
 
 use super::close_named::Duty;
 use super::recover::Recovered;
-use super::{LayoutError, close_partitions, loss, release};
+use super::{LayoutError, close_partitions, loss, release, tolerance};
 use crate::fleet::Stage;
 use crate::{Impairment, Local, View};
 
@@ -114,6 +114,9 @@ pub(super) async fn watch(local: Rc<Local>) {
         }
         if local.shard.cluster.as_ref().is_some_and(|cluster| cluster.shared.doubts_itself()) {
             continue;
+        }
+        if let Err(error) = tolerance::follow_cluster(&local).await {
+            tracing::debug!(%error, "named logs did not get the cluster's tolerance");
         }
         let released = release::release_fallbacks(&local).await;
         let released = released.and(release::give_up_empty_logs(&local, &view).await);

@@ -34,8 +34,7 @@ struct Body {
     connection: String,
     password: Option<String>,
     slot: Option<String>,
-    #[serde(default)]
-    durability: Durability,
+    durability: Option<Durability>,
 }
 
 #[derive(Deserialize)]
@@ -52,11 +51,12 @@ pub(super) async fn put(
     let peer = record::peer_text(request.extensions());
     let attaching = async {
         let body = order::read_bytes(request, EXAMPLE).await?;
-        let (settings, string) = read_settings(&state, name, &body)?;
+        let (settings, string, choice) = read_settings(&state, name, &body)?;
         let (wal, location) = (streams(&state)?, settings.location.clone());
         let connector = Connector::new(string, Some(Handle::current()));
-        let work =
-            async move { Ok(json!(wal.attach(settings, connector).await.map_err(refusal)?)) };
+        let work = async move {
+            Ok(json!(wal.attach_with(settings, connector, choice).await.map_err(refusal)?))
+        };
         Ok(audited(&state, peer, ("AttachWal", "PUT"), location, work).await)
     };
     attaching.await.unwrap_or_else(order::refuse)
@@ -108,7 +108,7 @@ fn read_settings(
     state: &AdminState,
     name: String,
     body: &[u8],
-) -> Result<(StreamSettings, ConnectionString), Refusal> {
+) -> Result<(StreamSettings, ConnectionString, Option<Durability>), Refusal> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let body: Body = serde_json::from_slice(body).map_err(|error| {
         let (line, column) = (error.line(), error.column());
@@ -128,7 +128,8 @@ fn read_settings(
     let (first, user) = (&string.hosts[0], string.user.clone());
     let server =
         Server { host: first.name.clone(), port: first.port, user, password: None, tls: None };
-    Ok((StreamSettings { name, server, slot, location, durability: body.durability }, string))
+    let durability = body.durability.unwrap_or_default();
+    Ok((StreamSettings { name, server, slot, location, durability }, string, body.durability))
 }
 
 fn read_connection(text: &str, password: Option<String>) -> Result<ConnectionString, Refusal> {

@@ -34,8 +34,19 @@ impl Wal {
         settings: StreamSettings,
         connector: Connector,
     ) -> Result<Report, RequestError> {
+        let choice = Some(settings.durability);
+        self.attach_with(settings, connector, choice).await
+    }
+
+    /// The same with a choice as in [`Wal::with_choices`].
+    pub async fn attach_with(
+        &self,
+        settings: StreamSettings,
+        connector: Connector,
+        choice: Option<Durability>,
+    ) -> Result<Report, RequestError> {
         let location = settings.location.clone();
-        let entry = Entry::attached(settings, connector);
+        let entry = Entry::attached(settings, connector).with_durability(choice);
         self.at_home(&location, |streams, _| async move { streams.attach(entry).await }).await
     }
 
@@ -61,7 +72,7 @@ impl Wal {
 impl Streams {
     async fn attach(&self, wanted: Entry) -> Result<Report, RequestError> {
         let _change = self.begin_change(&wanted.log).await?;
-        self.check_settings(&wanted.settings).map_err(log_failure)?;
+        self.check_settings(&wanted).map_err(log_failure)?;
         let current = self.entry(&wanted.log);
         let entry = match current.filter(|it| it.is_attached && it.is_like(&wanted)) {
             Some(entry) if self.find(&entry).is_some() => return Ok(entry.report()),

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use nilas_durable::LogName;
+use nilas_durable::{Durability, LogName};
 use nilas_net::postgres::Host;
 
 use super::log_name;
@@ -18,6 +18,8 @@ const STANDBY_WARNING: &str = "the server is a standby, so a primary that names 
 /// A `[[wal]]` entry or an attached stream.
 pub(crate) struct Entry {
     pub(crate) settings: StreamSettings,
+    /// The user's choice, which stands in for that of `settings`. Without one, the log has the cluster's tolerance.
+    pub(crate) durability: Option<Durability>,
     pub(crate) connector: Connector,
     pub(crate) log: LogName,
     /// Whether a request has added it, and not the configuration.
@@ -33,6 +35,7 @@ impl Entry {
     pub(super) fn new(settings: StreamSettings, connector: Connector) -> Entry {
         Entry {
             log: log_name(&settings.location),
+            durability: Some(settings.durability),
             is_attached: false,
             is_detaching: AtomicBool::new(false),
             status: Mutex::new(idle_status(&settings)),
@@ -44,6 +47,10 @@ impl Entry {
 
     pub(super) fn attached(settings: StreamSettings, connector: Connector) -> Entry {
         Entry { is_attached: true, ..Entry::new(settings, connector) }
+    }
+
+    pub(super) fn with_durability(self, durability: Option<Durability>) -> Entry {
+        Entry { durability, ..self }
     }
 
     /// Whether its stream only uploads.
@@ -59,7 +66,7 @@ impl Entry {
     pub(super) fn is_like(&self, other: &Entry) -> bool {
         self.settings.name == other.settings.name
             && self.settings.slot == other.settings.slot
-            && self.settings.durability == other.settings.durability
+            && self.durability == other.durability
             && self.connector.string == other.connector.string
             && self.is_detaching() == other.is_detaching()
     }

@@ -10,10 +10,9 @@ use std::collections::BTreeMap;
 use nilas_durable::{Durability, Log, LogError, LogName, Objects, StreamId};
 
 use super::{Entry, Streams};
-use crate::StreamSettings;
 use crate::archive::{MARKER_BYTES_MAX, MARKER_NAME, Marker};
 
-/// The limit that `Local::create_log` has too.
+/// The limit that `Local::put_log` enforces.
 const NAMED_LOGS_MAX: usize = 1024;
 /// The numbers that a shard remembers.
 const KNOWN_LOGS_MAX: usize = 4096;
@@ -23,12 +22,12 @@ pub(super) type KnownLogs = RefCell<BTreeMap<LogName, StreamId>>;
 
 impl Streams {
     /// Refuses what this node cannot do, before a running stream is replaced.
-    pub(super) fn check_settings(&self, settings: &StreamSettings) -> Result<(), LogError> {
-        if settings.durability == Durability::Quorum && self.local.shard.cluster.is_none() {
+    pub(super) fn check_settings(&self, entry: &Entry) -> Result<(), LogError> {
+        if entry.durability == Some(Durability::Quorum) && self.local.shard.cluster.is_none() {
             let problem = "quorum durability needs a cluster; add [cluster], or choose local";
             return Err(LogError::Invalid(problem.to_owned()));
         }
-        self.local.check_bucket(&settings.location.bucket).map_err(LogError::Invalid)
+        self.local.check_bucket(&entry.settings.location.bucket).map_err(LogError::Invalid)
     }
 
     /// Adds an entry's log if the layout lacks it, and sets its durability.
@@ -37,20 +36,11 @@ impl Streams {
         if former.is_none() {
             self.probe(entry).await?;
         }
-        let (name, tolerate) = (entry.log.clone(), entry.settings.durability.tolerance());
-        let adding = self.wal.0.mailboxes.run(0, move |first| async move {
-            let updating = first.local.update_layout(|layout| {
-                let named = layout.logs.keys().filter(|number| number.is_named()).count();
-                let number = match layout.find(&name) {
-                    Some(number) => number,
-                    None if named >= NAMED_LOGS_MAX => return,
-                    None => former.unwrap_or(name.stream(layout.revision)),
-                };
-                let log = layout.logs.entry(number).or_default();
-                (log.name, log.tolerate) = (Some(name.clone()), tolerate);
+        let (name, choice) = (entry.log.clone(), entry.durability);
+        let adding =
+            self.wal.0.mailboxes.run(0, move |first| async move {
+                first.local.put_log(&name, choice, former).await
             });
-            updating.await
-        });
         let Some(number) = adding.await.ok_or_else(stopping)??.find(&entry.log) else {
             return Err(LogError::Unavailable(format!(
                 "a cluster has at most {NAMED_LOGS_MAX} WAL streams and block devices; remove one"
@@ -67,7 +57,7 @@ impl Streams {
     /// Tests the origin's conditional writes, which takes many seconds at some. So it is done once for a bucket, and not
     /// for an archive that has had a stream: the first commit after a wake would wait for it.
     async fn probe(&self, entry: &Entry) -> Result<(), LogError> {
-        let StreamSettings { location, durability, .. } = &entry.settings;
+        let (location, choice) = (&entry.settings.location, entry.durability);
         // This waits for the store of a node that is starting.
         match self.local.find_log(&entry.log).await {
             Err(LogError::NotFound) => {}
@@ -82,7 +72,7 @@ impl Streams {
         }
         let (bucket, mut probed) = (&location.bucket, self.wal.0.probed_buckets.lock().await);
         if !probed.contains(bucket) {
-            self.local.create_log(&entry.log, *durability, bucket, &location.key("")).await?;
+            self.local.create_log_with(&entry.log, choice, bucket, &location.key("")).await?;
             probed.insert(bucket.clone());
         }
         Ok(())

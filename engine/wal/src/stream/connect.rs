@@ -51,7 +51,11 @@ impl Stream {
         let startup = Startup::named(string.application_name.as_ref().unwrap_or(&settings.name));
         let mut session = connector.open(&self.reactor, host, target, startup).await?;
         let is_chosen = string.options.as_ref().is_some_and(|it| it.contains("wal_sender_timeout"));
-        if settings.durability != Durability::Quorum
+        let may_fail_over = match self.entry.durability {
+            Some(durability) => durability == Durability::Quorum,
+            None => self.local.shard.cluster.is_some(),
+        };
+        if !may_fail_over
             || is_chosen
             || (1..=SENDER_TIMEOUT_MS_MAX).contains(&session.sender_timeout_ms().await?)
         {

@@ -22,6 +22,45 @@ pub struct LogStatus {
     pub state: String,
 }
 
+/// A named log that survives fewer lost nodes than the cluster tolerates.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Shortfall {
+    /// The log's kind and name.
+    pub name: String,
+    /// The lost nodes that it survives.
+    pub tolerates: u8,
+    /// Those that it should survive.
+    pub wanted: u8,
+    /// What raises it.
+    pub fix: String,
+}
+
+/// Without a policy, a single member promises nothing beyond its disk.
+pub(super) fn shortfalls(node: &Node, view: &View) -> Vec<Shortfall> {
+    let has_peers = view.directory.nodes.iter().filter(|it| it.holder().is_some()).count() > 1;
+    let is_promised = has_peers || !view.layout.policies.is_empty();
+    let wanted = if is_promised { view.layout.tolerance() } else { 0 };
+    let short = view.layout.logs.values().filter(|log| log.tolerate < wanted);
+    let short = short.filter_map(|log| {
+        let name = log.name.as_ref()?;
+        let fix = match &*name.kind {
+            _ if log.tolerate > 0 || node.follows_cluster(name) => {
+                format!("Run at least {} members with stores; it then rises by itself.", wanted + 1)
+            }
+            "block" => {
+                let device = name.name.rsplit('/').next().unwrap_or_default();
+                format!("Run `nilas block set {device} --durability quorum`.")
+            }
+            _ => "Set wal.durability to quorum on the members that have the stream, and restart \
+                  them, or attach it again with that durability."
+                .to_owned(),
+        };
+        Some(Shortfall { name: name.to_string(), tolerates: log.tolerate, wanted, fix })
+    });
+    short.collect()
+}
+
 pub(super) fn gather(node: &Node, view: &View) -> Vec<LogStatus> {
     let logs = view.layout.logs.iter().filter_map(|(stream, log)| {
         Some(LogStatus {
@@ -54,6 +93,7 @@ fn state(node: &Node, directory: &Directory, stream: StreamId, log: &LogEntry) -
     let reachable = active.replicas.iter().filter(|it| directory.is_reachable(it)).count();
     let has_quorum = reachable >= active.quorum && reachable > log.tolerate.into();
     let is_whole = reachable == active.replicas.len()
+        && active.quorum > log.tolerate.into()
         && active.replicas.iter().all(|it| directory.presence(it) == Presence::Present)
         && !active.replicas.iter().any(|it| node.has_reported_doubt(it.store, stream));
     match has_quorum && directory.is_reachable(&active.owner) {

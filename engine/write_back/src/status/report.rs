@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, join5};
 use serde::{Deserialize, Serialize};
 
-use super::{STATUS_PATIENCE, Status, gather, partitions, redundancy};
+use super::{STATUS_PATIENCE, Shortfall, Status, gather, logs, partitions, redundancy};
 use crate::LAYOUT_MISSING;
 use crate::call::{CallV2, ReplyV2};
 use crate::handle::Shared;
@@ -36,6 +36,12 @@ pub struct StatusReport {
     /// Whether any stores can be lost now, as many as are tolerated.
     #[serde(default)]
     pub is_redundancy_complete: bool,
+    /// The same, except that it ignores the [`StatusReport::shortfalls`], which waiting does not end.
+    #[serde(default)]
+    pub is_repair_complete: bool,
+    /// The named logs that survive less than that.
+    #[serde(default)]
+    pub shortfalls: Vec<Shortfall>,
     /// Whether all stores of any one zone can be lost now. `None` without zones.
     #[serde(default)]
     pub survives_zone_loss: Option<bool>,
@@ -101,8 +107,10 @@ pub(crate) async fn report(service: &Service) -> StatusReport {
         || status.problem.is_none() && service.shared.node.view().layout.policies.is_empty();
     let is_backlog_complete =
         is_layout_known && layout_doubt.is_none() && status.unavailable_partitions.is_empty();
-    let is_redundancy_complete =
+    let is_repair_complete =
         is_backlog_complete && stalled.is_empty() && redundancy::is_complete(service, &status);
+    let shortfalls = logs::shortfalls(&service.local.node, &service.local.view());
+    let is_redundancy_complete = is_repair_complete && shortfalls.is_empty();
     let survives_zone_loss = is_spread.map(|is_spread| is_spread && is_redundancy_complete);
     StatusReport {
         status,
@@ -111,6 +119,8 @@ pub(crate) async fn report(service: &Service) -> StatusReport {
         holds,
         holds_omitted,
         is_redundancy_complete,
+        is_repair_complete,
+        shortfalls,
         survives_zone_loss,
     }
 }

@@ -190,8 +190,7 @@ impl Clients {
         let Some(blocks) = self.draw_process().and_then(|it| it.blocks.clone()) else {
             return false;
         };
-        let durability = choice.unwrap_or_default();
-        blocks.create_with(DEVICE, DEVICE_BYTES, durability, Writers::One).await.is_ok()
+        blocks.create_device(DEVICE, DEVICE_BYTES, choice, Writers::One).await.is_ok()
     }
 
     /// Checks the acknowledged records, and appends more until the connection ends.

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | Any failed request in a run with faults, also if its only fault is a drain | A crash or a partition may overlap it. | `promises`, `slowness` |
 //! | A stop or a drain that does not release its store in time. The machine keeps its disk. | The same | `promises`, drills |
-//! | A second lost store in a run with named logs | They tolerate one. | `promises` |
+//! | A second lost store in a run with named logs | Without a policy, they tolerate one. | `promises` |
 //! | A failed write that a short term has shown, and that vanishes with the term's stores | The manual states this exception. | |
 
 use super::plan::{Action, OriginState, Plan, Step};

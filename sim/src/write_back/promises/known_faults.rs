@@ -31,10 +31,6 @@ const KNOWN_FAULTS: &[(&str, Applies)] = &[
             && plan.named_logs().count() > 0
             && !plan.do_enough_stay(step)
     }),
-    ("named logs lack the cluster's tolerance, and the status hides it", |plan, step| {
-        let falls_short = |choice| choice != Some(Durability::Quorum) || plan.tolerate > 1;
-        step.action == Action::Destroy && plan.named_logs().any(falls_short)
-    }),
 ];
 
 /// The first that a plan may run into.

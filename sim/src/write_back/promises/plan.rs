@@ -149,7 +149,7 @@ impl Plan {
         scenario.scrub_interval = Duration::from_secs(3600);
         scenario.works_during_drain = false;
         scenario.lost_upload_one_in = None;
-        scenario.wal = self.stream.map(Option::unwrap_or_default);
+        scenario.wal = self.stream;
         scenario.block =
             self.device.map(|_| Settings::new(BUCKET.to_owned(), "devices/".to_owned()));
         let cluster = &mut scenario.cluster;

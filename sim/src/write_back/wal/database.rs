@@ -69,7 +69,7 @@ pub struct Database {
 impl Database {
     pub(super) fn new(model: &Rc<Model>, rng: &mut Rng) -> Rc<Database> {
         // Only a `quorum` stream sets a timeout of its own.
-        let longest = if model.scenario.wal == Some(Durability::Quorum) { 0 } else { 60_000 };
+        let longest = if model.scenario.wal == Some(Some(Durability::Quorum)) { 0 } else { 60_000 };
         let first = Timeline { fork: START, wal: Vec::new(), acknowledged: Lsn(0) };
         Rc::new(Database {
             model: Rc::clone(model),

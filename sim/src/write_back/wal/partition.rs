@@ -25,7 +25,7 @@ pub fn outlast(run: &mut Run, stores: &Stores, database: &Database) -> Result<()
     })?;
     let owner = receiver(run).ok_or("no node streams")?;
     let (nodes, ip) = (model.scene.scenario.nodes, owner.host.ip());
-    let has_spare_quorum = nodes > 2 && model.scenario.wal == Some(Durability::Quorum);
+    let has_spare_quorum = nodes > 2 && model.scenario.wal == Some(Some(Durability::Quorum));
     let (mut routes, mut bytes): (Vec<Route>, u64) = (Vec::new(), 100);
     let from = match run.rng.below(5) {
         0 => {

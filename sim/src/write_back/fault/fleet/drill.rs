@@ -106,8 +106,7 @@ impl Drill<'_, '_> {
             let report = redundancy::status(drill.faults, drill.stores).ok_or("no status")?;
             // A node that the status does not list yet is about to take partitions over.
             let is_settled = drill.stores.is_healthy(&report.status);
-            if report.is_redundancy_complete && is_settled && report.status.backlog.unresolved == 0
-            {
+            if report.is_repair_complete && is_settled && report.status.backlog.unresolved == 0 {
                 return Ok(());
             }
             Err(format!("the redundancy is not complete: {report:?}"))

@@ -58,7 +58,7 @@ async fn checked_status(stores: &Stores, process: &Process) -> Option<StatusRepo
     if let Err(wrong) = check_logs(stores, &layout, &report, &absent) {
         model.violation(&format!("the status of {process} promises too much: {wrong}: {report:?}"));
     }
-    if report.is_redundancy_complete {
+    if report.is_repair_complete {
         model.count_fleet(FleetCount::CompleteStatuses);
         stores.write_off(&absent);
     }
@@ -80,7 +80,7 @@ fn check_logs(
             replicas.filter(|store| absent.contains(store) || others.contains(store)).count()
         };
         let survives_tolerance = absent_or_in(&[]) + usize::from(log.tolerate) < term.quorum;
-        if report.is_redundancy_complete && !survives_tolerance {
+        if report.is_repair_complete && !survives_tolerance {
             return Err(format!("{stream:?} has {term:?}, but {absent:?} are gone or hang"));
         }
         for zone in (0..zones).filter(|_| report.survives_zone_loss == Some(true)) {
