@@ -335,12 +335,17 @@ impl Node {
 
     /// Stops gracefully: serves on for the drain delay, then refuses new connections and waits for those
     /// that are open, up to the drain timeout. A cluster member gives up its keys first and leaves last.
-    pub fn stop(mut self) {
+    pub fn stop(self) {
+        self.stop_when_released(&|| false);
+    }
+
+    /// The same, but `write_back.stop_timeout` starts only once `may_wait` turns false, which a drain needs.
+    pub fn stop_when_released(mut self, may_wait: &dyn Fn() -> bool) {
         if let Some(cluster) = self.cluster() {
             cluster.begin_leaving();
         }
         let clock = Clock::system();
-        let signalled_at = clock.now();
+        let mut signalled_at = clock.now();
         self.begin_store_handover();
         let drain = *self.live.drain.borrow();
         self.signals.stage.send_replace(Stage::Announced);
@@ -359,6 +364,12 @@ impl Node {
             self.control.sleep(DRAIN_LOOK_INTERVAL);
         }
         self.upload_blocks();
+        while may_wait() {
+            signalled_at = clock.now();
+            if self.try_store_handover() {
+                break;
+            }
+        }
         self.finish_store_handover(clock.now().since(signalled_at));
         self.stop_wal();
         if let Some(write_back) = &self.write_back {

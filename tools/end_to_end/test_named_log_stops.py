@@ -8,6 +8,7 @@ import pytest
 
 from lakehouse import nbd
 from lakehouse.block import BlockCluster
+from lakehouse.cli import admin, nilas
 from lakehouse.cluster import wait_until
 from lakehouse.node import Node
 from lakehouse.postgres import Site
@@ -15,6 +16,7 @@ from lakehouse.wal import STREAM, Archive
 from lakehouse.write_back import refused_uploads
 from test_named_logs import NAMES, connect, quorum
 from test_wal_attach import attach, commits_in_bucket, local_origin, store
+from test_write_back_departures import RELEASED, WAITING
 from test_write_back_health import hung_syncs
 
 pytestmark = pytest.mark.usefixtures("needs_node")
@@ -167,3 +169,49 @@ def test_local_logs_leave_a_hung_store_through_the_bucket(origin, tmp_path):
                     archive.wait_for_state(healthy, "streaming")
                     primary.wait_for_commits(20)
             assert acknowledged <= archive.recover(site, backup, healthy).commits()
+
+
+def test_a_drained_owner_serves_its_device_until_it_closes_the_connection(origin, tmp_path):
+    with BlockCluster(origin, tmp_path, {"cluster.warm_window": "3s"}) as cluster:
+        cluster.form(*NAMES)
+        cluster.block("create", "disk", "--size", "1MiB")
+        count = 0
+        with connect(cluster, "a") as disk, pytest.raises(ConnectionError):
+            nilas("cluster", "drain", admin(cluster["a"]))
+            while True:
+                disk.write(count, b"x")
+                count += 1
+        wait_until(lambda: not cluster["a"].is_running(), cluster.describe)
+        with connect(cluster, "b") as disk:
+            assert count > 0 and disk.read(0, count) == b"x" * count
+
+
+def test_a_drain_of_all_members_outlasts_the_stop_timeout_and_closes_the_log_of_a_stream(origin, tmp_path):
+    with Site() as site:
+        primary, archive = site.create().start(), Archive(origin)
+        keys = {"wal": [archive.entry(primary)], "cluster.warm_window": "1s", "write_back.stop_timeout": "1s"}
+        with BlockCluster(origin, tmp_path, keys) as cluster:
+            nodes = cluster.form("a", "b")
+            primary.require_standby(STREAM)
+            backup = primary.base_backup()
+            with cluster.faults(*refused_uploads(archive.prefix)), primary.load(clients=1) as acknowledged:
+                primary.wait_for_commits(20)
+                for node in nodes:
+                    nilas("cluster", "drain", admin(node))
+                wait_until(lambda: all(WAITING in node.text() for node in nodes), cluster.describe)
+                primary.destroy()
+            wait_until(lambda: not cluster.running(), cluster.describe)
+            assert all(node.stop() == 0 and RELEASED in node.text() for node in nodes), cluster.describe()
+            assert acknowledged.total() > 0 and acknowledged <= commits_in_bucket(site, backup, archive, origin)
+
+
+@pytest.mark.long
+def test_a_signal_ends_the_wait_of_a_drained_node(origin, tmp_path):
+    with BlockCluster(origin, tmp_path, {"cluster.warm_window": "1s", "write_back.stop_timeout": "1s", "server.drain_timeout": "1s"}) as cluster:
+        [node] = cluster.form("a")
+        cluster.block("create", "disk", "--size", "1MiB")
+        with connect(cluster, "a") as disk, cluster.faults(*refused_uploads(cluster.prefix)):
+            disk.write(0, b"dirty")
+            nilas("cluster", "drain", admin(node))
+            wait_until(lambda: WAITING in node.text(), cluster.describe)
+            assert node.stop() == 0 and STILL_NEEDED in node.text(), node.text()

@@ -1,7 +1,6 @@
 """The logs of WAL streams and block devices move between nodes, and lose nothing that they have acknowledged."""
 
 import contextlib
-import errno
 import json
 import random
 import signal
@@ -112,9 +111,8 @@ def test_a_paused_owner_is_fenced_and_a_lost_owner_loses_nothing(origin, tmp_pat
                 # The request is waiting when the node resumes, before it can have heard of the takeover.
                 stale.submit(FLUSH)
                 cluster[paused].signal(signal.SIGCONT)
-                with pytest.raises(Failed) as failure:
+                with pytest.raises(ConnectionError):
                     stale.reply()
-                assert failure.value.errno == errno.EIO
                 it.archive.wait_for_state(cluster[paused], "waiting")
 
                 # The logs get their third replica back without interrupting the connection.

@@ -177,9 +177,9 @@ def test_a_stop_lets_uploads_end_and_a_drain_of_all_nodes_empties_and_stops_them
                 cluster["b"].write(f"{folder}late", b"late")
                 for node in cluster:
                     nilas("cluster", "drain", admin(node))
-                wait_until(lambda: all("the drained node keeps running" in node.text() for node in cluster), cluster.describe)
+                wait_until(lambda: all("the stopping node waits" in node.text() for node in cluster), cluster.describe)
                 cluster.wait_for(lambda report: report["backlog"]["dirty_keys"] == 1)
-                assert all(log["active"] for log in cluster.logs().values())
+                assert any(log["active"] for log in cluster.logs().values())
             wait_until(lambda: not cluster.running(), cluster.describe)
         assert {cluster.at_origin(key) for key in objects} == {b"second"}
         # Nothing depends on the old stores.

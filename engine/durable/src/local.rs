@@ -126,8 +126,6 @@ pub struct Local {
     pub(crate) takeovers: Cell<Takeovers>,
     /// Whether the node is about to exit. Used on the first shard only.
     pub(crate) is_stopping: Cell<bool>,
-    /// Whether the node has drained, and exits once its store is not needed. Used on the first shard only.
-    pub(crate) awaits_release: Cell<bool>,
     /// Used on the first shard only.
     pub(crate) roll_calls: RollCalls,
     /// Used on the first shard only.
@@ -161,7 +159,6 @@ impl Local {
             keeper: LayoutKeeper::default(),
             takeovers: Cell::default(),
             is_stopping: Cell::new(false),
-            awaits_release: Cell::new(false),
             roll_calls: RollCalls::default(),
             closer: Closer::default(),
             chunks_in_flight: Arc::new(Semaphore::new(CHUNKS_IN_FLIGHT_MAX)),

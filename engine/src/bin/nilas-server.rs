@@ -6,13 +6,14 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nilas_base::Clock;
 use nilas_engine::admin::{AdminPort, AdminState, Lifecycle, NodeView, Phase};
 use nilas_engine::cluster;
 use nilas_engine::config::{self, Config, Inputs, Order};
-use nilas_engine::node::{Node, store_released};
+use nilas_engine::node::Node;
 use nilas_engine::reload::{ReloadTargets, Reloader};
 use nilas_engine::startup::{self, LogLevel, connect};
 use nilas_shards::{ProbeReport, available_cores};
@@ -130,10 +131,15 @@ async fn live(
     startup::notify_systemd("STOPPING=1");
     let advice =
         node.write_back().map_or("", |_| "; keep the write-back store, which may be needed");
-    let stopped = tokio::task::spawn_blocking(move || node.stop());
+    let may_wait = Arc::new(AtomicBool::new(!is_signalled));
+    let is_patient = Arc::clone(&may_wait);
+    let stopped = tokio::task::spawn_blocking(move || {
+        node.stop_when_released(&|| is_patient.load(Ordering::Relaxed));
+    });
     let second = async {
         if !is_signalled {
             signals.next().await;
+            may_wait.store(false, Ordering::Relaxed);
         }
         second_signal().await
     };
@@ -157,9 +163,6 @@ async fn run_until_drained(node: &Node) {
     match member {
         Some(member) => cluster::drained(member).await,
         None => std::future::pending().await,
-    }
-    if let Some(write_back) = node.write_back() {
-        store_released(write_back).await;
     }
     tracing::info!("the drain is complete; stopping");
 }

@@ -82,6 +82,17 @@ impl Node {
         startup::notify_systemd(&format!("EXTEND_TIMEOUT_USEC={}", limit.as_micros()));
     }
 
+    /// Waits a little for nothing to depend on the store, and returns whether that is so.
+    pub(super) fn try_store_handover(&self) -> bool {
+        let Some(write_back) = &self.write_back else { return true };
+        self.begin_store_handover();
+        let is_released = self.control().block_on(write_back.leave(HANDOVER_TIME_MIN)).is_empty();
+        if !is_released {
+            self.control.sleep(NEED_POLL_INTERVAL);
+        }
+        is_released
+    }
+
     /// Waits until nothing depends on the store, or reports what does. `elapsed` is the time since the signal.
     pub(super) fn finish_store_handover(&self, elapsed: Duration) {
         let Some(write_back) = &self.write_back else { return };

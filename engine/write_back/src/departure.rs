@@ -3,11 +3,15 @@
 //!
 //! The work is done elsewhere. Other members take the node's logs over and rebuild its fragments. What no member can take
 //! is uploaded, and the logs are then closed.
+//!
+//! There is one way to leave. A drain is a window in which the cache is handed over, and what can move without
+//! interrupting a client moves. The node then stops as it does after `SIGTERM`, except that it never gives up.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use nilas_base::counted;
+use nilas_cache::cluster::MemberState;
 use nilas_ec::StreamId;
 use nilas_ec::partition::{Backlog, Stuck};
 use nilas_ec::placement::{Node, Presence};
@@ -76,19 +80,13 @@ async fn try_to_retire(service: &Service) -> Result<(), Partitions> {
     Ok(())
 }
 
-/// Whether anything may depend on the store of a drained node.
+/// Whether anything may depend on the store. A node that drains takes that question as the end of its window.
 pub(crate) async fn is_needed(service: &Service) -> bool {
-    let Err(Partitions { backlog, unavailable, .. }) = try_to_retire(service).await else {
-        return false;
-    };
-    // Listings and commits need every partition, so none is closed while others keep the nodes running.
-    if service.local.view().is_everyone_draining()
-        && backlog.dirty_keys + backlog.unresolved + backlog.staged_parts == 0
-        && unavailable.is_empty()
-    {
-        service.local.await_release();
+    let cluster = service.shard.cluster.as_ref();
+    if cluster.is_some_and(|cluster| cluster.shared.state() == MemberState::Draining) {
+        service.local.node.finish_serving();
     }
-    true
+    try_to_retire(service).await.is_err()
 }
 
 /// Waits until nothing depends on the store, at most for `limit`. Returns what still does.

@@ -26,3 +26,9 @@ fn writes_to_full_zones_outlast_the_loss_of_another_zone() {
 fn the_losses_that_a_complete_status_allows_are_survived() {
     assert_kept(&[41, 25, 592, 153]);
 }
+
+/// The owner of a device, and all members of a cluster with a device and of one with a stream.
+#[test]
+fn a_drain_ends_and_gives_no_client_an_error() {
+    assert_kept(&[33, 2289, 9, 60]);
+}

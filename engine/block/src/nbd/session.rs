@@ -28,6 +28,8 @@ pub(super) enum Reply {
     /// Empty, except for a read.
     Data(Bytes),
     Extents(Vec<Extent>),
+    /// None, because this node has lost the device's log. The connection ends, and the client repeats the request.
+    Withheld,
 }
 
 /// The connection's end of the task.
@@ -95,7 +97,10 @@ async fn serve(
 async fn complete(handle: &Handle, submitted: Submitted) -> Completed {
     let InFlight { request, content, reservation } = submitted;
     let content = match content {
-        Ok(payload) => execute(handle, &request, payload).await.map_err(failure),
+        Ok(payload) => match execute(handle, &request, payload).await {
+            Err(error) if error.kind == ErrorKind::Fenced => Ok(Reply::Withheld),
+            result => result.map_err(failure),
+        },
         Err(refusal) => Err(refusal),
     };
     InFlight { request, content, reservation }

@@ -98,9 +98,9 @@ async fn send(
             Ok(Reply::Extents(extents)) => terms.put_extents(&request, &extents, output),
             // A client repeats a request on its next connection only if it got no reply. QEMU and Linux hand every error
             // to the file system, even `ESHUTDOWN`.
+            Ok(Reply::Withheld) => return writer.flush().await.and(Err(Closed::Quietly)),
             Err(failure) if failure.errno == Errno::Io && server.is_stopping() => {
-                writer.flush().await?;
-                return Err(Closed::Quietly);
+                return writer.flush().await.and(Err(Closed::Quietly));
             }
             Err(failure) => terms.put_failure(&request, &failure, output),
         }

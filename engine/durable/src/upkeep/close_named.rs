@@ -105,8 +105,10 @@ impl Local {
     ) -> Option<Urgency> {
         let is_other = |holder: &Holder| holder.store != self.node.superblock.store;
         if let Some(Term { owner, .. }) = &entry.active {
-            let is_serving =
-                is_other(owner) && self.is_leaving(owner) && !self.has_finished_serving(owner);
+            let is_drained = self.is_drained(owner) && self.impairment_of(&owner.node).is_none();
+            let is_serving = is_other(owner)
+                && (is_drained || self.is_leaving(owner))
+                && !self.has_finished_serving(owner);
             return (urgency == Urgency::Now || !is_serving).then_some(urgency);
         }
         let (document, view) = (self.node.document(), self.node.view());

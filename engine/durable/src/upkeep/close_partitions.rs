@@ -6,7 +6,7 @@
 
 use futures_util::future::join_all;
 use nilas_ec::StreamId;
-use nilas_ec::layout::{ClosedLog, LogEntry};
+use nilas_ec::layout::ClosedLog;
 
 use super::LayoutError;
 use crate::fleet::Stage;
@@ -36,14 +36,8 @@ pub(super) async fn close_clean_partitions(local: &Local, view: &View) -> Result
 }
 
 fn is_due(local: &Local, view: &View) -> bool {
-    if local.node.condition().stage >= Stage::Finished {
-        return local.node.fleet().has_everyone_finished(view);
-    }
-    // A named log that is in use keeps drained nodes running, and they need their partitions meanwhile.
-    let is_in_use = |log: &LogEntry| log.name.is_some() && log.active.is_some();
-    local.awaits_release.get()
-        && view.is_everyone_draining()
-        && !view.layout.logs.values().any(is_in_use)
+    local.node.condition().stage >= Stage::Finished
+        && local.node.fleet().has_everyone_finished(view)
 }
 
 /// A partition of which the origin has all writes.

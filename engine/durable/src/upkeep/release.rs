@@ -1,6 +1,5 @@
 //! Lets go of stores that a log no longer needs. A short term drops its fallback's copies once the origin has all that it
-//! inherited. When every member drains, nobody can take the logs over, so their owners give up those that are empty.
-//! The takeover loop runs both, so neither races with this node's own claims.
+//! inherited. The takeover loop runs that, so it does not race with this node's own claims.
 
 use std::rc::Rc;
 
@@ -10,7 +9,7 @@ use nilas_ec::layout::{Fallback, LogEntry};
 
 use super::{LayoutError, Takeovers};
 use crate::fleet::Stage;
-use crate::{Local, Log, View};
+use crate::{Local, Log};
 
 impl Local {
     /// Whether a log has a copy in this node's store that may be needed, or may get one there. Only for the first shard.
@@ -47,17 +46,9 @@ impl Local {
         true
     }
 
-    /// Says that this node has drained, and that no partition has a backlog. Only for the first shard.
+    /// Says that this node has drained. It is the same as [`crate::Node::finish_serving`].
     pub fn await_release(&self) {
-        self.awaits_release.set(true);
-    }
-
-    /// Whether a log is a named one that is empty, and nobody is about to change that.
-    fn is_empty(&self, log: &Log) -> bool {
-        let (Some(name), Some(user)) = (&log.name, self.user(log.name.as_ref())) else {
-            return false;
-        };
-        log.start() == log.end() && !user.is_busy(name)
+        self.node.finish_serving();
     }
 }
 
@@ -94,27 +85,4 @@ pub(super) async fn release_fallbacks(local: &Local) -> Result<(), LayoutError> 
         }
     });
     releasing.await.map(drop)
-}
-
-/// Closes this node's empty named logs and removes their terms, if it waits to stop and so do all others.
-pub(super) async fn give_up_empty_logs(local: &Local, view: &View) -> Result<(), LayoutError> {
-    if !local.awaits_release.get() || !view.is_everyone_draining() {
-        return Ok(());
-    }
-    let close_if_empty = |local: &Local, log: &Log| {
-        let is_empty = local.is_empty(log);
-        if is_empty {
-            log.close();
-        }
-        is_empty
-    };
-    let closed = collect_logs(local, close_if_empty).await;
-    let removing = local.update_layout(|layout| {
-        for (stream, term) in &closed {
-            if let Some(log) = layout.logs.get_mut(stream).filter(|log| log.claim.is_none()) {
-                log.active.take_if(|active| active.term == *term);
-            }
-        }
-    });
-    removing.await.map(drop)
 }

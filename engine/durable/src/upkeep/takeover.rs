@@ -119,7 +119,6 @@ pub(super) async fn watch(local: Rc<Local>) {
             tracing::debug!(%error, "named logs did not get the cluster's tolerance");
         }
         let released = release::release_fallbacks(&local).await;
-        let released = released.and(release::give_up_empty_logs(&local, &view).await);
         let closed = close_partitions::close_clean_partitions(&local, &view).await;
         if let Err(error) = released.and(closed) {
             tracing::debug!(%error, "write-back stores were not released");

@@ -23,14 +23,6 @@ const KNOWN_FAULTS: &[(&str, Applies)] = &[
             && plan.named_logs().any(|choice| choice != Some(Durability::Local))
             && !plan.do_enough_stay(step)
     }),
-    ("a drain takes a device from its client", |plan, step| {
-        matches!(step.action, Action::Drain { .. }) && plan.device.is_some()
-    }),
-    ("a drain does not end if too few members stay for a named log", |plan, step| {
-        matches!(step.action, Action::Drain { .. })
-            && plan.named_logs().count() > 0
-            && !plan.do_enough_stay(step)
-    }),
 ];
 
 /// The first that a plan may run into.

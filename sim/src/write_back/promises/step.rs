@@ -161,27 +161,18 @@ impl Fleet<'_, '_> {
         Ok(stopping.iter().map(|process| process.machine).collect())
     }
 
-    /// Follows `run_until_drained` of the server. A drain may wait for the origin, which therefore recovers meanwhile.
+    /// A drain may wait for the origin, which therefore recovers meanwhile.
     fn drain(&mut self, count: usize) -> Result<Vec<usize>, String> {
         let draining = self.choose(count);
         for process in &draining {
-            self.stores.plan_stop(process.machine, StopPlan::MUST_ERASE);
+            self.stores.plan_stop(process.machine, StopPlan::AFTER_DRAIN);
             process.cluster.drain();
         }
-        let recovers_at = self.stores.model.scene.now().after(ORIGIN_FAULT_TIME);
         self.faults.pass(WARM_WINDOW)?;
-        self.wait_until(ORIGIN_FAULT_TIME + PATIENCE, |fleet| {
-            if fleet.stores.model.scene.now() >= recovers_at {
-                fleet.restore_origin();
-            }
-            for process in draining.iter().filter(|process| !process.is_closed.get()) {
-                let node = process.write_back.clone().ok_or("the node has no write-back")?;
-                if call(fleet.faults.run, async move |_| Ok(node.is_needed().await)) == Ok(false) {
-                    fleet.faults.shut_down(Rc::clone(process));
-                }
-            }
-            fleet.check_exited(&draining)
-        })?;
+        draining.iter().for_each(|process| self.faults.shut_down(Rc::clone(process)));
+        self.faults.pass(ORIGIN_FAULT_TIME - WARM_WINDOW)?;
+        self.restore_origin();
+        self.wait_until(PATIENCE, |fleet| fleet.check_exited(&draining))?;
         Ok(draining.iter().map(|process| process.machine).collect())
     }
 

@@ -15,6 +15,7 @@ use crate::write_back::scenario::Scenario;
 
 /// The default of `write_back.stop_timeout`.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(50);
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(600);
 /// How long devices and WAL streams are each given for their last uploads.
 const UPLOAD_TIME_MAX: Duration = Duration::from_secs(3);
 /// How much longer than its limit a stop may take. It includes a pause of the process.
@@ -42,6 +43,9 @@ impl StopPlan {
     /// For a healthy cluster.
     pub const MUST_ERASE: StopPlan =
         StopPlan { limit: STOP_TIMEOUT, erasure: Erasure::IfReleased, must_release: true };
+
+    /// For a drained node. It has no limit, so this one only tells a drain that never ends.
+    pub const AFTER_DRAIN: StopPlan = StopPlan { limit: DRAIN_TIME_MAX, ..StopPlan::MUST_ERASE };
 
     /// For a machine that has so long to stop. If that `is_final`, it is erased whatever its node says.
     pub fn after(notice: Duration, is_final: bool) -> StopPlan {
