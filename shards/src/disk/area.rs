@@ -4,6 +4,7 @@
 //! there is no room without others leaving, `carry_over` what stays. `protection` and `share` override both.
 //! `writer` appends, `reader` reads and checks, `reclaim` makes room, `recovery` finds what was there before.
 
+mod ghosts;
 mod headers;
 mod inherited;
 mod join;
@@ -280,7 +281,7 @@ impl AreaStore {
         // It is to have seen what came while there was room.
         let is_worth_it = self.0.admission.borrow_mut().admits(block, bytes);
         if is_worth_it {
-            self.0.note_refetched(bytes.len());
+            self.0.note_refetched(block, bytes.len());
         }
         self.admits_if(is_worth_it, bytes)
     }

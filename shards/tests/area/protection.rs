@@ -107,6 +107,22 @@ fn reads_from_memory_keep_a_segment_through_any_scan_but_not_while_data_is_fetch
 }
 
 #[test]
+fn a_new_working_set_displaces_one_that_is_no_longer_read_in_its_second_pass() {
+    let mut full = Full::new(CarryOverKind::Touched, Ceilings::WIDE);
+    full.life.keep_all(0..30);
+    (0..3).for_each(|_| assert_eq!(full.life.hits(0..30), 30));
+    full.life.keep_all(100..130);
+    assert!(full.held(100..130) < 30);
+    for number in 100..130 {
+        if full.life.hits(number..number + 1) == 0 {
+            full.life.bring_all(number..number + 1);
+        }
+    }
+    assert!(full.held(100..130) >= 25, "{}", full.held(100..130));
+    full.end();
+}
+
+#[test]
 fn warming_a_whole_area_does_not_push_out_what_clients_have_read() {
     let mut full = Full::new(CarryOverKind::Touched, Ceilings::WIDE);
     full.life.keep_all(0..15);

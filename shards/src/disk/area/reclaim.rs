@@ -230,6 +230,7 @@ impl Area {
             let block = *block.borrow();
             for run in self.runs_in(segment, block) {
                 self.drop_record(block, run.place);
+                self.segments.borrow_mut().note_evicted(block);
                 self.count(|counts| counts.evicted += 1);
             }
         }

@@ -4,15 +4,18 @@
 //! Sealed segments wait in two queues, as blocks do in S3-FIFO. A new segment that was not worth keeping makes room for
 //! the next, so a scan passes through a third of the area. The requeued segments take their turns only if that third
 //! shrinks, or if data has to be fetched again, which shows that the third is too small. The same two events, and no
-//! others, make records lose their uses: they advance the *epoch*.
+//! others, make records lose their uses: they advance the *epoch*. If the data had just left the new segments, the turns
+//! go on until as much of the requeued segments has been emptied.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use super::ghosts::Ghosts;
 use super::pool::{INHERITED, PoolShare};
 use crate::disk::format::{
     AreaPlace, Generation, PAGE_BYTES, SegmentHeader, SegmentPlace, Summary, SummaryEntry, pages_of,
 };
+use crate::store::BlockId;
 
 /// Free segments that are left to what reclaim carries over.
 const RESERVED: usize = 1;
@@ -57,6 +60,11 @@ pub(super) struct Segments {
     requeued: VecDeque<u32>,
     /// Each segment's worth of these gives a requeued segment a turn.
     refetched_bytes: u64,
+    ghosts: Ghosts,
+    /// Each segment's worth of these has a requeued segment emptied.
+    ghost_bytes: u64,
+    /// Which queue the segment that is being emptied came from.
+    is_taken_from_new: bool,
     /// The room that reused data has asked for since the start.
     demand_bytes: u64,
     /// For each segment, the epoch in which it was sealed or had its last turn.
@@ -90,6 +98,9 @@ impl Segments {
             new: VecDeque::new(),
             requeued: VecDeque::new(),
             refetched_bytes: 0,
+            ghosts: Ghosts::new(place.length, count as u32),
+            ghost_bytes: 0,
+            is_taken_from_new: true,
             demand_bytes: 0,
             epochs: vec![0; count],
             sealed_at: vec![0; count],
@@ -223,7 +234,8 @@ impl Segments {
 
     /// Takes the segment whose turn it is, to be emptied or requeued.
     pub(super) fn take_oldest(&mut self) -> Option<u32> {
-        if !self.is_turn_of_requeued() {
+        self.is_taken_from_new = !self.is_turn_of_requeued();
+        if self.is_taken_from_new {
             return self.new.pop_front();
         }
         let segment_bytes = u64::from(self.place.segment_bytes);
@@ -242,7 +254,7 @@ impl Segments {
 
     fn is_turn_of_requeued(&self) -> bool {
         let is_new_short = self.new.len() * NEW_DIVISOR <= self.new.len() + self.requeued.len();
-        let is_due = self.refetched_bytes >= self.place.segment_bytes.into();
+        let is_due = self.refetched_bytes.max(self.ghost_bytes) >= self.place.segment_bytes.into();
         !self.requeued.is_empty() && (is_new_short || is_due)
     }
 
@@ -252,10 +264,20 @@ impl Segments {
     }
 
     /// Notes bytes that were fetched for the second time. They are worth at most one round of the requeued segments.
-    pub(super) fn note_refetched(&mut self, bytes: u64) {
+    pub(super) fn note_refetched(&mut self, block: BlockId, bytes: u64) {
         let round_bytes = self.requeued.len() as u64 * u64::from(self.place.segment_bytes);
         self.refetched_bytes = round_bytes.min(self.refetched_bytes + bytes);
         self.demand_bytes += bytes;
+        if self.ghosts.contains(block, self.seals) {
+            self.ghost_bytes = round_bytes.min(self.ghost_bytes + bytes);
+        }
+    }
+
+    /// Notes a block that has lost a record with the segment that was taken.
+    pub(super) fn note_evicted(&mut self, block: BlockId) {
+        if self.is_taken_from_new {
+            self.ghosts.add(block, self.seals);
+        }
     }
 
     /// An emptied segment can be opened again. Nobody reads or writes it.
@@ -263,6 +285,9 @@ impl Segments {
         assert!(!self.is_pinned(segment), "a segment is not reused under an operation");
         self.uses[segment as usize] = SegmentUse::Free;
         self.free.push_back(segment);
+        if !self.is_taken_from_new {
+            self.ghost_bytes = self.ghost_bytes.saturating_sub(self.place.segment_bytes.into());
+        }
     }
 
     /// An operation on a segment begins. Inherited segments are not pinned.
@@ -375,7 +400,7 @@ mod tests {
             segments.requeue(segment);
         }
         assert!((0..100).all(|_| overwrite(&mut segments) >= 4));
-        segments.note_refetched(2 << 20);
+        segments.note_refetched(BlockId { version: [1; 16], index: 0 }, 2 << 20);
         assert_eq!([(); 2].map(|()| overwrite(&mut segments)), [0, 1]);
         assert!((0..100).all(|_| ![2, 3].contains(&overwrite(&mut segments))));
     }

@@ -185,7 +185,7 @@ impl AreaSet {
         let is_worth_it = policy.borrow_mut().admits(block, bytes);
         let area = self.get(number);
         if is_worth_it {
-            area.0.note_refetched(bytes.len());
+            area.0.note_refetched(block, bytes.len());
         }
         area.admits_if(is_worth_it || area.0.admits_on_trial(bytes), bytes)
     }

@@ -6,6 +6,7 @@
 use nilas_base::ByteRange;
 
 use super::Area;
+use crate::store::BlockId;
 
 /// The allowance is at most one part in so many of the area, like the share of newcomers in memory.
 const ALLOWANCE_DIVISOR: i64 = 3;
@@ -16,9 +17,9 @@ const EARNED_PER_BYTE: i64 = 2;
 
 impl Area {
     /// Notes bytes that the admission policy takes for a second fetch.
-    pub(super) fn note_refetched(&self, bytes: u64) {
+    pub(super) fn note_refetched(&self, block: BlockId, bytes: u64) {
         self.earn_trial(bytes);
-        self.segments.borrow_mut().note_refetched(bytes);
+        self.segments.borrow_mut().note_refetched(block, bytes);
     }
 
     /// Notes bytes that were fetched for the second time, or read for the first time since they were written.
