@@ -17,6 +17,8 @@ use crate::object::Location;
 use crate::object::client::{self, Client, ErrorDocument};
 use crate::output::escape;
 
+const NOT_A_NODE: &str = "the response is not that of a node's S3 port; check --endpoint";
+
 #[derive(Args)]
 pub(crate) struct SessionArguments {
     /// For each bucket: a folder that the key may list, with a final slash, or an object that it may read
@@ -77,11 +79,12 @@ async fn exchange(client: &Client, asked: &ExchangeRequest) -> Result<ExchangeKe
     let exit = match response.status {
         200 => {
             let body = response.body.collect(EXCHANGE_BYTES_MAX).await?;
-            let foreign = |_| "the response is not a node's; check --endpoint".to_owned().into();
+            let foreign = |_| NOT_A_NODE.to_owned().into();
             return serde_json::from_slice(&body).map_err(foreign);
         }
         400 => Exit::InvalidInput,
         403 => Exit::Denied,
+        404 | 405 => return Err(NOT_A_NODE.to_owned().into()),
         _ => Exit::Failed,
     };
     let ErrorDocument { code, message } = ErrorDocument::of(response).await;

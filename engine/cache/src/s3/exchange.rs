@@ -114,9 +114,14 @@ async fn verify(shard: &Shard, name: NameRef<'_>, signer: &Signer) -> Result<(),
             Code::ServiceUnavailable,
             format!("The origin responded with {status}, so the key was not checked. Try again."),
         )),
-        status => Err(denied(format!(
-            "The origin did not let this key {action} s3://{bucket}/{key} ({status}). Name a \
-             folder that the key may list, with a final slash, or an object that it may read."
-        ))),
+        status => {
+            // The response to a HEAD has no code.
+            let code = response.error_code().map(|code| format!(" {code}")).unwrap_or_default();
+            Err(denied(format!(
+                "The origin did not let this key {action} s3://{bucket}/{key} ({status}{code}). \
+                 Check that the key is right and has not expired. Then name a folder that it may \
+                 list, with a final slash, or an object that it may read."
+            )))
+        }
     }
 }
