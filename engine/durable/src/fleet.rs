@@ -194,6 +194,14 @@ impl Local {
         self.node.fleet().condition(&holder.node).is_some_and(|it| it.stage == Stage::Draining)
     }
 
+    /// Whether the membership says that a store's node drains or stops. That can be known before the node's own report,
+    /// which says which of the two it is.
+    pub(crate) fn is_listed_as_draining(&self, holder: &Holder) -> bool {
+        let mut members = self.shard.cluster.iter().flat_map(|it| it.shared.live_members());
+        self.node.fleet().condition(&holder.node).is_some()
+            && members.any(|member| member.name == holder.node && member.is_draining)
+    }
+
     /// Whether any member was told to stop.
     pub fn is_anyone_leaving(&self) -> bool {
         self.node.fleet().conditions.values().any(|it| it.stage >= Stage::Leaving)

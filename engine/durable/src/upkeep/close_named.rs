@@ -105,7 +105,8 @@ impl Local {
     ) -> Option<Urgency> {
         let is_other = |holder: &Holder| holder.store != self.node.superblock.store;
         if let Some(Term { owner, .. }) = &entry.active {
-            let is_drained = self.is_drained(owner) && self.impairment_of(&owner.node).is_none();
+            let is_drained = (self.is_drained(owner) || self.is_listed_as_draining(owner))
+                && self.impairment_of(&owner.node).is_none();
             let is_serving = is_other(owner)
                 && (is_drained || self.is_leaving(owner))
                 && !self.has_finished_serving(owner);
