@@ -124,7 +124,14 @@ impl Prefetcher {
     }
 
     /// Demotes files after a wait, but for those that a rollback has made current again.
+    ///
+    /// The device is told at once. By their past reads it would take the files for as hot as the table's current ones, and
+    /// evict from both to make room for their replacements.
     async fn demote(self, id: TableId, files: Vec<FileRef>, wait: Duration) {
+        for file in &files {
+            let location = file.file().path.to_string();
+            self.reader.unpin(&location).await;
+        }
         tokio::time::sleep(wait).await;
         let Some(state) = self.shelf.with(&id, |table| table.state.clone()).flatten() else {
             return;

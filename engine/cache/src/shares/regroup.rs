@@ -68,7 +68,7 @@ pub(super) async fn all(shard: &Shard, have_changed: bool) -> bool {
     }
 }
 
-/// Leaves the pinned blocks of an object to the policies.
+/// Leaves the pinned blocks of an object to the policies. On the device, all its blocks start again as unread.
 pub(crate) async fn unpin(shard: &Shard, name: Arc<ObjectName>) {
     if let Some(mapping) = residency::peek(shard, name).await {
         send(shard, vec![(mapping, Change::Unpin)]).await;
@@ -128,7 +128,7 @@ fn apply_to_block(
     let (id, areas) = (mapping.block(index), shard.disk.as_ref().map(|disk| disk.of(class)));
     let Change::MoveTo(share) = change else {
         shard.stores.borrow_mut().of(class).unpin(id);
-        return areas.iter().for_each(|areas| areas.unpin(id));
+        return areas.iter().for_each(|areas| areas.release(id));
     };
     let has_moved = shard.stores.borrow_mut().of(class).set_share(id, share);
     let Some(areas) = areas else { return };

@@ -47,10 +47,14 @@ impl AreaSet {
         self.protections.borrow_mut().remove(id);
     }
 
-    /// The same if that is a pin.
-    pub fn unpin(&self, id: BlockId) {
-        if self.protections.borrow().is_pinned(id) {
-            self.unprotect(id);
+    /// The same, and forgets the block's reads. It then stays only if it is read again before its segment's turn.
+    pub fn release(&self, id: BlockId) {
+        self.unprotect(id);
+        for area in self.iter() {
+            let mut index = area.0.index.borrow_mut();
+            for run in index.runs(id).to_vec() {
+                (0..run.uses).for_each(|_| index.age(id, run.place));
+            }
         }
     }
 
