@@ -34,7 +34,7 @@ def test_a_guaranteed_share_keeps_the_dashboards_from_a_hostile_scan(side, needs
 @pytest.mark.long
 @pytest.mark.parametrize(("side", "factor"), [(sides.MEMORY, 2.0), (sides.DEVICE, 0.5)])
 def test_the_size_estimate_predicts_a_real_run_at_another_size(side, factor, needs_node):
-    """The other two cases do not always meet the target: see docs/BENCHMARKS.md."""
+    """The other two cases can miss the target on a busy machine: see docs/BENCHMARKS.md."""
     comparisons = sizes.compare(trace.load(RECORDED), side, None, [factor])
     assert [it for it in comparisons if it.error_points > sizes.ERROR_POINTS_MAX] == []
 
