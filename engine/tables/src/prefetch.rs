@@ -125,7 +125,7 @@ impl Prefetcher {
 
     /// Demotes files after a wait, but for those that a rollback has made current again.
     ///
-    /// The device is told at once. By their past reads it would take the files for as hot as the table's current ones, and
+    /// The device forgets their reads at once. Otherwise it would treat them as hot, like the table's current files, and
     /// evict from both to make room for their replacements.
     async fn demote(self, id: TableId, files: Vec<FileRef>, wait: Duration) {
         for file in &files {

@@ -1,6 +1,6 @@
 //! Applies the limits of `policy::share` in memory. A hit does nothing for them but set one flag of its block.
 //!
-//! **Guarantees.** All blocks compete in the store's one eviction policy, so a share that is not used is lent without any
+//! **Guarantees.** All blocks compete in the store's one eviction policy, so others get an unused share without any
 //! bookkeeping. If the policy chooses a block whose share is within its guarantee, the block is *set aside* instead. Once
 //! the share is above its guarantee, those blocks leave first, unless they have been read meanwhile.
 //!

@@ -1,7 +1,7 @@
 //! Fleet operations from one seed, judged by the manual and not by what the nodes say:
 //!
 //! 1. An acknowledged write may be lost only if more members than the tolerance were destroyed without notice. So a
-//!    machine that is told to stop loses its disk, whether or not its node has released the store.
+//!    machine that gets a stop signal loses its disk, whether or not its node has released the store.
 //! 2. If the status says that the redundancy is complete, the next such loss is survived. The same goes for a zone.
 //! 3. A planned action causes no client error, and it ends.
 //! 4. A member that cannot do its work is worked around.

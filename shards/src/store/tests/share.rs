@@ -226,7 +226,7 @@ impl Model {
             assert!(before_last > guaranteed, "{share:?} lost a block within its guarantee");
             let all_bytes = self.held_bytes.values().sum::<u64>() + filled.map_or(0, |it| it.1);
             let is_full = all_bytes > BLOCKS * BLOCK;
-            assert!(is_full || self.is_over_max(share, added(share)), "unused memory is lent");
+            assert!(is_full || self.is_over_max(share, added(share)), "others get unused memory");
         }
         let all = (0..60).map(|index| (index, held_bytes(store, index)));
         self.held_bytes = all.filter(|(_, bytes)| *bytes > 0).collect();
