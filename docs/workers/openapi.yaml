@@ -510,7 +510,7 @@ paths:
                 name: {type: string}
                 idle: {type: string, default: 5m}
                 retention: {type: string, default: 7d}
-                durability: {enum: [local, quorum], default: local}
+                durability: {enum: [local, quorum], description: "Without it, the log has the cluster's tolerance"}
                 placement: {enum: [local, kubernetes], default: local}
                 memory: {type: string, default: 512MiB}
                 cpu: {type: number, default: 1}
@@ -570,6 +570,7 @@ paths:
     post:
       operationId: alterDatabase
       summary: Change the given options; all but the retention stop a running server
+      description: The database's ID may stand in place of its name.
       parameters:
         - $ref: "#/components/parameters/name"
       requestBody:
@@ -581,6 +582,7 @@ paths:
               properties:
                 idle: {type: string}
                 retention: {type: string}
+                durability: {enum: [local, quorum]}
                 memory: {type: string}
                 cpu: {type: number}
       responses:
@@ -1233,7 +1235,8 @@ components:
         generation: {type: integer, description: Rises with each recovery}
         idle_ms: {type: integer}
         retention_ms: {type: integer}
-        durability: {enum: [local, quorum]}
+        durability: {enum: [local, quorum], description: The least that it gets}
+        follows_cluster: {type: boolean, description: "That no durability was chosen, so its log has the cluster's tolerance"}
         placement: {enum: [local, kubernetes]}
         memory_bytes: {type: integer}
         cpu: {type: number}

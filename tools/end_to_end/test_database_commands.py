@@ -1,5 +1,6 @@
 """`nilas db` after `nilas up`, and how the platform keeps the node's streams in step with its databases."""
 
+import contextlib
 import json
 import os
 import pathlib
@@ -8,6 +9,7 @@ import secrets
 import shutil
 import signal
 import socket
+from collections.abc import Callable, Iterator
 
 import psycopg
 import pytest
@@ -15,7 +17,7 @@ import requests
 
 from lakehouse import postgres
 from lakehouse.cli import nilas_json
-from lakehouse.cluster import Cluster, wait_until
+from lakehouse.cluster import Cluster, wait_patiently, wait_until
 from lakehouse.databases import Database
 from lakehouse.process import free_ports
 from lakehouse.up import Up, descendants, processes
@@ -50,11 +52,12 @@ def test_a_database_outlives_kills_and_a_move_of_the_lakehouse(tmp_path: pathlib
         assert "offset from UTC" in up.nilas("db", "restore", "app", "--as=x", "--to=2026-03-01 12:00", status=2).stderr
         up.nilas("db", "url", "app", status=5)
         assert "Each commit waits" in up.nilas("db", "create", "app", "--idle=1s", "--retention=36h", "--cpu=1.5").stdout
+        assert "[cluster]" in up.nilas("db", "alter", "app", "--durability=quorum", status=2).stderr
         with connect(up, "app") as session:
             session.execute("CREATE TABLE t AS SELECT 1 AS n")
             [(before,)] = session.execute("SELECT now()::text")
             assert "Backed up app at 20" in up.nilas("db", "backup", "app").stdout
-            assert re.search(r"app +running +1 +local +streaming \(local\) +20\S+Z +1d12h", up.nilas("db", "list").stdout)
+            assert re.search(r"app +running +1 +local +streaming \(default\) +20\S+Z +1d12h", up.nilas("db", "list").stdout)
             [database] = nilas_json("db", "list", env=up.variables)["databases"]
             # The commit returns once the restarted node has the stream again.
             os.kill(up.pid_of("nilas-server"), signal.SIGKILL)
@@ -82,26 +85,65 @@ def test_a_database_outlives_kills_and_a_move_of_the_lakehouse(tmp_path: pathlib
         wait_until(lambda: streams(up) == NO_STREAMS, lambda: streams(up))
 
 
-@pytest.mark.long
-def test_a_quorum_database_survives_the_loss_of_its_directory_and_its_nodes_store(tmp_path: pathlib.Path) -> None:
-    def store(name: str) -> dict:
-        return {"write_back.path": str(tmp_path / f"{name}.store"), "write_back.bytes": "256MiB", "write_back.layout": "lake/layout"}
+@contextlib.contextmanager
+def platform_on_a_cluster(folder: pathlib.Path) -> Iterator[Workers]:
+    """The platform's node, a, has two peers."""
 
-    (tmp_path / "data/lake").mkdir(parents=True)
-    with Cluster(None, tmp_path, {"origin.kind": "local", "origin.path": tmp_path / "data", "cache.immutable_globs": None}) as cluster:
+    def store(name: str) -> dict:
+        return {"write_back.path": str(folder / f"{name}.store"), "write_back.bytes": "256MiB", "write_back.layout": "lake/layout"}
+
+    (folder / "data/lake").mkdir(parents=True)
+    with Cluster(None, folder, {"origin.kind": "local", "origin.path": folder / "data", "cache.immutable_globs": None}) as cluster:
         peer, _ = (cluster.start(name, store(name)) for name in "bc")
         member = {"name": "a", "listen": f"127.0.0.1:{free_ports(1)[0]}", "seeds": [peer.address], "secret_file": str(peer.folder / "secret")}
-        with Workers(tmp_path, store("a") | {f"cluster.{key}": value for key, value in member.items()}) as workers:
-            database = Database.create(workers.platform, "app", durability="quorum")
-            database.sql("CREATE TABLE t AS SELECT 1 AS n")
-            assert json.loads(workers.node.admin("/admin/wal"))["streams"][0]["unarchived_bytes"] > 0
-            os.kill(workers.node.pid, signal.SIGKILL)
-            workers.platform.kill()
-            wait_until(lambda: not database.processes(), database.processes)
-            workers.node.stop()
-            (tmp_path / "a.store").unlink()
-            shutil.rmtree(workers.path / "databases" / database.id)
-            workers.node.start_again()
-            workers.restart()
-            workers.nilas("db", "recover", "app")
-            assert database.sql("SELECT n FROM t") == [(1,)]
+        with Workers(folder, store("a") | {f"cluster.{key}": value for key, value in member.items()}) as workers:
+            yield workers
+
+
+def wait_for_status(workers: Workers, holds: Callable[[dict], object]) -> dict:
+    """The node's write-back status, once `holds` is true of it."""
+    seen: dict = {}
+
+    def has_come() -> object:
+        seen.update(json.loads(workers.node.admin("/admin/write-back")))
+        return holds(seen)
+
+    wait_patiently(has_come, lambda: seen)
+    return seen
+
+
+def has_a_quorum_log(status: dict) -> bool:
+    return status["is_redundancy_complete"] and [log["durability"] for log in status["logs"]] == ["quorum"]
+
+
+def test_the_status_names_a_local_database_with_the_command_that_raises_it(tmp_path: pathlib.Path) -> None:
+    with platform_on_a_cluster(tmp_path) as workers:
+        database = Database.create(workers.platform, "app", durability="local")
+        database.sql("CREATE TABLE t AS SELECT 1 AS n")
+        status = wait_for_status(workers, lambda it: it["is_repair_complete"] and it["shortfalls"])
+        assert not status["is_redundancy_complete"]
+        program, *arguments = status["shortfalls"][0]["fix"].split("`")[1].split()
+        assert program == "nilas" and "Changed app: durability quorum" in workers.nilas(*arguments).stdout
+        assert database.sql("SELECT n FROM t") == [(1,)]
+        wait_for_status(workers, has_a_quorum_log)
+
+
+@pytest.mark.parametrize("options", [{}, pytest.param({"durability": "quorum"}, marks=pytest.mark.long)], ids=["default", "quorum"])
+def test_a_database_on_a_cluster_survives_the_loss_of_its_directory_and_its_nodes_store(tmp_path: pathlib.Path, options: dict) -> None:
+    with platform_on_a_cluster(tmp_path) as workers:
+        database = Database.create(workers.platform, "app", **options)
+        assert database.status()["follows_cluster"] == (not options)
+        database.sql("SELECT 1")
+        wait_for_status(workers, has_a_quorum_log)
+        database.sql("CREATE TABLE t AS SELECT 1 AS n")
+        assert json.loads(workers.node.admin("/admin/wal"))["streams"][0]["unarchived_bytes"] > 0
+        os.kill(workers.node.pid, signal.SIGKILL)
+        workers.platform.kill()
+        wait_until(lambda: not database.processes(), database.processes)
+        workers.node.stop()
+        (tmp_path / "a.store").unlink()
+        shutil.rmtree(workers.path / "databases" / database.id)
+        workers.node.start_again()
+        workers.restart()
+        workers.nilas("db", "recover", "app")
+        assert database.sql("SELECT n FROM t") == [(1,)]

@@ -81,7 +81,7 @@ pub(super) fn stream_of(
         name: format!("wal_{}_{}", database.id, archive.number),
         password: archive.password.clone(),
         location: Location::new(databases, &database.id, archive.number).url(),
-        durability: database.durability,
+        durability: database.chosen_durability(),
     })
 }
 

@@ -42,6 +42,7 @@ pub struct Options {
 pub struct Adjustable {
     idle: Option<String>,
     retention: Option<String>,
+    durability: Option<Durability>,
     memory: Option<String>,
     cpu: Option<f64>,
 }
@@ -57,14 +58,19 @@ impl Options {
             generation: 1,
             idle_ms: IDLE_DEFAULT_MS,
             retention_ms: RETENTION_DEFAULT_MS,
-            durability: durability.unwrap_or(Durability::Local),
+            durability: Durability::Local,
+            follows_cluster: true,
         });
-        Adjustable { idle, retention, memory, cpu }.apply(&mut record)?;
+        Adjustable { idle, retention, durability, memory, cpu }.apply(&mut record)?;
         Ok(record)
     }
 }
 
 impl Adjustable {
+    pub fn sets_durability(&self) -> bool {
+        self.durability.is_some()
+    }
+
     pub fn apply(&self, record: &mut Record) -> Result<()> {
         if let Some(text) = &self.memory {
             let bytes = parse_size(text).filter(|bytes| MEMORY_BYTES.contains(bytes));
@@ -76,6 +82,10 @@ impl Adjustable {
             return Err(invalid("cpu must be a number of cores from 0.1 to 1024"));
         }
         let database = record.database.as_mut().expect("the record is that of a database");
+        if let Some(durability) = self.durability {
+            database.durability = durability;
+            database.follows_cluster = false;
+        }
         if let Some(text) = &self.idle {
             database.idle_ms = milliseconds(text, IDLE_MS)
                 .ok_or_else(|| invalid("idle must be a duration from 1s to 24d, such as 5m"))?;

@@ -72,6 +72,7 @@ async fn alter(
 ) -> Result<Json<Description>> {
     let options: Adjustable = request::json(body).await?;
     detached(async move {
+        let name = alteration::resolve_name(&databases, name);
         alteration::alter(&databases, &name, &options, &access_key).await?;
         describe(&databases, &name).await
     })

@@ -48,7 +48,8 @@ pub struct Stream {
     pub password: String,
     /// `s3://…/_nilas/databases/ID/N`.
     pub location: String,
-    pub durability: Durability,
+    /// Without one, the log has the cluster's tolerance.
+    pub durability: Option<Durability>,
 }
 
 /// The streams that this process wants.
@@ -180,10 +181,13 @@ fn settings(platform: &Platform, stream: &Stream) -> Value {
         "postgres://{}@{host}:{port}?sslmode={mode}&channel_binding=disable&require_auth=scram-sha-256",
         stream.name
     );
-    json!({
+    let mut settings = json!({
         "location": stream.location,
         "connection": connection,
         "password": stream.password,
-        "durability": stream.durability,
-    })
+    });
+    if let Some(durability) = stream.durability {
+        settings["durability"] = json!(durability);
+    }
+    settings
 }

@@ -241,7 +241,7 @@ const workers = {
     await choose("#databases", "app");
     await sees("#log", "stored a backup");
     await sees("#containers tr", /^apiasleep1statelesslocal000–$/);
-    await sees("#databases tr", /^appasleep0localstreaming \(local\)20.*7 dapi$/);
+    await sees("#databases tr", /^appasleep0localstreaming \(default\)20.*7 dapi$/);
     assert.deepEqual(await texts("#deployments button"), ["held", "stuck", "yearly"]);
     await audit(page, "services");
   },

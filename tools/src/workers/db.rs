@@ -61,7 +61,7 @@ pub(crate) struct CreateArguments {
     /// How long it stays awake without activity [default: 5m]
     #[arg(long, value_name = "DURATION")]
     idle: Option<String>,
-    /// Whether a commit waits for one node, or for two of a cluster [default: local]
+    /// Whether a commit waits for one node, or for several of a cluster [default: the cluster's tolerance]
     #[arg(long, value_parser = ["local", "quorum"])]
     durability: Option<String>,
     /// Where it runs [default: local]
@@ -95,6 +95,10 @@ struct Changes {
     /// How long it stays awake without activity
     #[arg(long, value_name = "DURATION")]
     idle: Option<String>,
+    /// Whether a commit waits for one node, or for several of a cluster
+    #[arg(long, value_parser = ["local", "quorum"])]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    durability: Option<String>,
     /// The memory that it may use
     #[arg(long, value_name = "SIZE")]
     memory: Option<String>,
@@ -243,7 +247,18 @@ fn altered(database: &Value) -> String {
     let [name, cpu] = ["name", "cpu"].map(|field| cell(&database[field]));
     let [idle, retention] = ["idle_ms", "retention_ms"].map(|it| duration_cell(&database[it]));
     let memory = database["memory_bytes"].as_u64().unwrap_or_default() >> 20;
-    format!("Changed {name}: memory {memory} MiB, cpu {cpu}, idle {idle}, retention {retention}.")
+    let durability = durability_cell(database);
+    format!(
+        "Changed {name}: durability {durability}, memory {memory} MiB, cpu {cpu}, idle {idle}, \
+         retention {retention}."
+    )
+}
+
+fn durability_cell(database: &Value) -> String {
+    if database["follows_cluster"] == true {
+        return "default".to_owned();
+    }
+    cell(&database["durability"])
 }
 
 fn enabled(extension: &Value) -> String {
@@ -281,7 +296,7 @@ fn listing(response: &Value) -> String {
     }
     let rows = databases.iter().map(|database| {
         let wal = match cell(&database["wal"]) {
-            wal if wal == "streaming" => format!("{wal} ({})", cell(&database["durability"])),
+            wal if wal == "streaming" => format!("{wal} ({})", durability_cell(database)),
             wal => wal,
         };
         [

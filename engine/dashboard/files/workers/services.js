@@ -25,6 +25,7 @@ import { localTime, selector } from "./runs.js";
  * @property {number} connections
  * @property {string | null} wal
  * @property {string} durability
+ * @property {boolean} follows_cluster
  * @property {string | null} last_backup_at
  * @property {number} retention_ms
  * @property {string[]} granted_to
@@ -71,7 +72,7 @@ export function showDatabases(databases, selected) {
     stateCell(database),
     count(database.connections),
     database.placement,
-    database.wal === "streaming" ? `streaming (${database.durability})` : (database.wal ?? NONE),
+    database.wal === "streaming" ? `streaming (${database.follows_cluster ? "default" : database.durability})` : (database.wal ?? NONE),
     localTime(database.last_backup_at),
     duration(database.retention_ms / 1000),
     wrapped(database.granted_to.join(", ") || NONE),

@@ -52,13 +52,22 @@ pub(super) fn shortfalls(node: &Node, view: &View) -> Vec<Shortfall> {
                 let device = name.name.rsplit('/').next().unwrap_or_default();
                 format!("Run `nilas block set {device} --durability quorum`.")
             }
-            _ => "Set wal.durability to quorum on the members that have the stream, and restart \
-                  them, or attach it again with that durability."
-                .to_owned(),
+            _ => match database_id(&name.name) {
+                Some(id) => format!("Run `nilas db alter {id} --durability quorum`."),
+                None => "Set wal.durability to quorum on the members that have the stream, and \
+                         restart them, or attach it again with that durability."
+                    .to_owned(),
+            },
         };
         Some(Shortfall { name: name.to_string(), tolerates: log.tolerate, wanted, fix })
     });
     short.collect()
+}
+
+/// The platform's database whose archive is at this location, which ends in `_nilas/databases/ID/NUMBER`.
+fn database_id(location: &str) -> Option<&str> {
+    let (_, archive) = location.rsplit_once("/_nilas/databases/")?;
+    archive.split_once('/').map(|(id, _)| id)
 }
 
 pub(super) fn gather(node: &Node, view: &View) -> Vec<LogStatus> {

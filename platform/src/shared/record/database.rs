@@ -17,7 +17,11 @@ pub struct Database {
     pub idle_ms: u64,
     /// How far back a restore can go.
     pub retention_ms: u64,
+    /// The least that it gets, which is all that releases up to 0.2.0 read.
     pub durability: Durability,
+    /// Whether the user has chosen no durability, so that its log has the cluster's tolerance.
+    #[serde(default)]
+    pub follows_cluster: bool,
 }
 
 /// Where streamed WAL has to be before a commit is acknowledged.
@@ -26,13 +30,18 @@ pub struct Database {
 pub enum Durability {
     /// On the disk of one node.
     Local,
-    /// On the disks of a majority of the log's replicas.
+    /// On the disks of one node more than the cluster tolerates losing, and of at least two.
     Quorum,
 }
 
 impl Database {
     pub fn new_id() -> String {
         random_id()
+    }
+
+    /// The durability that the user has chosen.
+    pub fn chosen_durability(&self) -> Option<Durability> {
+        (!self.follows_cluster).then_some(self.durability)
     }
 
     /// How long a session, and the server, may be unused.
