@@ -136,7 +136,7 @@ class Node:
         return run("systemctl", "show", "--property=ActiveState", "--value", "nilas") in ("inactive", "failed")
 
     def has_released_store(self) -> bool:
-        """Whether its last run ended so. The exit code does not tell, since it is also 0 after `write_back.stop_timeout`."""
+        """Whether its last run ended so. Releases up to 0.2.0 also exit with 0 after `write_back.stop_timeout`."""
         run("journalctl", "--sync")
         log = run("journalctl", "--unit=nilas", "--lines=1000", "--output=cat")
         return log.rfind(RELEASED_LINE) > log.rfind(STARTED_LINE)

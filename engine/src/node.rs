@@ -340,7 +340,8 @@ impl Node {
     }
 
     /// The same, but `write_back.stop_timeout` starts only once `may_wait` turns false, which a drain needs.
-    pub fn stop_when_released(mut self, may_wait: &dyn Fn() -> bool) {
+    /// Returns false if the node has a write-back store that must be kept.
+    pub fn stop_when_released(mut self, may_wait: &dyn Fn() -> bool) -> bool {
         if let Some(cluster) = self.cluster() {
             cluster.begin_leaving();
         }
@@ -370,7 +371,7 @@ impl Node {
                 break;
             }
         }
-        self.finish_store_handover(clock.now().since(signalled_at));
+        let is_released = self.finish_store_handover(clock.now().since(signalled_at));
         self.stop_wal();
         if let Some(write_back) = &self.write_back {
             self.control().block_on(write_back.stop());
@@ -378,6 +379,7 @@ impl Node {
         self.leave_cluster(&clock);
         self.end_shards();
         self.tables.heat().checkpoint();
+        is_released
     }
 
     /// Members that do not hear of it in time declare this node dead instead.
@@ -424,7 +426,7 @@ fn with_durable_storage(
     config: &Config,
     control: &Runtime,
 ) -> Result<Plan, StartError> {
-    if let Some(write_back) = write_back::start(config)? {
+    if let Some(write_back) = write_back::start(config, control.handle())? {
         if let Some(blocks) = block::start(config, &write_back) {
             plan = plan.with_blocks(blocks.with_digests_on(control.handle().clone()));
         }

@@ -10,7 +10,7 @@ from lakehouse import nbd
 from lakehouse.block import BlockCluster
 from lakehouse.cli import admin, nilas
 from lakehouse.cluster import wait_until
-from lakehouse.node import Node
+from lakehouse.node import STORE_STILL_NEEDED, Node
 from lakehouse.postgres import Site
 from lakehouse.wal import STREAM, Archive
 from lakehouse.write_back import refused_uploads
@@ -126,7 +126,7 @@ def test_a_single_node_closes_the_log_of_an_attached_stream(tmp_path, is_forgott
                 os.kill(node.pid, signal.SIGKILL)
                 node.stop()
                 node.start_again()
-            assert node.stop() == 0 and STILL_NEEDED not in node.text(), node.text()
+            assert node.stop_for_status() == 0 and STILL_NEEDED not in node.text(), node.text()
         (tmp_path / "store").unlink()
         node.start_again()
         assert acknowledged.total() > 0 and acknowledged <= commits_in_bucket(site, backup, archive, node.endpoint)
@@ -202,7 +202,7 @@ def test_a_drain_of_all_members_outlasts_the_stop_timeout_and_closes_the_log_of_
                 wait_until(lambda: WAITING in nodes[-1].text(), cluster.describe)
                 primary.destroy()
             wait_until(lambda: not cluster.running(), cluster.describe)
-            assert all(node.stop() == 0 and RELEASED in node.text() for node in nodes), cluster.describe()
+            assert all(node.stop_for_status() == 0 and RELEASED in node.text() for node in nodes), cluster.describe()
             assert acknowledged.total() > 0 and acknowledged <= commits_in_bucket(site, backup, archive, origin)
 
 
@@ -215,4 +215,4 @@ def test_a_signal_ends_the_wait_of_a_drained_node(origin, tmp_path):
             disk.write(0, b"dirty")
             nilas("cluster", "drain", admin(node))
             wait_until(lambda: WAITING in node.text(), cluster.describe)
-            assert node.stop() == 0 and STILL_NEEDED in node.text(), node.text()
+            assert node.stop_for_status() == STORE_STILL_NEEDED and STILL_NEEDED in node.text(), node.text()

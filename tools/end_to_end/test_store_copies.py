@@ -1,6 +1,7 @@
 """Stores that were copied with a machine image or a volume, and stores that have only moved."""
 
 import shutil
+import subprocess
 
 import pytest
 
@@ -12,6 +13,12 @@ from lakehouse.write_back import refused_uploads
 pytestmark = pytest.mark.usefixtures("needs_node")
 
 REFUSAL = "is treated as a copy"
+MOVED = "may be an outdated copy"
+
+
+def first_page(store):
+    with store.open("rb") as file:
+        return file.read(4096)
 
 
 def working_stores(report):
@@ -76,7 +83,8 @@ def test_the_original_wins_if_it_starts_together_with_its_copies(origin, tmp_pat
 
 
 @pytest.mark.long
-def test_a_copy_without_its_original_waits_for_another_replica(origin, tmp_path):
+@pytest.mark.parametrize("name", ["copy", "original"])
+def test_a_copy_without_its_original_waits_for_another_replica(origin, tmp_path, name):
     with BlockCluster(origin, tmp_path) as cluster:
         cluster.form("a", "original")
         cluster.block("create", "disk", "--size", "1MiB", "--durability", "quorum")
@@ -86,9 +94,9 @@ def test_a_copy_without_its_original_waits_for_another_replica(origin, tmp_path)
             shutil.copy(cluster.store("original"), cluster.store("copy"))
             disk.write(0, b"new")
             disk.flush()
-            for name in ("a", "original"):
-                cluster[name].kill()
-        copy = cluster.start("copy")
+            for node in cluster:
+                node.kill()
+        copy = cluster.start("copy", {"cluster.name": name})
         wait_until(cluster.start("spare", {"cluster.seeds": [f"127.0.0.1:{copy.peer_port}"]}).is_ready, cluster.describe)
         with pytest.raises(nbd.Refused, match="needs the write-back store of a"):
             cluster.connect("disk", "copy")
@@ -97,3 +105,40 @@ def test_a_copy_without_its_original_waits_for_another_replica(origin, tmp_path)
         cluster.form()
         with cluster.connect("disk") as disk:
             assert disk.read(0, 3) == b"new"
+
+
+@pytest.mark.parametrize("has_original", [pytest.param(True, marks=pytest.mark.long), False])
+def test_a_restored_copy_of_the_only_replica_waits_for_the_original_or_an_accepted_loss(origin, tmp_path, has_original):
+    with BlockCluster(origin, tmp_path) as cluster:
+        cluster.form("a")
+        cluster.block("create", "disk", "--size", "1MiB")
+        store, backup, original = (cluster.store(name) for name in ("a", "backup", "original"))
+        with cluster.connect("disk") as disk, cluster.faults(*refused_uploads(cluster.prefix)):
+            disk.write(0, b"old")
+            subprocess.run(["cp", "--sparse=always", store, backup], check=True)
+            disk.write(0, b"new")
+            cluster["a"].kill()
+        store.rename(original)
+        backup.rename(store)
+        cluster.restart("a")
+        cluster.form()
+        cluster.wait_for(lambda report: [log["state"] for log in report["logs"]] == ["unavailable"])
+        assert MOVED in cluster["a"].text()
+
+        if has_original:
+            with pytest.raises(nbd.Refused, match="accept-loss"):
+                cluster.connect("disk")
+            cluster["a"].kill()
+            original.rename(store)
+        else:
+            recorded = first_page(store)
+            # It is refused for a log that can be recovered, and in a node's first moments.
+            wait_until(lambda: cluster.command("accept-loss", "--yes", status=None).returncode == 0, cluster.describe)
+            cluster.connect("disk").close()
+            wait_until(lambda: first_page(store) != recorded, cluster.describe)
+            cluster["a"].kill()
+        cluster.restart("a")
+        cluster.form()
+        with cluster.connect("disk") as disk:
+            assert disk.read(0, 3) == (b"new" if has_original else b"old")
+        assert MOVED not in cluster["a"].text()

@@ -10,6 +10,7 @@ import pytest
 from lakehouse.cli import admin, nilas
 from lakehouse.client import target
 from lakehouse.cluster import concurrently, wait_until
+from lakehouse.node import STORE_STILL_NEEDED
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.write_back import NAMES, WriteBackCluster, refused_uploads
 
@@ -53,7 +54,7 @@ def erase(cluster, *names):
         wait_until(lambda name=name: not cluster[name].is_running(), cluster.describe)
         node = cluster.members.pop(name)
         cluster.store(name).unlink()
-        assert node.stop() == 0 and RELEASED in node.text(), node.text()
+        assert node.stop_for_status() == 0 and RELEASED in node.text(), node.text()
 
 
 def stop_and_erase(cluster, *names):
@@ -139,10 +140,10 @@ def test_a_node_that_runs_out_of_time_says_what_depends_on_its_store(fleet, fold
     launch(fleet, "ab", {"write_back.stop_timeout": "2s"})
     with fleet.faults(*refused_uploads(folder)):
         objects = write_dirty(fleet, folder, [SMALL, LARGE, SMALL])
-        assert fleet["a"].stop() == 0
+        assert fleet["a"].stop_for_status() == STORE_STILL_NEEDED
         [warning] = [line for line in fleet["a"].text().splitlines() if "still depends on this node's store" in line]
         assert "dirty key" in warning or "unavailable partition" in warning
-        assert fleet["b"].stop() == 0
+        assert fleet["b"].stop_for_status() == STORE_STILL_NEEDED
         assert not any(RELEASED in node.text() for node in fleet)
     fleet.members.clear()
     launch(fleet, "ab")

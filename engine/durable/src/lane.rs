@@ -277,6 +277,7 @@ impl Lane {
             positions,
             is_in_doubt: self.node.is_in_doubt(stream, term),
         });
+        let is_failed = is_failed || self.node.is_unverifiable(stream);
         Ok(Holdings { is_failed, copies: copies.collect() })
     }
 

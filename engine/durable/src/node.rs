@@ -64,6 +64,8 @@ pub struct Node {
     pub(crate) read_layout: Notify,
     /// The revision of the first layout that it has read. No later term can have written to its store before its start.
     pub(crate) first_revision: OnceLock<u64>,
+    /// Whether its store is in another place than at its last start.
+    pub(crate) has_moved: AtomicBool,
     is_failed: AtomicBool,
     /// Whether it has drained, and may be stopped and wiped at any time.
     is_retired: AtomicBool,
@@ -106,6 +108,7 @@ impl Node {
             peer_revision: Counter::default(),
             read_layout: Notify::new(),
             first_revision: OnceLock::new(),
+            has_moved: AtomicBool::new(false),
             is_failed: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             document: Mutex::default(),

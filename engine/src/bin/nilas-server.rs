@@ -22,22 +22,21 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// Signals closer together are one: supervisors send it to the process and to its group.
 const SIGNALS_APART_MIN: Duration = Duration::from_millis(200);
 
+/// The exit code after an orderly stop that has left something on the write-back store. Scripts must not erase it then.
+const STORE_STILL_NEEDED: u8 = 3;
+
 /// Why the program ends without having served to its end; the text is for standard error.
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 fn main() -> ExitCode {
-    match run() {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(failure) => {
-            complain(&failure);
-            ExitCode::FAILURE
-        }
-    }
+    run().unwrap_or_else(|failure| {
+        complain(&failure);
+        ExitCode::FAILURE
+    })
 }
 
-/// Does what the command line asks; false where a check found something.
-fn run() -> Result<bool, Failure> {
+/// Does what the command line asks.
+fn run() -> Result<ExitCode, Failure> {
     nilas_engine::origin::use_environment();
     let inputs = inputs();
     let (order, warnings) = config::load_with_warnings(&inputs)?;
@@ -51,11 +50,13 @@ fn run() -> Result<bool, Failure> {
         Order::Version => print(&format!("nilas-server {}\n", nilas_engine::VERSION)),
         Order::Run { config, check_only: true } => {
             startup::drop_privileges(&config)?;
-            return Ok(startup::check(&config, &mut io::stdout().lock())?);
+            if !startup::check(&config, &mut io::stdout().lock())? {
+                return Ok(ExitCode::FAILURE);
+            }
         }
-        Order::Run { config, check_only: false } => serve(*config, inputs)?,
+        Order::Run { config, check_only: false } => return serve(*config, inputs),
     }
-    Ok(true)
+    Ok(ExitCode::SUCCESS)
 }
 
 fn inputs() -> Inputs {
@@ -67,7 +68,7 @@ fn inputs() -> Inputs {
     }
 }
 
-fn serve(mut config: Config, inputs: Inputs) -> Result<(), Failure> {
+fn serve(mut config: Config, inputs: Inputs) -> Result<ExitCode, Failure> {
     // One for each shard and control thread. glibc's default is eight per core, and each keeps the most that its
     // threads ever held: about 5 MiB of body parts for an arena of the blocking pool.
     let shards = config.server.shard_count;
@@ -97,7 +98,7 @@ async fn live(
     report: ProbeReport,
     inputs: Inputs,
     log: LogLevel,
-) -> Result<(), Failure> {
+) -> Result<ExitCode, Failure> {
     let mut signals = Signals::new()?;
     let hangup = signal(SignalKind::hangup())?;
     let lifecycle = Lifecycle::default();
@@ -134,7 +135,7 @@ async fn live(
     let may_wait = Arc::new(AtomicBool::new(!is_signalled));
     let is_patient = Arc::clone(&may_wait);
     let stopped = tokio::task::spawn_blocking(move || {
-        node.stop_when_released(&|| is_patient.load(Ordering::Relaxed));
+        node.stop_when_released(&|| is_patient.load(Ordering::Relaxed))
     });
     let second = async {
         if !is_signalled {
@@ -144,7 +145,9 @@ async fn live(
         second_signal().await
     };
     tokio::select! {
-        ended = stopped => Ok(ended?),
+        is_released = stopped => {
+            Ok(if is_released? { ExitCode::SUCCESS } else { STORE_STILL_NEEDED.into() })
+        }
         second = second => {
             second?;
             let cause = "stopped by a second signal, without waiting for requests in flight";

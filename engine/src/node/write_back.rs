@@ -9,6 +9,7 @@ use nilas_base::{Clock, random_bytes};
 use nilas_config::Config;
 use nilas_tables::catalog::{CommitBarrier, CommitFiles, FileBarrier};
 use nilas_write_back::{Commit, LAYOUT_MISSING, Settings, WriteBack};
+use tokio::runtime::Handle;
 
 use super::{Node, StartError};
 use crate::cluster::Cluster;
@@ -24,13 +25,20 @@ const HANDOVER_TIME_MIN: Duration = Duration::from_secs(10);
 const STOP_MARGIN: Duration = Duration::from_secs(60);
 
 /// Opens the store. `None` without `[write_back]`.
-pub(super) fn start(config: &Config) -> Result<Option<WriteBack>, StartError> {
+pub(super) fn start(config: &Config, control: &Handle) -> Result<Option<WriteBack>, StartError> {
     let Some(own) = &config.write_back else { return Ok(None) };
-    let (file, superblock) = startup::write_back::open(config, own)
+    let (file, superblock, place) = startup::write_back::open(config, own)
         .map_err(|finding| StartError::WriteBack(finding.to_string()))?;
     let settings = Settings::new(own.layout_bucket.clone(), own.layout_key.clone());
     let seed = u64::from_le_bytes(random_bytes().map_err(StartError::Randomness)?);
-    Ok(Some(WriteBack::new(settings, file, superblock, config.server.shard_count, seed)))
+    let write_back = WriteBack::new(settings, file, superblock, config.server.shard_count, seed);
+    if let Some(Err(error)) = place.map(|place| place.follow(&write_back, control)) {
+        return Err(StartError::WriteBack(format!(
+            "cannot record the place of the write-back store {}: {error}; check its disk",
+            own.path.display()
+        )));
+    }
+    Ok(Some(write_back))
 }
 
 /// A member without `[write_back]` cannot flush, so its barrier fails while its peers use write-back.
@@ -94,11 +102,12 @@ impl Node {
     }
 
     /// Waits until nothing depends on the store, or reports what does. `elapsed` is the time since the signal.
-    pub(super) fn finish_store_handover(&self, elapsed: Duration) {
-        let Some(write_back) = &self.write_back else { return };
+    /// Returns whether the store can be erased.
+    pub(super) fn finish_store_handover(&self, elapsed: Duration) -> bool {
+        let Some(write_back) = &self.write_back else { return true };
         // A refused store has nothing to hand over, and may be the original after all.
         if write_back.durable().is_copy() {
-            return;
+            return false;
         }
         let least = HANDOVER_TIME_MIN.min(self.stop_timeout);
         let limit = self.stop_timeout.saturating_sub(elapsed).max(least);
@@ -117,6 +126,7 @@ impl Node {
                 dependents.join("; ")
             );
         }
+        dependents.is_empty()
     }
 }
 

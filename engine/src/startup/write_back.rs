@@ -1,8 +1,10 @@
 //! The write-back store at startup: what a start would do with it, and the start itself.
 //! `target` finds and locks it, `content` recognises and formats it, `space` allocates it and turns on `O_DIRECT`,
-//! `unused` tells whether it may be formatted again, and `problem` has the messages. Everything here blocks.
+//! `unused` tells whether it may be formatted again, `place` whether it may be a copy, and `problem` has the messages.
+//! Everything here blocks.
 
 mod content;
+mod place;
 mod problem;
 mod space;
 mod target;
@@ -22,6 +24,7 @@ use nilas_shards::{File, Finding};
 use sha2::{Digest, Sha256};
 
 use super::warning;
+use place::Place;
 use problem::{Problem, failed};
 pub use target::STORE_FILE_NAME;
 use target::Target;
@@ -83,8 +86,11 @@ pub(super) fn check(config: &Config, is_held: bool) -> Option<Result<Prospect, F
 }
 
 /// Opens and locks the store, and formats it if it is blank, or unused and either made for other settings or a member's.
-/// The lock lasts while a clone of the file is open.
-pub(crate) fn open(config: &Config, own: &WriteBackConfig) -> Result<(File, Superblock), Finding> {
+/// The lock lasts while a clone of the file is open. A store that moves together with its local origin has no place.
+pub(crate) fn open(
+    config: &Config,
+    own: &WriteBackConfig,
+) -> Result<(File, Superblock, Option<Place>), Finding> {
     with_target(config, own, |target, wanted, ids| {
         let file = target.open()?;
         let existing = content::recognise(&file, &wanted, ids, renews_id(config))?;
@@ -120,7 +126,9 @@ pub(crate) fn open(config: &Config, own: &WriteBackConfig) -> Result<(File, Supe
         let (path, size) = (target.path.display(), size_text(superblock.bytes));
         let done = if is_new { "formatted" } else { "reusing" };
         tracing::info!("{done} the write-back store {path} ({size}, ID {})", superblock.store);
-        Ok((File::from(file), Superblock { cluster: ids.absolute, ..superblock }))
+        let place = (superblock.cluster == ids.absolute).then(|| Place::of(&file));
+        let place = place.transpose().map_err(failed("inspected"))?;
+        Ok((File::from(file), Superblock { cluster: ids.absolute, ..superblock }, place))
     })
 }
 

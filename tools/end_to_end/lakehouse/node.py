@@ -17,6 +17,8 @@ SERVER = BINARIES / "nilas-server"
 RUN_SECONDS_MAX = 30
 # A node with a store may use all of write_back.stop_timeout.
 STORE_STOP_SECONDS_MAX = 90
+# The exit status of a node that has stopped in good order, but whose store must be kept.
+STORE_STILL_NEEDED = 3
 # Lets a node with many shards pass the memory check on a small machine.
 FEW_CONNECTIONS = {"limits.connections_per_shard_max": 256}
 # For tests that count origin requests: a prefetch reaches the origin at a time of its own, and so does the HEAD
@@ -100,6 +102,11 @@ class Node:
         return self._child.process.poll() is None
 
     def stop(self):
+        """0 after any orderly stop, since a test keeps the store unless it says otherwise. Otherwise the exit status."""
+        status = self.stop_for_status()
+        return 0 if self._has_store and status == STORE_STILL_NEEDED else status
+
+    def stop_for_status(self) -> int:
         return self._child.stop(STORE_STOP_SECONDS_MAX) if self._has_store else self._child.stop()
 
 

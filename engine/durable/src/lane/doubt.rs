@@ -2,8 +2,12 @@
 //! may then have forgotten two things. Its fences are made up for by the layout, since a term is claimed there before any
 //! fence is raised. Its records are known to be complete again once their writer has none left to send.
 //! The doubt is stored with every batch, and ends when no copy from before the start is left unverified.
+//!
+//! A store that has moved may be an outdated copy, so all its lanes are in doubt. Where it is a term's only replica, nothing
+//! can verify it, and it counts as lost: the log waits for the original, or for the loss to be accepted.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 use nilas_ec::StreamId;
 use nilas_ec::layout::{Document, Term};
@@ -17,6 +21,33 @@ use crate::{Local, Node};
 pub(crate) type Verified = BTreeSet<(StreamId, u64)>;
 
 impl Node {
+    /// Says that the store is in another file or on another disk than at its last start. Only before the shards start.
+    pub fn note_moved_store(&self) {
+        assert!(self.first_revision.get().is_none(), "the doubt begins with the first layout");
+        self.has_moved.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether no log depends any more on what the store may have lacked at this start.
+    pub fn is_store_verified(&self) -> bool {
+        self.first_revision.get().is_some()
+            && self.admission_problem().is_none()
+            && self.doubts().is_empty()
+            && !self.document().layout.logs.keys().any(|stream| self.is_unverifiable(*stream))
+    }
+
+    /// Whether the store has moved, and has been the only replica of a log since before that.
+    pub(crate) fn is_unverifiable(&self, stream: StreamId) -> bool {
+        if !self.has_moved.load(Ordering::Relaxed) {
+            return false;
+        }
+        self.first_revision.get().is_none_or(|first| {
+            self.document().layout.active(stream).is_some_and(|term| {
+                term.term <= *first
+                    && matches!(&term.replicas[..], [only] if only.store == self.superblock.store)
+            })
+        })
+    }
+
     /// Whether its copy of a term may lack records that it has acknowledged.
     pub(crate) fn is_in_doubt(&self, stream: StreamId, term: u64) -> bool {
         let doubts = self.doubts();
@@ -43,14 +74,15 @@ impl Node {
 }
 
 impl Local {
-    /// Puts all lanes in doubt if the first layout since the start knows this store under another node's name. It may then
-    /// be an outdated copy.
+    /// Puts all lanes in doubt if the store has moved, or if the first layout since the start knows it under another
+    /// node's name.
     pub(crate) fn doubt_if_renamed(&self, document: &Document) {
-        let own = &self.node.superblock;
+        let (own, has_moved) = (&self.node.superblock, self.node.has_moved.load(Ordering::Relaxed));
         let terms = document.layout.logs.values().filter_map(|log| log.active.as_ref());
         let mut replicas = terms.filter(|term| term.quorum > 1).flat_map(|term| &term.replicas);
         if self.node.first_revision.get().is_none()
-            && replicas.any(|it| it.store == own.store && it.node != self.member_name())
+            && replicas
+                .any(|it| it.store == own.store && (has_moved || it.node != self.member_name()))
         {
             self.node.doubts().extend((0..own.lanes).map(|lane| (lane, Verified::new())));
             self.node.on_each_shard(|local| {

@@ -80,7 +80,7 @@ pub(crate) enum Response {
 /// What a store has of one log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Holdings {
-    /// Whether the store has failed. Its copies may then lack records, and some may be unreadable.
+    /// Whether the store has failed, or cannot be verified. Its copies may then lack records, and some may be unreadable.
     pub(crate) is_failed: bool,
     pub(crate) copies: Vec<Copy>,
 }

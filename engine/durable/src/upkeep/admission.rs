@@ -10,8 +10,8 @@
 //! every release know to avoid. That lasts until the process ends, so that a copy does not step in when its original
 //! restarts. Two nodes that were admitted while they could not reach each other are compared as soon as they can.
 //!
-//! A copy that never meets its original cannot be told from a store that has moved. So a store that the layout knows
-//! under another node's name is in doubt (`lane::doubt`): a takeover does not rely on it alone.
+//! A copy that never meets its original cannot be told from a store that has moved. So a store in a new place or
+//! under a new name is in doubt (`lane::doubt`): a takeover does not rely on it alone.
 
 use std::cmp::Reverse;
 use std::rc::Rc;

@@ -97,6 +97,7 @@ impl Node {
         let missed = self.missed_terms().get(&stream).map(|term| (*term, self.superblock.store));
         let witness = |term: &Term, replica: &Holder| match view.directory.is_reachable(replica) {
             true if missed == Some((term.term, replica.store)) => Witness::Lost,
+            true if term.replicas.len() == 1 && self.is_unverifiable(stream) => Witness::Lost,
             true if self.has_reported_doubt(replica.store, stream) => Witness::InDoubt,
             true => Witness::Sure,
             false => absent_witness(&view.directory, replica),

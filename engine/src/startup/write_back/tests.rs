@@ -39,7 +39,8 @@ fn config(path: &Path, changes: &[&str]) -> Config {
 
 fn start(path: &Path, changes: &[&str]) -> Result<(File, Superblock), String> {
     let config = config(path, changes);
-    open(&config, config.write_back.as_ref().unwrap()).map_err(|finding| finding.to_string())
+    let opened = open(&config, config.write_back.as_ref().unwrap());
+    opened.map(|(file, superblock, _)| (file, superblock)).map_err(|finding| finding.to_string())
 }
 
 fn prospect(path: &Path, changes: &[&str]) -> Result<Prospect, String> {
