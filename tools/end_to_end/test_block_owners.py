@@ -94,6 +94,36 @@ def test_a_device_changes_its_layout_only_by_adoption(origin, tmp_path):
                 assert disk.read(0, 12) == b"first second"
 
 
+def test_an_adoption_is_refused_while_the_former_node_has_a_client(origin, tmp_path):
+    for name in ("first", "second"):
+        (tmp_path / name).mkdir()
+    with (
+        BlockCluster(origin, tmp_path / "first") as first,
+        BlockCluster(origin, tmp_path / "second", {"block.location": first.location}) as second,
+        concurrent.futures.ThreadPoolExecutor(1) as pool,
+    ):
+        first.form("a")
+        second.form("a")
+        first.block("create", "disk", "--size", "1MiB")
+        # An idle client causes no checkpoint that would give it away.
+        with first.connect("disk") as disk:
+            assert "is in use" in second.block("adopt", "disk", "--yes", status=1).stderr
+            disk.write(0, b"idle")
+        first.wait_until_uploaded()
+
+        adoption = pool.submit(second.block, "adopt", "disk", "--yes", status=1)
+        wait_until(lambda: f"{first.prefix}disk/adoption" in first.objects("disk"), second.describe)
+        with first.connect("disk") as disk:
+            disk.write(4, b" late")
+        assert "is in use" in adoption.result().stderr
+
+        assert first["a"].stop_for_status() == 0
+        second.block("adopt", "disk", "--yes")
+        with second.connect("disk") as disk:
+            assert disk.read(0, 9) == b"idle late"
+        assert f"{first.prefix}disk/adoption" not in first.objects("disk")
+
+
 def test_a_node_that_was_cut_off_does_not_take_a_device_from_its_working_owner(origin, tmp_path):
     with LinkedBlockCluster(origin, tmp_path, {"cluster.peer_timeout": None}) as cluster:
         cluster.form("a", "b", "c")

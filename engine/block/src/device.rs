@@ -6,6 +6,7 @@ mod checkpoint;
 mod collect;
 mod manage;
 mod merge;
+mod objection;
 mod writers;
 
 use std::cell::{Cell, RefCell};
@@ -142,7 +143,10 @@ impl Device {
         let closing = async {
             let _ = futures_util::future::select(
                 std::pin::pin!(self.log.closed()),
-                std::pin::pin!(self.run_collection()),
+                futures_util::future::select(
+                    std::pin::pin!(self.run_collection()),
+                    std::pin::pin!(self.run_objections()),
+                ),
             )
             .await;
             self.close();

@@ -94,6 +94,11 @@ pub fn head_key(prefix: &str, name: &str) -> String {
     format!("{prefix}{name}/head")
 }
 
+/// The key of the empty object that announces a device's adoption to its owner.
+pub(crate) fn adoption_key(prefix: &str, name: &str) -> String {
+    format!("{prefix}{name}/adoption")
+}
+
 /// Splits `device@snapshot`.
 pub fn split_export(export: &str) -> (&str, Option<&str>) {
     export.split_once('@').map_or((export, None), |(device, snapshot)| (device, Some(snapshot)))

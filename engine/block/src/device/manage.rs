@@ -1,8 +1,6 @@
 //! The management operations that an open device carries out. Each is one replacement of the head.
 //! Once one has started to write, it runs until the origin confirms it or the device is closed.
 
-use std::time::Duration;
-
 use tokio::sync::MutexGuard;
 
 use super::{Device, Upkeep};
@@ -12,8 +10,6 @@ use crate::{Error, ErrorKind};
 const SNAPSHOTS_MAX: usize = 256;
 /// The clones of all snapshots of a device. Its head names each.
 const CLONES_MAX: usize = 1024;
-/// How long a device's first client waits for a look at its head. In an origin outage it is served without one.
-const HEAD_CHECK_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Keeps clients out until it is dropped.
 pub(crate) struct Exclusive<'a>(&'a Device);
@@ -140,21 +136,10 @@ impl Device {
         self.commit_with(stored.head, Some(&extension)).await
     }
 
-    /// Another layout cannot fence the log, so an idle device would otherwise notice an adoption only at its next
-    /// checkpoint, after it has acknowledged writes. A head that is ahead of the log was adopted and given back.
-    pub(crate) async fn close_if_adopted(&self) {
-        let reading = self.store.head(&self.name);
-        let Ok(Ok(Some(stored))) = self.store.reactor().timeout(HEAD_CHECK_TIME_MAX, reading).await
-        else {
-            return;
-        };
-        let is_adopted = stored.head.is_deleted
-            || stored.head.sequence > self.sequence.get()
-            || self.store.check_layout(&self.name, &stored).is_err();
-        // Whoever has closed the device is in charge of the log.
-        if is_adopted && self.check_open().is_ok() {
-            self.log.close();
-        }
+    /// Changes only the head's ETag.
+    pub(super) async fn rewrite_head(&self) -> Result<(), Error> {
+        let _upkeep = self.lock().await?;
+        self.commit(self.current_head()).await
     }
 
     /// Names this node's layout in the head.

@@ -1,18 +1,34 @@
 //! A device belongs to the write-back layout that has its log. Logs of different layouts cannot fence each other, so a
 //! node with another layout refuses the device until an operator has it adopted. A head of version 1 names no layout,
 //! and belongs to the one that has a log for it.
+//!
+//! An adoption would cut off a client of the former layout, and lose the writes that it gets acknowledged until the next
+//! checkpoint. The two layouts share only the bucket, so the adopter asks there:
+//!
+//! 1. It reads the head, and then writes the object `adoption` beside it.
+//! 2. An owner with clients or dirty data looks for that object regularly, and when its first client connects. It objects
+//!    by deleting the object, and then by writing the head again (`device::objection`).
+//! 3. If the object is still there after two such intervals, the adopter replaces the head that it had read. That fails if
+//!    an objection has come since, or a checkpoint, which is the only sign of life that earlier releases give.
 
 use std::rc::Rc;
+use std::time::Duration;
 
-use nilas_durable::{Durability, LogError};
+use bytes::Bytes;
+use nilas_durable::{Condition, Durability, LogError};
 
 use super::{Devices, Entry, Operation};
-use crate::Error;
-use crate::format::{Head, Replay, check_name};
+use crate::format::{Head, Replay, adoption_key, check_name};
+use crate::{Error, ErrorKind};
 
 /// How far an adoption advances the head's sequence number. No log holds so many writes, so those that any log still
 /// has from before count as uploaded, and are never replayed over later ones.
 const SEQUENCE_GAP: u64 = 1 << 32;
+/// How long the former owner has to object, and how often the adopter checks whether it has.
+const OBJECTION_TIME: Duration = Duration::from_secs(12);
+const OBJECTION_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// One change of the head may be an owner's start or its last checkpoint, so the adopter asks once more.
+const ANNOUNCEMENTS_MAX: usize = 2;
 
 /// The durability of a device in a layout that lacks its log. A head does not say whether `local` was chosen.
 fn choice_of(head: &Head) -> Option<Durability> {
@@ -45,12 +61,19 @@ impl Devices {
     pub(crate) async fn adopt(self: &Rc<Self>, name: &str) -> Result<(), Error> {
         check_name(name)?;
         let (store, had_log) = (&self.store, self.has_log(name).await?);
-        loop {
+        let announcement = adoption_key(&store.settings().prefix, name);
+        for _ in 0..ANNOUNCEMENTS_MAX {
             let old = store.live_head(name).await?;
             match &old.extension {
                 None if had_log => return self.manage(name, Operation::Bind).await,
                 Some(extension) if extension.layout == store.layout_id() => return Ok(()),
                 _ => {}
+            }
+            if self.meets_objection(&announcement).await? {
+                break;
+            }
+            if store.live_head(name).await?.etag != old.etag {
+                continue;
             }
             store.create_log(name, choice_of(&old.head)).await?;
             let mut extension = old.extended(store.layout_id());
@@ -58,9 +81,30 @@ impl Devices {
             let sequence = old.head.sequence.saturating_add(SEQUENCE_GAP);
             let head = Head { sequence, ..old.head.clone() };
             if store.swap_head(name, Some(&old), &head, Some(&extension)).await?.is_some() {
+                // If this fails, the device's next client removes the object.
+                let _ = store.objects.delete(&announcement).await;
                 return Ok(());
             }
         }
+        let message = format!(
+            "device {name} is in use on a node of another write-back layout, and adopting it would \
+             lose writes; disconnect its clients or stop that node with SIGTERM, and try again"
+        );
+        Err(Error::new(ErrorKind::Conflict, message))
+    }
+
+    /// Announces an adoption, and returns whether an owner has removed the announcement in time.
+    async fn meets_objection(&self, announcement: &str) -> Result<bool, Error> {
+        let store = &self.store;
+        store.objects.put(announcement, Bytes::new(), Condition::None).await?;
+        let deadline = store.local.now().after(OBJECTION_TIME);
+        while store.local.now() < deadline {
+            store.reactor().sleep(OBJECTION_POLL_INTERVAL).await;
+            if store.objects.head(announcement).await?.is_none() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Frees the log of a device that another layout has adopted. Returns whether it did.
