@@ -3,19 +3,24 @@
 import collections
 import contextlib
 import random
+import threading
 import time
 import uuid
 
 import pytest
 
+from lakehouse import nbd
+from lakehouse.block import BlockCluster
 from lakehouse.cli import admin, nilas
 from lakehouse.cluster import under_load, wait_until
 from lakehouse.compatibility.history import binaries_of
 from lakehouse.linearizability import explain, first_violation
 from lakehouse.mixed_load import WEIGHTS, MixedLoad
 from lakehouse.node import SERVER
+from lakehouse.postgres import Site
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.selection import sizes
+from lakehouse.wal import STREAM, Archive
 from lakehouse.write_back import NAMES, WriteBackCluster, delayed_uploads, refused_uploads
 
 pytestmark = pytest.mark.usefixtures("needs_node")
@@ -56,6 +61,51 @@ class Clients:
             self.load.observe(key, self.cluster.at_origin(key), start, "at the origin")
             violation = first_violation(history)
             assert not violation, f"{key}: {explain(history, violation)}"
+
+
+class DeviceClient:
+    """Appends to a device. Like QEMU, it reconnects and repeats a request if its connection is closed, but fails at an error."""
+
+    def __init__(self, clients, name):
+        self.clients, self.name, self.acknowledged = clients, name, bytearray()
+        self._disk, self._lock = None, threading.Lock()
+
+    def step(self, _round):
+        time.sleep(random.uniform(0, 0.1))
+        data = random.randbytes(random.choice([512, 4096, 5000]))
+
+        def is_written():
+            with self._lock:
+                try:
+                    if not self._disk:
+                        self._connect(random.choice(self.clients.serving))
+                    self._disk.write(len(self.acknowledged), data)
+                except (ConnectionError, nbd.Refused):
+                    self.close()
+                    return False
+                self.acknowledged += data
+                return True
+
+        wait_until(is_written, self.clients.cluster.describe)
+
+    def move_to(self, node):
+        with self._lock:
+            self.close()
+            self._connect(node)
+
+    def close(self):
+        if self._disk:
+            self._disk.close()
+        self._disk = None
+
+    def assert_is_intact(self):
+        self.move_to(self.clients.serving[0])
+        is_intact = self._disk.read(0, len(self.acknowledged)) == self.acknowledged
+        self.close()
+        assert is_intact, self.name
+
+    def _connect(self, node):
+        self._disk = self.clients.cluster.connect(self.name, node)
 
 
 def wait_for_redundancy(cluster, waits_for_moves):
@@ -157,3 +207,70 @@ def test_a_cluster_with_dirty_data_is_upgraded_node_by_node_and_loses_no_write(r
         assert [key for key, body in held.items() if cluster.at_origin(key) != body] == []
         clients.check_against_bucket()
         assert set(clients.load.acknowledged) == set(WEIGHTS)
+
+
+def replace_by_drain(clients, name, busy, idle):
+    """The member owns a device without a client. If `busy` is there too, it stays until the member has no other log."""
+    clients.phase, cluster = f"drain of {name}", clients.cluster
+
+    def has_other_logs():
+        logs = [log for log in cluster.logs().values() if log["active"]["owner"]["node"] == name]
+        return any(not (log.get("name") or {}).get("name", "").endswith(f"/{busy.name}") for log in logs)
+
+    idle.move_to(name)
+    idle.step(0)
+    idle.close()
+    with clients.without(name):
+        nilas("cluster", "drain", admin(cluster[name]))
+        wait_until(lambda: not has_other_logs(), cluster.describe)
+        busy.move_to(clients.serving[0])
+        wait_until(lambda: not cluster[name].is_running(), cluster.describe)
+        assert cluster[name].stop_for_status() == 0
+        cluster.store(name).unlink()
+        cluster.restart(name, server=SERVER)
+        cluster.form()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_a_cluster_with_objects_a_stream_and_devices_is_upgraded_by_stops_and_drains_without_a_client_error(origin, tmp_path):
+    if not (released := binaries_of("f44778d4")):
+        pytest.skip("the git history lacks f44778d4; put its binaries into $NILAS_RELEASED_BINARIES/f44778d4")
+    prefix, archive = f"upgrade/{uuid.uuid4().hex}", Archive(origin)
+    with Site() as site, contextlib.ExitStack() as stack:
+        primary = site.create().start()
+        keys = {"wal": [archive.entry(primary, durability="quorum")], "cluster.warm_window": "3s"}
+        cluster = stack.enter_context(BlockCluster(origin, tmp_path, keys, server=released.folder / "nilas-server"))
+        cluster.form(*NAMES)
+        cluster.enable(f"{OBJECT_BUCKET}/{prefix}/")
+        clients = Clients(cluster, prefix)
+        busy, idle = DeviceClient(clients, "busy"), DeviceClient(clients, "idle")
+        for device in (busy, idle):
+            cluster.block("create", device.name, "--size=1GiB", "--durability=quorum")
+        primary.require_standby(STREAM)
+        backup = primary.base_backup()
+        with (
+            cluster.faults(*delayed_uploads(prefix, UPLOAD_DELAY_MS)),
+            primary.load(clients=1, commits_per_second=20) as commits,
+            under_load(*[clients.step] * 3, busy.step) as wait_for_progress,
+        ):
+            # The member, whether it is drained, and where the device's client is. Old peers take a device from a drained
+            # member at once, and an old member then replies with EIO, so the client avoids the first drain.
+            for name, is_drained, device_node in [("a", False, "a"), ("b", True, "a"), ("c", False, "c"), ("d", True, "d")]:
+                busy.move_to(device_node)
+                wait_for_progress()
+                if is_drained:
+                    replace_by_drain(clients, name, busy, idle)
+                else:
+                    restart(clients, name, False, server=SERVER)
+                cluster.wait_for(lambda report: report["is_redundancy_complete"])
+                primary.wait_for_commits(20)
+                wait_for_progress()
+        print(f"acknowledged: {dict(clients.load.acknowledged)}, {len(busy.acknowledged)} device bytes, {commits.total()} commits")
+        assert not clients.given_up, cluster.describe()
+        for device in (busy, idle):
+            device.assert_is_intact()
+        primary.destroy()
+        assert commits <= archive.recover(site, backup, *cluster).commits()
+        cluster.flush()
+        clients.check_against_bucket()

@@ -11,6 +11,7 @@ mod close_named;
 mod close_partitions;
 mod confirm;
 mod contact;
+mod drained_owners;
 mod fitness;
 mod handover;
 mod isolation;
@@ -41,6 +42,7 @@ use crate::Local;
 pub(crate) fn start(local: &Rc<Local>) {
     local.shard.spawn(layout::watch(Rc::clone(local)));
     local.shard.spawn(admission::watch(Rc::clone(local)));
+    local.shard.spawn(drained_owners::watch(Rc::clone(local)));
     local.shard.spawn(members::watch(Rc::clone(local)));
     local.shard.spawn(takeover::watch(Rc::clone(local)));
 }

@@ -256,7 +256,7 @@ class Postgres:
         wait_until(lambda: self.commits().total() >= wanted, self.text)
 
     @contextlib.contextmanager
-    def load(self, clients: int = 4) -> Iterator[collections.Counter]:
+    def load(self, clients: int = 4, commits_per_second: int | None = None) -> Iterator[collections.Counter]:
         """Runs pgbench, one row of 1 KB for each commit. The server is killed at the end of the block.
 
         The counter then has the commits that were acknowledged to each client: `acknowledged <= recovered.commits()`.
@@ -266,6 +266,7 @@ class Postgres:
         script.write_text("INSERT INTO commits VALUES (:client_id, repeat(md5(random()::text), 32));\n")
         script.chmod(0o644)
         options = ["--no-vacuum", f"--client={clients}", "--time=3600", f"--file={script}", "--log", f"--log-prefix={log}"]
+        options += [f"--rate={commits_per_second}"] if commits_per_second else []
         acknowledged: collections.Counter = collections.Counter()
         with Child("pgbench", self.site.command("pgbench", *options, self.connection), f"{script}.log", {}) as pgbench:
             yield acknowledged
