@@ -40,6 +40,7 @@ BOOT_SECONDS_MAX = 600
 COMMAND_SECONDS_MAX = 120
 # XFS needs a CRC-32C, but does not name a module for it.
 MODULES = ("e1000e", "nvme", "crc32c_generic", "xfs")
+XZ_MAGIC = b"\xfd7zXZ\0"
 # The first process. It ends at any error, and the kernel's panic then ends QEMU.
 INIT = f"""#!/bin/busybox sh
 set -e
@@ -49,7 +50,7 @@ mount -t proc proc /proc; mount -t sysfs sys /sys; mount -t devtmpfs dev /dev
 chmod 755 /; chmod 1777 /tmp
 printf 'root:x:0:0::/:/bin/sh\\n{USER}:x:1000:1000::/tmp:/bin/sh\\n' > /etc/passwd
 for module in /modules/*; do
-    case $module in *-nvme.ko) insmod $module poll_queues=2 ;; *) insmod $module ;; esac
+    case $module in *-nvme.ko) insmod $module poll_queues=$(nproc) ;; *) insmod $module ;; esac
 done
 ip link set lo up; ip link set eth0 up; ip address add {ADDRESS}/24 dev eth0
 until [ -e /dev/nvme0n1 ] && [ -e /dev/nvme0n2 ] && [ $(cat /sys/class/net/eth0/carrier) = 1 ]; do sleep 0.1; done
@@ -74,6 +75,9 @@ class Guest:
     The host reaches the guest's `ports` under the same numbers on its own loopback, through the network card. The guest
     reaches the `host_ports` of the host's loopback at `HOST_ADDRESS`.
     """
+
+    # On a busy host, the kernel's test of the timer's interrupt can fail.
+    KERNEL_ARGUMENTS = "console=ttyS0 quiet panic=-1 oops=panic no_timer_check"
 
     def __init__(
         self,
@@ -146,18 +150,24 @@ class Guest:
                 raise RuntimeError(f"the guest did not respond in {seconds_max} s:\n{self.console()[-4000:]}")
         return line.decode().strip()
 
-    def _command_line(self) -> list[object]:
+    def _processors_and_memory(self) -> list[str]:
+        options = ["-cpu", "max", "-smp", "2,sockets=2", "-m", "2G"]
+        for node in range(2):
+            options += ["-object", f"memory-backend-ram,id=memory{node},size=1G"]
+            options += ["-numa", f"node,cpus={node},memdev=memory{node}"]
+        return options
+
+    def _kernel_image(self) -> pathlib.Path:
         (image,) = self._kernel.glob("boot/vmlinuz-*")
+        return image
+
+    def _command_line(self) -> list[object]:
         firmware = self._tools.root / "usr/share"
         command: list[object] = ["nice", "-n", 10, *self._tools.command("qemu-system-x86_64")]
         command += ["-L", firmware / "qemu", "-L", firmware / "seabios", "-nodefaults", "-no-reboot", "-display", "none"]
-        command += ["-accel", "tcg", "-machine", "q35", "-cpu", "max", "-smp", "2,sockets=2", "-m", "2G"]
-        for node in range(2):
-            command += ["-object", f"memory-backend-ram,id=memory{node},size=1G"]
-            command += ["-numa", f"node,cpus={node},memdev=memory{node}"]
-        command += ["-kernel", image, "-initrd", self.folder / "initramfs.cpio"]
-        # On a busy host, the kernel's test of the timer's interrupt can fail.
-        command += ["-append", "console=ttyS0 quiet panic=-1 oops=panic no_timer_check"]
+        command += ["-accel", "tcg", "-machine", "q35", *self._processors_and_memory()]
+        command += ["-kernel", self._kernel_image(), "-initrd", self.folder / "initramfs.cpio"]
+        command += ["-append", self.KERNEL_ARGUMENTS]
         command += ["-serial", "stdio", "-serial", f"pipe:{self.folder / 'control'}"]
         command += ["-device", "nvme,serial=1"]
         for namespace, name in enumerate(("raw", "xfs"), start=1):
@@ -193,6 +203,22 @@ class Guest:
             command = [str(busybox), "cpio", "-o", "-H", "newc", "-R", "0:0"]
             subprocess.run(command, input=names, text=True, stdout=archive, cwd=root, check=True)
         shutil.rmtree(root)
+
+
+class SmallGuest(Guest):
+    """For tests that boot often: one processor, and a kernel that the host has unpacked. Its series must be 6.1."""
+
+    KERNEL_ARGUMENTS = f"{Guest.KERNEL_ARGUMENTS} mitigations=off cryptomgr.notests init_on_alloc=0"
+
+    def _processors_and_memory(self) -> list[str]:
+        return ["-cpu", "max,la57=off", "-m", "2G"]
+
+    def _kernel_image(self) -> pathlib.Path:
+        image = self.folder / "vmlinux"
+        if not image.exists():
+            packed = super()._kernel_image().read_bytes()
+            image.write_bytes(lzma.LZMADecompressor().decompress(packed[packed.index(XZ_MAGIC) :]))
+        return image
 
 
 def _modules(kernel: pathlib.Path) -> dict[str, bytes]:

@@ -40,15 +40,15 @@ class Options:
 class GuestNode:
     """Starts the node and waits until it has recovered its devices. `keys` are further settings, as for `Node`.
 
-    The guest needs `SERVER` among its programs, two ports, and the origin's port among its host ports.
+    The guest needs `SERVER` among its programs, at least two ports, and the origin's port among its host ports.
     """
 
     def __init__(self, guest: Guest, origin: Endpoint, keys: dict[str, object], options: Options) -> None:
         self.guest = guest
-        port, self._admin_port = guest.ports
+        port, self.admin_port, *_ = guest.ports
         settings = {
             "server.listen": f"0.0.0.0:{port}",
-            "server.admin": f"{ADDRESS}:{self._admin_port}",
+            "server.admin": f"{ADDRESS}:{self.admin_port}",
             "server.admin_token": ADMIN_TOKEN,
             "server.shards": 2,
             "server.numa_nodes": "all",
@@ -84,7 +84,7 @@ class GuestNode:
 
     def admin(self, path: str) -> str:
         headers = {"Authorization": f"Bearer {ADMIN_TOKEN}"}
-        request = urllib.request.Request(f"http://127.0.0.1:{self._admin_port}{path}", headers=headers)
+        request = urllib.request.Request(f"http://127.0.0.1:{self.admin_port}{path}", headers=headers)
         with urllib.request.urlopen(request, timeout=WAIT_SECONDS_MAX) as response:
             return response.read().decode()
 
