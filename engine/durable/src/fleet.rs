@@ -39,7 +39,7 @@ pub(crate) enum Stage {
 pub enum Impairment {
     /// Writes to its store do not complete.
     HungStore,
-    /// It does not reach the origin, although other members do.
+    /// It cannot read from the origin or cannot write to it, although other members can.
     NoOrigin,
 }
 

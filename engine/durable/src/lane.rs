@@ -1,8 +1,10 @@
 //! One lane of the node's store, on the shard that runs it: the replicas and chunks in it, and the requests for them.
 //! `writer` makes changes durable, `sweep` finds what can be deleted, `doubt` deals with a lost last batch,
-//! `reservations` keeps room for new blobs, and `activity` shows whether the disk works.
+//! `reservations` keeps room for new blobs, `activity` shows whether the disk works, and `deposit` takes the copies of a
+//! store that is going away.
 
 mod activity;
+mod deposit;
 mod doubt;
 mod reservations;
 mod sweep;
@@ -20,7 +22,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use nilas_base::ByteRange;
-use nilas_ec::log::Replica;
+use nilas_ec::log::{Accepted, Replica};
 use nilas_ec::message::{Append, Refusal, Request, Response};
 use nilas_ec::mutation::Loss;
 use nilas_ec::store::batch::{self, Item};
@@ -119,6 +121,7 @@ pub(crate) async fn run(local: Rc<Local>, number: u16) {
         has_synced: Notify::new(),
         stored_layout: headers.remove(&Key::Layout),
     });
+    lane.recover_deposits().await;
     local.lanes.borrow_mut().insert(number, Rc::clone(&lane));
     local.node.recovered_lanes.add(1);
     local.shard.spawn(sweep::repeat(Rc::clone(&local), Rc::clone(&lane)));
@@ -217,10 +220,35 @@ impl Lane {
         self.wait_until_synced(&self.chunks, ticket).await.map(|()| Response::Done)
     }
 
-    async fn append(&self, mut append: Append) -> Result<Response, Refusal> {
+    /// Whether a log's copies are in this lane.
+    fn holds(&self, stream: StreamId) -> bool {
+        stream.lane(self.node.superblock.lanes) == self.number
+    }
+
+    async fn append(&self, append: Append) -> Result<Response, Refusal> {
         let Append { stream, term, position, .. } = append;
         self.check_lost_fence(stream, term)?;
         let is_probe = append.records.is_empty();
+        let end = match self.store_records(append, Replica::append).await {
+            // The fence of a deposit names no new writer, and without the origin there can be none. The old one goes on.
+            Err(Refusal::Fenced) if self.node.first_revision.get().is_none() => {
+                return Err(Refusal::Unavailable);
+            }
+            result => result?,
+        };
+        if is_probe && end == position {
+            self.note_verified(stream, term);
+        }
+        Ok(Response::Appended(end))
+    }
+
+    /// Syncs the records that `accept` takes, and returns where their copy ends.
+    async fn store_records(
+        &self,
+        mut append: Append,
+        accept: fn(&mut Replica, &Append) -> Result<Accepted, Refusal>,
+    ) -> Result<u64, Refusal> {
+        let Append { stream, term, position, .. } = append;
         let capacity = self.ring.borrow().capacity();
         let room = self.check_room(append.records.iter().map(|record| &record.0), capacity);
         if room.is_err() {
@@ -230,7 +258,7 @@ impl Lane {
         let (end, ticket) = {
             let mut replicas = self.replicas.borrow_mut();
             let (replica, ticket) = replicas.entry(stream).or_default();
-            let accepted = replica.append(&append)?;
+            let accepted = accept(replica, &append)?;
             if accepted.has_new_header {
                 *ticket = self.put(Key::Replica(stream), replica.header());
             }
@@ -242,10 +270,7 @@ impl Lane {
             (accepted.new.end, *ticket)
         };
         self.wait_until_synced(&self.records, ticket).await?;
-        if is_probe && end == position {
-            self.note_verified(stream, term);
-        }
-        room.map(|()| Response::Appended(end))
+        room.map(|()| end)
     }
 
     /// Its copies of a log, once it durably refuses terms below `fence`. A failed store refuses all terms anyway.

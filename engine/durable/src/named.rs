@@ -262,7 +262,7 @@ impl Local {
         }
         if presence == Presence::Offline && is_joined {
             // A request made while this node is cut off would be granted as soon as one replica is back.
-            if !view.directory.can_recover(entry) {
+            if !view.directory.can_recover(entry) && !self.node.can_recover(stream) {
                 return Ok(false);
             }
             return match self.is_busy_for_replicas(view, (stream, active), OWNER_TIME_MAX).await {

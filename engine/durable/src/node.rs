@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use crate::fleet::{Fleet, MemberCondition, Stage};
 use crate::lane::{Activity, Verified};
 use crate::transport::v2::Health;
-use crate::upkeep::{Admission, Links};
+use crate::upkeep::{Admission, Deposits, FailedUploads, Links};
 use crate::{BrokenLink, Counter, Counters, Impairment, Local, Mailboxes, View, lane, upkeep};
 
 /// The share of a lane up to which new blobs are placed on it, in percent.
@@ -82,6 +82,8 @@ pub struct Node {
     fleet: Mutex<Arc<Fleet>>,
     /// What the node of each store has last said about itself.
     healths: Mutex<BTreeMap<StoreId, Health>>,
+    deposits: Mutex<Deposits>,
+    failed_uploads: Mutex<FailedUploads>,
 }
 
 impl Node {
@@ -119,6 +121,8 @@ impl Node {
             condition: Mutex::default(),
             fleet: Mutex::default(),
             healths: Mutex::default(),
+            deposits: Mutex::default(),
+            failed_uploads: Mutex::default(),
         })
     }
 
@@ -157,6 +161,14 @@ impl Node {
 
     pub(crate) fn missed_terms(&self) -> MutexGuard<'_, BTreeMap<StreamId, u64>> {
         self.missed_terms.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn deposits(&self) -> MutexGuard<'_, Deposits> {
+        self.deposits.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn failed_uploads(&self) -> MutexGuard<'_, FailedUploads> {
+        self.failed_uploads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn is_retired(&self) -> bool {

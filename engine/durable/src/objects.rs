@@ -25,6 +25,7 @@ use nilas_origin::{AnswerBody, OriginAnswer, OriginError, OriginRequest, Request
 use tokio::runtime::Handle;
 
 use crate::Local;
+use crate::upkeep::Upload;
 
 /// How long a response may take to begin. An upload gets another second for each `UPLOAD_BYTES_PER_SECOND_MIN`.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
@@ -263,7 +264,12 @@ impl Objects {
     async fn send(&self, request: OriginRequest, length: u64) -> Result<OriginAnswer, ObjectError> {
         let (method, key) = (request.method.clone(), request.key.clone().unwrap_or_default());
         let limit = REQUEST_TIME_MAX + Duration::from_secs(length / UPLOAD_BYTES_PER_SECOND_MIN);
-        match self.local.shard.reactor.timeout(limit, self.local.ask_origin(request)).await {
+        let result = self.local.shard.reactor.timeout(limit, self.local.ask_origin(request)).await;
+        if method == Method::PUT {
+            let upload = result.as_ref().map_or(Upload::Failed, Upload::of);
+            self.local.note_upload_outcome(&self.bucket, &key, upload);
+        }
+        match result {
             Ok(result) => result.map_err(|error| self.failed(method.as_str(), &key, error)),
             Err(_) => Err(self.failed(method.as_str(), &key, "the origin is too slow")),
         }

@@ -57,6 +57,11 @@ async fn run(client: &Client<'_>, tests_multipart: bool) -> Result<bool, Error> 
     }
 }
 
+/// The key under a prefix that is the same in every test by one store's node.
+pub(crate) fn fixed_key(prefix: &str, store: nilas_ec::StoreId) -> String {
+    format!("{prefix}.nilas-probe-{:016x}", store.0)
+}
+
 async fn check_versioning(client: &Client<'_>) -> Result<(), Error> {
     let reply = client.send(client.bucket_request("versioning")).await?;
     // An origin that does not implement versioning has none.

@@ -4,7 +4,7 @@
 //! The greetings of each `contact` also show broken `links` and this node's `isolation`, and can `confirm` the layout.
 //! `fitness` judges whether this node can work, and `close_partitions` ends the logs that no member is left to take.
 //! `close_named` does that for named logs, and `admission` keeps copies of a store out. `tolerance` gives named logs the
-//! tolerance of the cluster.
+//! tolerance of the cluster. `uploads` finds out why uploads fail, and `deposit` saves the logs that cannot move in time.
 
 mod admission;
 mod close_named;
@@ -12,6 +12,7 @@ mod close_partitions;
 mod confirm;
 mod contact;
 mod drained_owners;
+mod deposit;
 mod fitness;
 mod handover;
 mod isolation;
@@ -24,9 +25,11 @@ mod release;
 mod survey;
 mod takeover;
 mod tolerance;
+mod uploads;
 
 pub(crate) use admission::{Admission, Identity};
 pub(crate) use close_named::Closer;
+pub(crate) use deposit::{Deposits, FinalCopy};
 pub use layout::LayoutError;
 pub(crate) use layout::LayoutKeeper;
 pub use links::BrokenLink;
@@ -34,6 +37,7 @@ pub(crate) use links::{LinkHealth, Links};
 pub use loss::Remains;
 pub(crate) use loss::RollCalls;
 pub(crate) use takeover::Takeovers;
+pub(crate) use uploads::{Destination, FailedUploads, Upload};
 
 use std::rc::Rc;
 
@@ -45,4 +49,5 @@ pub(crate) fn start(local: &Rc<Local>) {
     local.shard.spawn(drained_owners::watch(Rc::clone(local)));
     local.shard.spawn(members::watch(Rc::clone(local)));
     local.shard.spawn(takeover::watch(Rc::clone(local)));
+    local.shard.spawn(uploads::watch(Rc::clone(local)));
 }

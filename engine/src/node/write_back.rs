@@ -111,7 +111,7 @@ impl Node {
         }
         let least = HANDOVER_TIME_MIN.min(self.stop_timeout);
         let limit = self.stop_timeout.saturating_sub(elapsed).max(least);
-        let dependents = self.control().block_on(write_back.leave(limit));
+        let dependents = self.control().block_on(write_back.leave_for_good(limit));
         if dependents.is_empty() {
             // People and termination hooks rely on this line, so no log level may hide it.
             let _ = writeln!(

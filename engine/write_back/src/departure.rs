@@ -2,7 +2,8 @@
 //! store, so a stopping node waits until nothing does.
 //!
 //! The work is done elsewhere. Other members take the node's logs over and rebuild its fragments. What no member can take
-//! is uploaded, and the logs are then closed.
+//! is uploaded, and the logs are then closed. Both need the origin. If it fails for too long, the node deposits its copies
+//! of the logs with members that stay.
 //!
 //! There is one way to leave. A drain is a window in which the cache is handed over, and what can move without
 //! interrupting a client moves. The node then stops as it does after `SIGTERM`, except that it never gives up.
@@ -26,6 +27,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// While waiting can save no write, a node gives up after so long without a change of the layout, or after a fifth of its
 /// time if that is more. Otherwise an outage of the origin would make every restart slow.
 const IDLE_TIME_MIN: Duration = Duration::from_secs(10);
+/// The end of a stop's time that is set aside for a deposit, unless a fifth of that time is less.
+const DEPOSIT_TIME: Duration = Duration::from_secs(5);
 /// The stuck keys that a stopping node names.
 const STUCK_KEYS_MAX: usize = 5;
 
@@ -89,8 +92,15 @@ pub(crate) async fn is_needed(service: &Service) -> bool {
     try_to_retire(service).await.is_err()
 }
 
+/// Whether a node goes on after it has waited in vain.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Afterwards {
+    WaitsAgain,
+    Exits,
+}
+
 /// Waits until nothing depends on the store, at most for `limit`. Returns what still does.
-pub(crate) async fn leave(service: &Service, limit: Duration) -> Vec<String> {
+pub(crate) async fn leave(service: &Service, limit: Duration, then: Afterwards) -> Vec<String> {
     let local = &service.local;
     local.node.finish_serving();
     let started = local.now();
@@ -106,8 +116,18 @@ pub(crate) async fn leave(service: &Service, limit: Duration) -> Vec<String> {
         }
         let is_unused = !view.is_known && view.problem.is_some() && !local.has_seen_logs();
         let is_idle = now.since(active_at) >= IDLE_TIME_MIN.max(limit / 5);
-        if is_unused || is_idle || now.since(started) >= limit {
-            return describe(service, &partitions);
+        let deposits = then == Afterwards::Exits && !is_unused && local.can_deposit();
+        let deposit_time = if deposits { DEPOSIT_TIME.min(limit / 5) } else { Duration::ZERO };
+        if is_unused || is_idle || now.since(started) >= limit - deposit_time {
+            let dependents = describe(service, &partitions);
+            if !deposit_time.is_zero() && local.deposit_copies(deposit_time).await {
+                tracing::warn!(
+                    "the logs could not move in time, so members that stay now have this node's \
+                     copies of them"
+                );
+                return Vec::new();
+            }
+            return dependents;
         }
         if now >= next_log {
             next_log = now.after(LOG_INTERVAL);

@@ -17,6 +17,7 @@ use nilas_shards::File;
 use tokio::sync::Semaphore;
 
 use crate::bypass::Folders;
+use crate::departure::Afterwards;
 use crate::multipart::tee;
 use crate::pace::Pace;
 use crate::put::early;
@@ -233,11 +234,22 @@ impl WriteBack {
     /// Waits until nothing depends on the store of this node, whose clients are done, but not much longer than `limit`.
     /// Returns what still may. If that is nothing, the store can be erased.
     pub async fn leave(&self, limit: Duration) -> Vec<String> {
+        self.run_departure(limit, Afterwards::WaitsAgain).await
+    }
+
+    /// The same for a node that exits afterwards in any case. It deposits the logs that have not moved in time with members
+    /// that stay, which ends its part in them.
+    pub async fn leave_for_good(&self, limit: Duration) -> Vec<String> {
+        self.run_departure(limit, Afterwards::Exits).await
+    }
+
+    async fn run_departure(&self, limit: Duration, then: Afterwards) -> Vec<String> {
         if Loss::StopLeavesBacklog.is_planted() {
             return Vec::new();
         }
-        let leaving =
-            move |service: Rc<Service>| async move { Ok(departure::leave(&service, limit).await) };
+        let leaving = move |service: Rc<Service>| async move {
+            Ok(departure::leave(&service, limit, then).await)
+        };
         self.run(leaving).await.unwrap_or_else(|error| vec![format!("whatever it holds ({error})")])
     }
 

@@ -2,7 +2,6 @@
 //! first wrong one. Ends with a failure if anything was wrong; with `--mutation`, if nothing was.
 #![allow(clippy::print_stdout, reason = "a tool that speaks to a terminal")]
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -74,9 +73,6 @@ struct Arguments {
     /// Holds two to six nodes to the manual's promises while they are stopped, drained and destroyed.
     #[arg(long, conflicts_with_all = ["devices", "reshard", "mutation", "cluster", "write_back", "block", "wal", "never_worse"])]
     promises: bool,
-    /// Also plays the seeds that may run into a known fault.
-    #[arg(long, requires = "promises")]
-    known_faults: bool,
 }
 
 impl Arguments {
@@ -103,7 +99,6 @@ impl Arguments {
     /// The flags that decide what a seed runs.
     fn flags(&self) -> String {
         match (self.cluster, self.size(), self.devices) {
-            _ if self.known_faults => " --promises --known-faults".to_owned(),
             _ if self.promises => " --promises".to_owned(),
             _ if self.write_back => " --write-back".to_owned(),
             _ if self.block => " --block".to_owned(),
@@ -239,24 +234,8 @@ fn run_promises(arguments: &Arguments) -> ExitCode {
     if arguments.journal {
         return print_journal(&promises::run(arguments.first_seed, true));
     }
-    let known = Mutex::new(BTreeMap::<&str, Vec<u64>>::new());
-    let run_seed = |seed| {
-        let Some(fault) = promises::known_fault(seed) else { return promises::run(seed, false) };
-        let outcome =
-            if arguments.known_faults { promises::run(seed, false) } else { promises::skip(seed) };
-        if !arguments.known_faults || !outcome.violations.is_empty() {
-            known.lock().expect("adding does not panic").entry(fault).or_default().push(seed);
-        }
-        outcome
-    };
-    let code = report(&play_until(&arguments.batch(None), false, run_seed), arguments);
-    for (fault, seeds) in known.into_inner().expect("adding does not panic") {
-        match arguments.known_faults {
-            true => println!("known fault: {fault}: wrong in seeds {seeds:?}"),
-            false => println!("known fault: {fault}: {} of the seeds are left out", seeds.len()),
-        }
-    }
-    code
+    let run_seed = |seed| promises::run(seed, false);
+    report(&play_until(&arguments.batch(None), false, run_seed), arguments)
 }
 
 fn print_journal(outcome: &Outcome) -> ExitCode {

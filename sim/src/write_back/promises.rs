@@ -8,11 +8,10 @@
 //!
 //! A seed draws a `plan`: a fleet with objects, a WAL stream and a device in any combination, and a few steps. Each `step`
 //! combines an action with a state of the origin and of one member, while the `clients` write. All that excuses a failure
-//! is in `exemptions`. What the nodes are known to get wrong is in `known_faults`.
+//! is in `exemptions`.
 
 mod clients;
 mod exemptions;
-mod known_faults;
 mod plan;
 mod step;
 
@@ -28,24 +27,10 @@ use crate::run::Outcome;
 use clients::Clients;
 use plan::Plan;
 
-/// The known fault that a seed may run into, if any. CI leaves such seeds out.
-pub fn known_fault(seed: u64) -> Option<&'static str> {
-    known_faults::find(&Plan::draw(&mut Rng::from_seed(seed)))
-}
-
 /// Runs one seed. A panic is reported as a violation.
 pub fn run(seed: u64, keeps_journal: bool) -> Outcome {
     let mut rng = Rng::from_seed(seed);
-    run_plan(seed, &Plan::draw(&mut rng), rng, keeps_journal)
-}
-
-/// The outcome of a seed that is left out.
-pub fn skip(seed: u64) -> Outcome {
-    let (violations, device, journal) = Default::default();
-    Outcome { seed, violations, trace_hash: 0, answers: 0, device, journal }
-}
-
-fn run_plan(seed: u64, plan: &Plan, mut rng: Rng, keeps_journal: bool) -> Outcome {
+    let plan = &Plan::draw(&mut rng);
     catch_panic(seed, None, || {
         let mut simulation = Simulation::start(plan.scenario(&mut rng), rng, keeps_journal);
         simulation.model.scene.note(|| format!("{plan:?}"));

@@ -1,11 +1,10 @@
 //! Fleet operations that once broke a promise of the manual. A seed's plan does not depend on the node's code, so each seed
 //! keeps its operations.
 
-use nilas_sim::write_back::promises::{known_fault, run};
+use nilas_sim::write_back::promises::run;
 
 fn assert_kept(seeds: &[u64]) {
     for &seed in seeds {
-        assert_eq!(known_fault(seed), None, "seed {seed}");
         assert_eq!(run(seed, false).violations, Vec::<String>::new(), "seed {seed}");
     }
 }

@@ -125,7 +125,7 @@ impl Lane {
         if !self.is_in_doubt.get() {
             return;
         }
-        let is_own = |stream: &StreamId| stream.lane(self.node.superblock.lanes) == self.number;
+        let is_own = |stream: &StreamId| self.holds(*stream);
         let has_early_claim = document.layout.logs.iter().any(|(stream, log)| {
             is_own(stream)
                 && log.claim.as_ref().is_some_and(|it| self.node.is_in_doubt(*stream, it.term))

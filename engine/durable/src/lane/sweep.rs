@@ -34,6 +34,7 @@ pub(super) async fn repeat(local: Rc<Local>, lane: Rc<Lane>) {
         if view.is_known && view.problem.is_none() {
             let document = local.node.document();
             lane.prune_replicas(&document, &view.directory);
+            lane.prune_deposits();
             lane.review_doubt(&document);
             blobs = free_blobs(&local, &lane, &view.layout).await;
         }
@@ -96,6 +97,11 @@ impl Lane {
                 *ticket = self.put(Key::Replica(*stream), replica.header());
             }
         }
+    }
+
+    /// Whether it has a chunk, or is about to write one.
+    pub(crate) fn has_chunks(&self) -> bool {
+        self.blob_after(None).is_some() || self.chunks.borrow().bytes > 0
     }
 
     /// The next blob that has a chunk here.

@@ -129,8 +129,7 @@ impl<'a> Client<'a> {
 
     /// The key that is the same in every probe of this node. It is deleted at the end.
     pub fn fixed_key(&self) -> String {
-        let key =
-            format!("{}.nilas-probe-{:016x}", self.prefix, self.local.node.superblock.store.0);
+        let key = super::fixed_key(self.prefix, self.local.node.superblock.store);
         self.delete_later(&key, String::new());
         key
     }

@@ -2,7 +2,7 @@
 //! passes the envelope on unread and over its own direct link, so a request takes two hops at most and cannot loop.
 //! The greetings of the first shard find the routes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +14,10 @@ use serde::de::DeserializeOwned;
 use super::{SendError, encode_response, v2};
 use crate::Local;
 use crate::fleet::MemberCondition;
+use crate::upkeep::FinalCopy;
+
+/// More than a jumbo frame holds, so a padded greeting needs packets of the largest size, as records and chunks do.
+static PADDING: [u8; 10 << 10] = [0; _];
 
 /// For each member that is not reached directly, the member that forwards to it.
 pub(crate) type Routes = BTreeMap<String, String>;
@@ -33,6 +37,8 @@ pub(crate) struct MemberReport {
     pub(crate) health: Option<v2::Health>,
     /// `None` from release fbc96630 or earlier.
     pub(crate) condition: Option<MemberCondition>,
+    /// The final copies whose records its store has.
+    pub(crate) deposits: BTreeSet<FinalCopy>,
 }
 
 impl Local {
@@ -91,27 +97,37 @@ impl Local {
         &self,
         route: Route<'_>,
         has_news: bool,
+        is_padded: bool,
         limit: Duration,
     ) -> Result<MemberReport, SendError> {
-        for request in [v2::Request::Greet { has_news }, v2::Request::Hello] {
-            match self.exchange_on(route, self.envelope_v2(None, request), limit).await {
-                Ok(v2::Response::Greeting(greeting)) => {
-                    let (report, health, condition) = *greeting;
-                    let (health, condition) = (Some(health), Some(condition));
-                    return Ok(MemberReport { report, health, condition });
-                }
-                Ok(v2::Response::Report(report, health)) => {
-                    return Ok(MemberReport { report, health: Some(health), condition: None });
-                }
-                Err(SendError::Refused(Refusal::Incompatible)) => {}
-                Ok(_) => return Err(SendError::Lost),
-                Err(error) => return Err(error),
-            }
+        let padding = Payload(Bytes::from_static(if is_padded { &PADDING } else { &[] }));
+        let newest = v2::Request::GreetPadded { has_news, padding };
+        for request in [newest, v2::Request::Greet { has_news }, v2::Request::Hello] {
+            let (greeting, deposits) =
+                match self.exchange_on(route, self.envelope_v2(None, request), limit).await {
+                    Ok(v2::Response::PaddedGreeting(greeting, deposits, _)) => (greeting, deposits),
+                    Ok(v2::Response::Greeting(greeting)) => (greeting, BTreeSet::new()),
+                    Ok(v2::Response::Report(report, health)) => {
+                        return Ok(MemberReport::of_older_release(report, Some(health)));
+                    }
+                    Err(SendError::Refused(Refusal::Incompatible)) => continue,
+                    Ok(_) => return Err(SendError::Lost),
+                    Err(error) => return Err(error),
+                };
+            let (report, health, condition) = *greeting;
+            let (health, condition) = (Some(health), Some(condition));
+            return Ok(MemberReport { report, health, condition, deposits });
         }
         match self.exchange_on(route, self.envelope(None, Request::Hello), limit).await? {
-            Response::Report(report) => Ok(MemberReport { report, health: None, condition: None }),
+            Response::Report(report) => Ok(MemberReport::of_older_release(report, None)),
             _ => Err(SendError::Lost),
         }
+    }
+}
+
+impl MemberReport {
+    fn of_older_release(report: Report, health: Option<v2::Health>) -> MemberReport {
+        MemberReport { report, health, condition: None, deposits: BTreeSet::new() }
     }
 }
 

@@ -2,13 +2,14 @@
 //! A node of release 28b3ed13 refuses them as `Incompatible` without any effect, and the sender then does without.
 //! Variants are only added at the end, and a node that does not know one refuses it in the same way.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use nilas_ec::message::{Refusal, Report};
+use nilas_ec::message::{Append, Refusal, Report};
 use nilas_ec::wire::{self, Payload};
 use nilas_ec::{LogName, StoreId, StreamId};
 use serde::{Deserialize, Serialize};
@@ -18,8 +19,8 @@ use super::room::Room;
 use super::{SendError, Target};
 use crate::Local;
 use crate::fleet::MemberCondition;
-use crate::lane::RoomAction;
-use crate::upkeep::{Identity, LinkHealth};
+use crate::lane::{Lane, RoomAction};
+use crate::upkeep::{Destination, FinalCopy, Identity, LinkHealth, Upload};
 
 /// Precedes the encoded [`Envelope`].
 const VERSION: u8 = 2;
@@ -63,6 +64,12 @@ pub(crate) enum Request {
     Identify,
     /// To any node: [`Response::Busy`] if [`crate::LogUser::has_readers`], or else [`Response::Done`].
     HasReaders(LogName, Option<String>),
+    /// To any node after release f44778d4: as [`Request::Greet`], but [`Response::PaddedGreeting`] with the same padding.
+    GreetPadded { has_news: bool, padding: Payload },
+    /// To a store: records of a copy that is going away, and the final copies of that term. [`Response::End`].
+    Deposit(Append, BTreeSet<FinalCopy>),
+    /// To any node: [`Response::Done`] if a test upload succeeds, or else [`Response::Busy`].
+    TestUpload(Destination),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -75,6 +82,9 @@ pub(crate) enum Response {
     Time(WriterTime),
     Greeting(Box<(Report, Health, MemberCondition)>),
     Identity(Identity),
+    PaddedGreeting(Box<(Report, Health, MemberCondition)>, BTreeSet<FinalCopy>, Payload),
+    /// The position after the last record of a copy.
+    End(u64),
 }
 
 /// What a store has of one log.
@@ -157,6 +167,28 @@ impl Local {
         Health { layout_age: self.layout_age(), ..self.node.health() }
     }
 
+    fn greeting(&self, has_news: bool) -> Box<(Report, Health, MemberCondition)> {
+        self.node.has_news.fetch_or(has_news, Ordering::Relaxed);
+        let condition = self.node.condition().clone();
+        Box::new((self.node.report(), self.health(), condition))
+    }
+
+    async fn run_in_lane<T, F>(
+        self: &Rc<Self>,
+        number: u16,
+        handler: impl FnOnce(Rc<Lane>) -> F + Send + 'static,
+    ) -> Result<T, SendError>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Refusal>> + 'static,
+    {
+        let running = move |local: Rc<Local>| async move {
+            let lane = local.lanes.borrow().get(&number).cloned();
+            handler(lane.ok_or(Refusal::Unavailable)?).await
+        };
+        self.run_at(Target::Lane(number), running).await
+    }
+
     async fn handle_v2(self: &Rc<Self>, request: Request) -> Result<Response, SendError> {
         match request {
             Request::Identify => Ok(Response::Identity(self.node.identity())),
@@ -170,17 +202,26 @@ impl Local {
                 }
                 Ok(Response::Report(self.node.report(), health))
             }
-            Request::Greet { has_news } => {
-                self.node.has_news.fetch_or(has_news, Ordering::Relaxed);
-                let condition = self.node.condition().clone();
-                Ok(Response::Greeting(Box::new((self.node.report(), self.health(), condition))))
+            Request::Greet { has_news } => Ok(Response::Greeting(self.greeting(has_news))),
+            Request::GreetPadded { has_news, padding } => {
+                let deposits = self.node.own_deposits();
+                Ok(Response::PaddedGreeting(self.greeting(has_news), deposits, padding))
             }
             Request::Sync => {
-                let syncing = |local: Rc<Local>| async move {
-                    let lane = local.lanes.borrow().get(&0).cloned();
-                    lane.ok_or(Refusal::Unavailable)?.prove_sync().await
-                };
-                self.run_at(Target::Lane(0), syncing).await.map(|()| Response::Done)
+                let syncing = |lane: Rc<Lane>| async move { lane.prove_sync().await };
+                self.run_in_lane(0, syncing).await.map(|()| Response::Done)
+            }
+            Request::Deposit(append, copies) => {
+                let number = append.stream.lane(self.node.superblock.lanes);
+                let taking =
+                    |lane: Rc<Lane>| async move { lane.take_deposit(append, copies).await };
+                self.run_in_lane(number, taking).await.map(Response::End)
+            }
+            Request::TestUpload(destination) => {
+                let testing =
+                    |first: Rc<Local>| async move { Ok(first.test_upload(&destination).await) };
+                let upload = self.run_at(Target::Lane(0), testing).await?;
+                Ok(if upload == Upload::Stored { Response::Done } else { Response::Busy })
             }
             Request::Forward { to, envelope: Payload(envelope), limit } => {
                 Ok(Response::Bytes(Payload(self.forward(&to, envelope, limit).await)))
@@ -195,11 +236,9 @@ impl Local {
             }
             Request::Survey(stream, fence) => {
                 let number = stream.lane(self.node.superblock.lanes);
-                let surveying = move |local: Rc<Local>| async move {
-                    let lane = local.lanes.borrow().get(&number).cloned();
-                    lane.ok_or(Refusal::Unavailable)?.survey(stream, fence).await
-                };
-                Ok(Response::Holdings(self.run_at(Target::Lane(number), surveying).await?))
+                let surveying =
+                    move |lane: Rc<Lane>| async move { lane.survey(stream, fence).await };
+                self.run_in_lane(number, surveying).await.map(Response::Holdings)
             }
             Request::Quiesce(stream) => {
                 let quiescing = move |local: Rc<Local>| async move { Ok(local.quiesce(stream)) };

@@ -178,7 +178,7 @@ async fn ask_for_identity(local: &Local, member: &str) -> Result<Identity, SendE
         // Earlier releases admit every store.
         Err(SendError::Refused(Refusal::Incompatible)) => {
             let route = Route { to: member, via: None };
-            let report = local.ask_for_report(route, false, RESPONSE_TIME_MAX).await?.report;
+            let report = local.ask_for_report(route, false, false, RESPONSE_TIME_MAX).await?.report;
             Ok(Identity { store: report.store, is_admitted: true })
         }
         Err(error) => Err(error),

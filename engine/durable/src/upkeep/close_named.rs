@@ -14,8 +14,8 @@
 //! sealed log in memory, and its clients wait. If the note is still its own when enough nodes are back, nobody else has
 //! written to the log, and it continues as after any change of replicas.
 //!
-//! If the log is open nowhere, as after its owner's death, one replica claims a term, and fences and reads the copies as
-//! in a takeover. It then goes through the same steps, and never activates that term, so it needs no second node.
+//! If the log is open nowhere, as after its owner's death, one store that has a copy claims a term, and fences and reads the
+//! copies as in a takeover. It then goes through the same steps, and never activates that term, so it needs no second node.
 //!
 //! The takeover loop runs all this, so it does not race with this node's own claims.
 
@@ -55,15 +55,28 @@ struct Uploaded {
 
 impl Local {
     /// `is_open` says whether the log is open on this node.
-    pub(super) fn duty(&self, view: &View, entry: &LogEntry, is_open: bool) -> Option<Duty> {
+    pub(super) fn duty(
+        &self,
+        view: &View,
+        (stream, entry): (StreamId, &LogEntry),
+        is_open: bool,
+    ) -> Option<Duty> {
         let active = entry.active.as_ref().filter(|_| entry.name.is_some())?;
-        let own = active.replicas.iter().find(|it| it.store == self.node.superblock.store)?;
+        let mut deposits = self.node.deposits_of(stream);
+        deposits.retain(|(_, copy)| copy.term == active.term);
+        let recipients = deposits.iter().filter_map(|(it, _)| view.directory.find(*it)?.holder());
+        let holders: Vec<Holder> = active.replicas.iter().cloned().chain(recipients).collect();
+        let own = holders.iter().find(|it| it.store == self.node.superblock.store)?;
         let is_broken = self.node.is_failed() || self.node.condition().is_hung();
         // The records of a broken store are still in the writer's memory, and for a `local` log nowhere else.
         if is_open && active.replicas.len() == 1 && is_broken {
             return Some(Duty::Close);
         }
-        if !active.replicas.iter().any(|replica| self.has_finished_serving(replica)) {
+        let has_left = |replica: &Holder| {
+            !view.directory.is_reachable(replica)
+                && deposits.iter().any(|(_, copy)| copy.store == replica.store)
+        };
+        if !active.replicas.iter().any(|it| self.has_finished_serving(it) || has_left(it)) {
             return None;
         }
         // The owner is the first replica.
@@ -71,7 +84,7 @@ impl Local {
             matches!(view.directory.presence(it), Presence::Present | Presence::Draining)
                 && self.impairment_of(&it.node).is_none()
         };
-        if !is_open && active.replicas.iter().find(works) != Some(own) {
+        if !is_open && holders.iter().find(works) != Some(own) {
             return None;
         }
         let can_move = !self.has_finished_serving(own) && self.can_hand_over(entry);
@@ -183,7 +196,8 @@ impl Closer {
     async fn find_ready(&self, local: &Local) -> Vec<Uploaded> {
         let view = local.node.view();
         let logs = view.layout.logs.iter();
-        let due = logs.filter(|(_, entry)| local.duty(&view, entry, true) == Some(Duty::Close));
+        let due =
+            logs.filter(|(it, entry)| local.duty(&view, (**it, entry), true) == Some(Duty::Close));
         let due: Vec<StreamId> = due.map(|(stream, _)| *stream).collect();
         let shards = (0..local.node.mailboxes.shards()).map(|shard| {
             let due = due.clone();

@@ -1,7 +1,11 @@
 //! What this node knows of one other member, and the greetings from which it learns that. The direct link is always
 //! probed. While it is silent, the member is also greeted through a third one, which becomes the route if that works.
+//!
+//! A link may pass small packets and drop large ones, as when the two ends disagree about jumbo frames. So some greetings
+//! are padded in both directions, and after a failure all of them are until one succeeds. Such a link is then simply silent.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -17,6 +21,8 @@ use crate::transport::SendError;
 use crate::transport::route::Route;
 
 const HELLO_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a greeting on a working link is padded. Padding all would be costly between zones.
+const PADDING_INTERVAL: Duration = Duration::from_secs(8);
 /// The interval after a greeting that has failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a direct greeting is waited for before another route is tried beside it.
@@ -63,6 +69,8 @@ pub(super) struct Contact {
     pub(super) is_link_broken: bool,
     direct: Greeting,
     has_direct_failed: bool,
+    /// From when direct greetings are padded.
+    padding_due: Monotonic,
     forwarded: Greeting,
     /// Rotates through the members that may forward.
     forwarding_failures: usize,
@@ -90,6 +98,7 @@ impl Contact {
             is_link_broken: false,
             direct: Greeting::Due(now),
             has_direct_failed: false,
+            padding_due: now,
             forwarded: Greeting::Due(now),
             forwarding_failures: 0,
             told_revision: 0,
@@ -194,8 +203,14 @@ impl Contact {
 /// Greets a member on the direct link.
 pub(super) async fn greet_directly(local: Rc<Local>, contact: Rc<RefCell<Contact>>) {
     let had_route = contact.borrow().via.is_some();
-    let is_answered = greet(&local, &contact, None).await;
+    let is_padded = contact.borrow().padding_due <= local.now();
+    let is_answered = greet(&local, &contact, None, is_padded).await;
     let contact = &mut *contact.borrow_mut();
+    if !is_answered {
+        contact.padding_due = local.now();
+    } else if is_padded {
+        contact.padding_due = local.now().after(PADDING_INTERVAL);
+    }
     let name = &contact.member.name;
     contact.direct = next_greeting(&local, is_answered);
     contact.has_direct_failed = !is_answered;
@@ -210,7 +225,7 @@ pub(super) async fn greet_directly(local: Rc<Local>, contact: Rc<RefCell<Contact
             name,
             via,
             "the link to a member is broken, so write-back reaches it through another member; \
-             check the network and the firewalls between the two"
+             check the network, the firewalls and the MTU between the two"
         );
         contact.is_link_broken = true;
     }
@@ -218,7 +233,7 @@ pub(super) async fn greet_directly(local: Rc<Local>, contact: Rc<RefCell<Contact
 
 /// Greets a member through another one.
 pub(super) async fn greet_via(local: Rc<Local>, contact: Rc<RefCell<Contact>>, via: String) {
-    let is_answered = greet(&local, &contact, Some(&via)).await;
+    let is_answered = greet(&local, &contact, Some(&via), true).await;
     let contact = &mut *contact.borrow_mut();
     contact.forwarded = next_greeting(&local, is_answered);
     contact.forwarding_failures += usize::from(!is_answered);
@@ -230,13 +245,19 @@ fn next_greeting(local: &Local, is_answered: bool) -> Greeting {
 }
 
 /// Returns whether the member has responded.
-async fn greet(local: &Local, contact: &RefCell<Contact>, via: Option<&str>) -> bool {
+async fn greet(
+    local: &Local,
+    contact: &RefCell<Contact>,
+    via: Option<&str>,
+    is_padded: bool,
+) -> bool {
     let (name, asked_at) = (contact.borrow().member.name.clone(), local.now());
     let has_news = std::mem::take(&mut contact.borrow_mut().has_news);
-    let response = local.ask_for_report(Route { to: &name, via }, has_news, RESPONSIVE_TIME).await;
-    let (report, health, condition) = match response {
-        Ok(it) => (Some(it.report), it.health, it.condition),
-        Err(SendError::Refused(Refusal::Incompatible)) => (None, None, None),
+    let route = Route { to: &name, via };
+    let response = local.ask_for_report(route, has_news, is_padded, RESPONSIVE_TIME).await;
+    let (report, health, condition, deposits) = match response {
+        Ok(it) => (Some(it.report), it.health, it.condition, it.deposits),
+        Err(SendError::Refused(Refusal::Incompatible)) => (None, None, None, BTreeSet::new()),
         Err(_) => return false,
     };
     let contact = &mut *contact.borrow_mut();
@@ -258,6 +279,10 @@ async fn greet(local: &Local, contact: &RefCell<Contact>, via: Option<&str>) -> 
     }
     if let Some(report) = report {
         local.node.healths().insert(report.store, health.unwrap_or_default());
+        // A member may have a copy of this node's store.
+        if report.store != local.node.superblock.store {
+            local.node.deposits().insert(report.store, deposits);
+        }
         local.node.note_peer_revision(report.revision, local.node.view().layout.revision);
     }
     true

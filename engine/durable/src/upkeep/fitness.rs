@@ -1,4 +1,5 @@
-//! Judges whether this node can work, by what it has recently done: synced its store, and reached the origin.
+//! Judges whether this node can work, by what it has recently done: synced its store, read the layout, and
+//! uploaded (`uploads`).
 //! Times are sums of ticks, so a pause of the whole process is blamed on neither.
 
 use std::cell::Ref;
@@ -44,6 +45,7 @@ pub(super) struct Fitness {
     origin: Progress,
     origin_steady_for: Duration,
     lacks_origin: bool,
+    cannot_upload: bool,
 }
 
 impl Fitness {
@@ -60,6 +62,7 @@ impl Fitness {
         let before = self.impairment();
         self.watch_store(local, view, elapsed);
         self.watch_origin(local, view, contacts, elapsed);
+        self.cannot_upload = local.node.failed_uploads().is_own_fault;
         match self.impairment() {
             impairment if impairment == before => {}
             Some(impairment) => tracing::error!("{}", impairment.explanation()),
@@ -71,7 +74,7 @@ impl Fitness {
         if !self.recovery_left.is_zero() {
             return Some(Impairment::HungStore);
         }
-        self.lacks_origin.then_some(Impairment::NoOrigin)
+        (self.lacks_origin || self.cannot_upload).then_some(Impairment::NoOrigin)
     }
 
     pub(super) fn has_steady_origin(&self) -> bool {
@@ -139,9 +142,9 @@ impl Impairment {
                  ready; check the disk of write_back.path"
             }
             Impairment::NoOrigin => {
-                "this node cannot read the write-back layout although other members can, so it \
-                 gives up its logs and is not ready; check its route to the origin and its \
-                 credentials"
+                "this node cannot read the write-back layout or cannot upload, although other \
+                 members can, so it gives up its logs and is not ready; check its route to the \
+                 origin, and that its credentials may read and write"
             }
         }
     }

@@ -12,7 +12,8 @@ use nilas_ec::placement::Directory;
 use super::contact::Contact;
 
 const ADVICE: &str = "check that they are running, that this node has their cluster.secret_file \
-    and cluster.seeds, and that the network connects their peer ports in both directions";
+    and cluster.seeds, and that the network connects their peer ports in both directions, also \
+    for packets as large as their MTU";
 
 /// What the decision depends on.
 pub(super) struct Situation<'a> {

@@ -18,6 +18,7 @@ use nilas_net::checksum::{Algorithm, checksum};
 use nilas_origin::{OriginAnswer, RequestBody, Signer};
 use tokio::sync::Mutex;
 
+use super::{Destination, Upload};
 use crate::{Local, View};
 
 const READ_INTERVAL: Duration = Duration::from_secs(5);
@@ -120,18 +121,29 @@ impl Local {
             }
             changed.format = changed.required_format();
             let changed = Document::new(changed, guards);
-            match self.write(&changed, etag.clone()).await {
-                Ok(new) => {
-                    self.keeper.origin_responses.update(|count| count + 1);
-                    *etag = Some(new);
-                    self.accept(changed);
-                    return Ok(self.node.document());
-                }
-                Err(error) => cause = error,
-            }
+            let Err((upload, error)) = self.write(changed, &mut etag).await else {
+                return Ok(self.node.document());
+            };
+            self.node.failed_uploads().note(upload, || Destination::Layout);
+            cause = error;
             self.shard.reactor.sleep(self.jittered(READ_INTERVAL_MIN * tries)).await;
         }
         Err(LayoutError(format!("cannot write {}: {cause}", self.describe_layout())))
+    }
+
+    /// Tries once to store the layout unchanged, but for its revision.
+    pub(super) async fn rewrite_layout(&self) -> Upload {
+        let mut etag = self.keeper.etag.lock().await;
+        let Ok(layout) = self.read_locked(&mut etag).await else { return Upload::Undecided };
+        if layout.revision == 0 {
+            return Upload::Undecided;
+        }
+        let next = Layout { revision: layout.revision + 1, ..(*layout).clone() };
+        let document = Document::new(next, self.node.document().guards.clone());
+        match self.write(document, &mut etag).await {
+            Ok(()) => Upload::Stored,
+            Err((upload, _)) => upload,
+        }
     }
 
     fn describe_layout(&self) -> String {
@@ -273,15 +285,16 @@ impl Local {
         }
     }
 
+    /// Replaces the object if it still has `etag`, and accepts the new one.
     async fn write(
         &self,
-        layout: &Document,
-        etag: Option<HeaderValue>,
-    ) -> Result<HeaderValue, String> {
+        layout: Document,
+        etag: &mut Option<HeaderValue>,
+    ) -> Result<(), (Upload, String)> {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         match etag {
-            Some(etag) => headers.insert(IF_MATCH, etag),
+            Some(etag) => headers.insert(IF_MATCH, etag.clone()),
             None => headers.insert(IF_NONE_MATCH, HeaderValue::from_static("*")),
         };
         let content = layout.encode();
@@ -289,13 +302,16 @@ impl Local {
         let md5 = checksum(Algorithm::Md5, &content).base64();
         headers.insert("content-md5", md5.try_into().expect("base64 is valid in headers"));
         let body = RequestBody::whole(content.into());
-        let answer = self.ask_for_layout(Method::PUT, headers, body).await?;
-        answer
-            .headers
-            .get(ETAG)
-            .filter(|_| answer.status == 200)
-            .cloned()
-            .ok_or_else(|| describe(&answer))
+        let answer = self.ask_for_layout(Method::PUT, headers, body).await;
+        let answer = answer.map_err(|cause| (Upload::Failed, cause))?;
+        let Some(new) = answer.headers.get(ETAG).filter(|_| answer.status == 200) else {
+            return Err((Upload::of_answer(&answer), describe(&answer)));
+        };
+        self.keeper.origin_responses.update(|count| count + 1);
+        self.node.failed_uploads().note(Upload::Stored, || Destination::Layout);
+        *etag = Some(new.clone());
+        self.accept(layout);
+        Ok(())
     }
 
     async fn ask_for_layout(

@@ -84,6 +84,8 @@ impl Watcher {
         if directory != view.directory || fleet != *local.node.fleet() {
             local.node.set_fleet(fleet);
             local.node.healths().retain(|store, _| directory.find(*store).is_some());
+            let own = local.node.superblock.store;
+            local.node.deposits().retain(|it, _| *it == own || directory.find(*it).is_some());
             local.node.publish(View { directory, ..(*view).clone() });
         }
     }

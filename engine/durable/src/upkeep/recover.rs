@@ -164,7 +164,7 @@ impl Local {
             Source::Remains => return self.read_remains(document, stream, survey).await,
         };
         let mut copies = survey.copies(term, self.node.superblock.store);
-        copies.retain(|(store, _)| !survey.0[store].is_failed);
+        copies.retain(|(store, _)| !survey.holdings[store].is_failed);
         let (_, longest) = copies.first()?;
         let wanted = longest.start..longest.end.min(end_max).max(longest.start);
         let records = self.read_records(stream, term, &copies, wanted.clone()).await?;

@@ -27,6 +27,7 @@ impl Local {
             || view.layout.revision < self.node.peer_revision.get()
             || self.takeovers.get() == Takeovers::UnderWay
             || view.layout.logs.values().any(is_here)
+            || !self.node.own_deposits().is_empty()
             || document.guards.fallbacks.values().any(|fallback| fallback.copies().is_some())
     }
 

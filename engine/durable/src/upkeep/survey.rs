@@ -15,6 +15,7 @@ use nilas_ec::mutation::{Loss, Mutation};
 use nilas_ec::placement::{Directory, Presence};
 use nilas_ec::{Holder, StoreId, StreamId};
 
+use super::FinalCopy;
 use crate::transport::v2::{self, Copy, Holdings};
 use crate::transport::{REQUEST_TIME_MAX, SendError};
 use crate::{Local, Node};
@@ -36,8 +37,11 @@ pub(super) enum Source<'a> {
 }
 
 /// What the stores that have responded hold.
-#[derive(Default)]
-pub(super) struct Survey(pub(super) BTreeMap<StoreId, Holdings>);
+pub(super) struct Survey {
+    pub(super) holdings: BTreeMap<StoreId, Holdings>,
+    /// The log's final copies, as the members have reported them.
+    deposits: Vec<FinalCopy>,
+}
 
 /// `None` if the log cannot be recovered yet. `witness` judges a replica of a term.
 fn choose_source<'a>(
@@ -83,10 +87,19 @@ pub(super) fn replicas(document: &Document, stream: StreamId) -> impl Iterator<I
     terms.flat_map(|term| &term.replicas)
 }
 
-fn absent_witness(directory: &Directory, replica: &Holder) -> Witness {
-    match directory.presence(replica) {
-        Presence::Lost => Witness::Lost,
-        Presence::Present | Presence::Draining | Presence::Offline => Witness::Silent,
+/// Judges a replica that does not respond. `deposits` are the final copies whose records are within reach.
+fn absent_witness(
+    directory: &Directory,
+    deposits: &[FinalCopy],
+    term: &Term,
+    replica: &Holder,
+) -> Witness {
+    let deposit = deposits.iter().find(|it| (it.term, it.store) == (term.term, replica.store));
+    match (deposit, directory.presence(replica)) {
+        (Some(copy), _) if copy.is_in_doubt => Witness::InDoubt,
+        (Some(_), _) => Witness::Sure,
+        (None, Presence::Lost) => Witness::Lost,
+        (None, Presence::Present | Presence::Draining | Presence::Offline) => Witness::Silent,
     }
 }
 
@@ -95,12 +108,17 @@ impl Node {
     pub fn can_recover(&self, stream: StreamId) -> bool {
         let (document, view) = (self.document(), self.view());
         let missed = self.missed_terms().get(&stream).map(|term| (*term, self.superblock.store));
+        let deposits = self.deposits_of(stream).into_iter().filter(|(recipient, _)| {
+            let node = view.directory.find(*recipient);
+            node.is_some_and(|node| node.is_responsive && node.holder().is_some())
+        });
+        let deposits: Vec<FinalCopy> = deposits.map(|(_, copy)| copy).collect();
         let witness = |term: &Term, replica: &Holder| match view.directory.is_reachable(replica) {
             true if missed == Some((term.term, replica.store)) => Witness::Lost,
             true if term.replicas.len() == 1 && self.is_unverifiable(stream) => Witness::Lost,
             true if self.has_reported_doubt(replica.store, stream) => Witness::InDoubt,
             true => Witness::Sure,
-            false => absent_witness(&view.directory, replica),
+            false => absent_witness(&view.directory, &deposits, term, replica),
         };
         choose_source(&document, stream, witness).is_some()
     }
@@ -118,9 +136,15 @@ impl Survey {
         stream: StreamId,
         directory: &Directory,
     ) -> Option<Source<'a>> {
+        let intact = self.holdings.values().filter(|holdings| !holdings.is_failed);
+        let mut deposits = self.deposits.clone();
+        deposits.retain(|deposit| {
+            let mut copies = intact.clone().flat_map(|holdings| &holdings.copies);
+            copies.any(|copy| copy.term == deposit.term && copy.positions.end >= deposit.end)
+        });
         choose_source(document, stream, |term, replica| {
-            let Some(holdings) = self.0.get(&replica.store) else {
-                return absent_witness(directory, replica);
+            let Some(holdings) = self.holdings.get(&replica.store) else {
+                return absent_witness(directory, &deposits, term, replica);
             };
             // A term is activated only once every replica has a copy of it.
             match holdings.copies.iter().find(|copy| copy.term == term.term) {
@@ -135,7 +159,7 @@ impl Survey {
     /// The copies of a term with their stores, the longest first. `preferred` wins a tie.
     pub(super) fn copies(&self, term: u64, preferred: StoreId) -> Vec<(StoreId, Range<u64>)> {
         let mut copies: Vec<(StoreId, Range<u64>)> = Vec::new();
-        for (store, holdings) in &self.0 {
+        for (store, holdings) in &self.holdings {
             let copy = holdings.copies.iter().find(|copy| copy.term == term);
             copies.extend(copy.map(|copy| (*store, copy.positions.clone())));
         }
@@ -146,15 +170,16 @@ impl Survey {
 
     /// The term whose copies are the best that is left: the active one, or else the one that reaches furthest.
     pub(super) fn best_term(&self, active: u64) -> Option<u64> {
-        let copies = self.0.values().flat_map(|holdings| &holdings.copies);
+        let copies = self.holdings.values().flat_map(|holdings| &holdings.copies);
         let best = copies.max_by_key(|copy| (copy.term == active, copy.positions.end, copy.term));
         best.map(|copy| copy.term)
     }
 }
 
 impl Local {
-    /// Asks a log's replicas, or with `asks_all` every store, and with `fence` has them refuse lower terms. It waits for
-    /// all that are reachable, even when fewer would do: a store can go back without knowing it, as after a snapshot.
+    /// Asks a log's replicas and the recipients of their deposits, or with `asks_all` every store, and with `fence` has
+    /// them refuse lower terms. It waits for all that are reachable, even when fewer would do: a store can go back without
+    /// knowing it, as after a snapshot.
     pub(super) async fn survey(
         self: &Rc<Self>,
         document: &Document,
@@ -165,20 +190,21 @@ impl Local {
         let view = self.view();
         let members = view.directory.nodes.iter().filter(|_| asks_all);
         let members = members.filter_map(|node| Some(node.report()?.store));
-        let mut awaited: BTreeSet<StoreId> =
-            replicas(document, stream).map(|replica| replica.store).chain(members).collect();
+        let (mut awaited, deposits): (BTreeSet<StoreId>, _) =
+            self.node.deposits_of(stream).into_iter().unzip();
+        awaited.extend(replicas(document, stream).map(|replica| replica.store).chain(members));
         let active = document.layout.active(stream).map_or(0, |active| active.term);
         let ask =
             |store| async move { (store, self.ask_holdings(store, stream, fence, active).await) };
         let mut responses: FuturesUnordered<_> = awaited.iter().copied().map(ask).collect();
         let is_hasty = Loss::TrustOneReplica.is_planted() || Mutation::FenceTooFew.is_planted();
-        let mut survey = Survey::default();
+        let mut survey = Survey { holdings: BTreeMap::new(), deposits };
         while !awaited.is_empty() {
             if let Ok(Some((store, holdings))) =
                 self.shard.reactor.timeout(POLL_INTERVAL, responses.next()).await
             {
                 awaited.remove(&store);
-                survey.0.extend(holdings.map(|holdings| (store, holdings)));
+                survey.holdings.extend(holdings.map(|holdings| (store, holdings)));
             }
             let directory = &self.view().directory;
             let is_responsive =
@@ -198,7 +224,7 @@ impl Local {
     /// A store that was restored from a backup looks healthy, but lacks all later terms. Its logs have to count as
     /// unavailable, or takeovers would fail for ever and the loss could not be accepted.
     fn note_missed_term(&self, survey: &Survey, stream: StreamId, active: u64) {
-        let own = survey.0.get(&self.node.superblock.store).filter(|it| !it.is_failed);
+        let own = survey.holdings.get(&self.node.superblock.store).filter(|it| !it.is_failed);
         if own.is_some_and(|holdings| holdings.copies.iter().all(|copy| copy.term != active)) {
             self.node.missed_terms().insert(stream, active);
         }

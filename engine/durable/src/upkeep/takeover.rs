@@ -178,12 +178,17 @@ impl Local {
             return None;
         }
         if stream.is_named() {
-            let interest = match self.duty(view, entry, false) {
+            let interest = match self.duty(view, (stream, entry), false) {
                 Some(Duty::Move) if !open.contains_key(&stream) => Interest::Requested,
                 _ => self.interest(stream, entry, open)?,
             };
-            let takeover = placement.named_takeover(stream, entry, interest)?;
-            let is_possible = interest == Interest::Writer || self.node.can_recover(stream);
+            let can_recover = self.node.can_recover(stream);
+            // The directory does not know that deposits can stand in for replicas.
+            let accepts_loss =
+                entry.accepts_loss || (can_recover && !view.directory.can_recover(entry));
+            let placed = LogEntry { accepts_loss, ..entry.clone() };
+            let takeover = placement.named_takeover(stream, &placed, interest)?;
+            let is_possible = interest == Interest::Writer || can_recover;
             return is_possible.then_some(takeover);
         }
         // Moves among nodes that are equally close to their exit would only keep them from stopping.
@@ -232,7 +237,7 @@ impl Waits {
             };
             let is_claimed = self.is_claimed(local, &for_partitions, stream, entry);
             let is_open = open.contains_key(&stream);
-            let is_closing = local.duty(view, entry, is_open) == Some(Duty::Close);
+            let is_closing = local.duty(view, (stream, entry), is_open) == Some(Duty::Close);
             let wanted = match is_closing {
                 true if is_open => None,
                 true => local.takeover_for_upload(view, stream, entry),

@@ -73,7 +73,10 @@ impl Partition {
     /// Sends a write. The origin's client reads the error code only of a 400 or 503.
     pub(super) async fn send(&self, request: OriginRequest) -> Sent<OriginAnswer> {
         let is_post = request.method == Method::POST;
-        match self.service.forward(request, true).await {
+        let (bucket, key) = (request.bucket.clone(), request.key.clone().unwrap_or_default());
+        let result = self.service.forward(request, true).await;
+        self.service.local.note_upload(&bucket, &key, &result);
+        match result {
             // A proxy that has given up waiting does not use S3's error code.
             Ok(mut answer) if is_post && answer.status == 500 => {
                 let body = self.service.local.collect(&mut answer, RESULT_BYTES_MAX).await;

@@ -1,5 +1,5 @@
-//! What one run of fleet operations consists of. It is drawn before the run starts, so that a seed can be told apart
-//! without being played.
+//! What one run of fleet operations consists of. It is drawn before the run starts, so a seed keeps its operations
+//! when the node's code changes.
 
 use std::time::Duration;
 

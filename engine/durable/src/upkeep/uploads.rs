@@ -1,0 +1,215 @@
+//! Finds out whether this node's uploads fail for a reason of its own, such as a key that may only read.
+//!
+//! A failed upload alone says little. The origin may be down, or refuse that one key to everybody, and then moving logs would
+//! only do harm. So after repeated failures the node makes a test upload to the same place. If that fails, it asks another
+//! member to make one, and then tries again itself. Only if the other's has succeeded between two failures of its own does
+//! the node count as impaired. It stays so until a test of its own succeeds, or the cluster no longer uses the place.
+//!
+//! The test is a real PUT of an object that is deleted at once, or of the layout with the next revision. The layout also
+//! decides where the first place gives no result, as while the origin throttles the other member's test.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Method;
+use nilas_net::checksum::{Algorithm, checksum};
+use nilas_origin::{OriginAnswer, OriginError, OriginResult};
+use serde::{Deserialize, Serialize};
+
+use crate::objects::{is_rate_limited, set_body};
+use crate::probe::fixed_key;
+use crate::transport::v2;
+use crate::{Condition, Local, Objects, node_request};
+
+const TICK: Duration = Duration::from_millis(250);
+/// The pause after a test that has found nothing, and between the tests of an impaired node.
+const TEST_INTERVAL: Duration = Duration::from_secs(3);
+const TEST_TIME_MAX: Duration = Duration::from_secs(10);
+/// Several packets of the largest size.
+static TEST_CONTENT: [u8; 32 << 10] = [0; _];
+/// The failures that lead to a test. The number doubles with each test that succeeds, or else a key that is refused to
+/// everybody would cause a test object every minute.
+const FAILURES_MIN: u32 = 3;
+const DOUBLINGS_MAX: u32 = 5;
+
+/// Where an upload goes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Destination {
+    Layout,
+    Prefix { bucket: String, prefix: String },
+}
+
+/// How an upload has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Upload {
+    Stored,
+    Failed,
+    /// It says nothing about this node, as when it is throttled or loses a race.
+    Undecided,
+}
+
+impl Upload {
+    pub(crate) fn of(result: &OriginResult) -> Upload {
+        match result {
+            Ok(answer) => Upload::of_answer(answer),
+            Err(OriginError::BodyAborted | OriginError::Busy) => Upload::Undecided,
+            Err(_) => Upload::Failed,
+        }
+    }
+
+    pub(super) fn of_answer(answer: &OriginAnswer) -> Upload {
+        match answer.status {
+            200..300 => Upload::Stored,
+            404 | 409 | 412 => Upload::Undecided,
+            _ if answer.is_throttled() || is_rate_limited(answer) => Upload::Undecided,
+            _ => Upload::Failed,
+        }
+    }
+}
+
+/// The uploads of all shards that have failed since the last success at the same place.
+#[derive(Default)]
+pub(crate) struct FailedUploads {
+    last: Option<Destination>,
+    count: u32,
+    /// The tests that have succeeded meanwhile.
+    passed_tests: u32,
+    /// Whether other members can upload where this node cannot.
+    pub(super) is_own_fault: bool,
+}
+
+impl FailedUploads {
+    pub(super) fn note(&mut self, upload: Upload, destination: impl FnOnce() -> Destination) {
+        match upload {
+            Upload::Failed => {
+                self.last = Some(destination());
+                self.count = self.count.saturating_add(1);
+            }
+            Upload::Stored if self.last.as_ref().is_some_and(|last| *last == destination()) => {
+                (self.last, self.count, self.passed_tests) = (None, 0, 0);
+            }
+            Upload::Stored | Upload::Undecided => {}
+        }
+    }
+
+    /// The place to test now, if any.
+    fn take_due(&mut self) -> Option<Destination> {
+        if self.count < FAILURES_MIN << self.passed_tests.min(DOUBLINGS_MAX) {
+            return None;
+        }
+        self.count = 0;
+        self.last.clone()
+    }
+}
+
+pub(super) async fn watch(local: Rc<Local>) {
+    let reactor = &local.shard.reactor;
+    while local.shard.cluster.is_some() {
+        reactor.sleep(TICK).await;
+        let Some(suspected) = local.node.failed_uploads().take_due() else { continue };
+        let Some(refused) = local.find_own_fault(suspected).await else {
+            reactor.sleep(TEST_INTERVAL).await;
+            continue;
+        };
+        local.node.failed_uploads().is_own_fault = true;
+        loop {
+            reactor.sleep(TEST_INTERVAL).await;
+            if local.test_upload(&refused).await == Upload::Stored || !local.is_in_use(&refused) {
+                break;
+            }
+        }
+        *local.node.failed_uploads() = FailedUploads::default();
+    }
+}
+
+impl Local {
+    /// Records the outcome of a write that this node has sent to the origin under its own identity.
+    pub fn note_upload(&self, bucket: &str, key: &str, result: &OriginResult) {
+        self.note_upload_outcome(bucket, key, Upload::of(result));
+    }
+
+    pub(crate) fn note_upload_outcome(&self, bucket: &str, key: &str, upload: Upload) {
+        let destination = || {
+            let folder = key.rfind('/').map_or("", |slash| &key[..=slash]);
+            let view = self.view();
+            let prefix = view.layout.policy(bucket, key).map_or(folder, |policy| &policy.prefix);
+            Destination::Prefix { bucket: bucket.to_owned(), prefix: prefix.to_owned() }
+        };
+        self.node.failed_uploads().note(upload, destination);
+    }
+
+    /// Whether the cluster may still upload to a place.
+    fn is_in_use(&self, destination: &Destination) -> bool {
+        let layout = &self.view().layout;
+        let Destination::Prefix { bucket, prefix } = destination else {
+            return !layout.logs.is_empty();
+        };
+        let mut names = layout.logs.values().filter_map(|log| log.name.as_ref());
+        layout.policy(bucket, prefix).is_some()
+            || names.any(|log| log.name.split('/').next() == Some(bucket))
+    }
+
+    /// A place to which another member can upload and this node cannot.
+    async fn find_own_fault(self: &Rc<Self>, suspected: Destination) -> Option<Destination> {
+        let mut places = vec![suspected, Destination::Layout];
+        places.dedup();
+        for place in places {
+            let member = self.draw_fit_member().filter(|_| self.is_in_use(&place))?;
+            match self.test_upload(&place).await {
+                Upload::Stored => {
+                    self.node.failed_uploads().passed_tests += 1;
+                    return None;
+                }
+                Upload::Undecided => return None,
+                Upload::Failed => {}
+            }
+            let request = v2::Request::TestUpload(place.clone());
+            let response = self.send_v2_to_member(&member, None, request, 2 * TEST_TIME_MAX).await;
+            if matches!(response, Ok(v2::Response::Done)) {
+                return (self.test_upload(&place).await == Upload::Failed).then_some(place);
+            }
+        }
+        None
+    }
+
+    fn draw_fit_member(&self) -> Option<String> {
+        let view = self.view();
+        let others = view.directory.nodes.iter().filter(|node| {
+            !node.is_self
+                && node.is_responsive
+                && node.holder().is_some()
+                && self.impairment_of(&node.name).is_none()
+        });
+        let others: Vec<_> = others.collect();
+        others.get(self.random() as usize % others.len().max(1)).map(|node| node.name.clone())
+    }
+
+    /// Only for the first shard.
+    pub(crate) async fn test_upload(self: &Rc<Self>, destination: &Destination) -> Upload {
+        let Destination::Prefix { bucket, prefix } = destination else {
+            return self.rewrite_layout().await;
+        };
+        if self.check_bucket(bucket).is_err() {
+            return Upload::Undecided;
+        }
+        let key = fixed_key(prefix, self.node.superblock.store);
+        let mut request = node_request(Method::PUT, bucket, &key, String::new());
+        let md5 = checksum(Algorithm::Md5, &TEST_CONTENT);
+        set_body(&mut request, Bytes::from_static(&TEST_CONTENT), &md5, Condition::None);
+        let result = self.shard.reactor.timeout(TEST_TIME_MAX, self.ask_origin(request)).await;
+        let upload = result.as_ref().map_or(Upload::Failed, Upload::of);
+        // Only a refusal shows that nothing was stored.
+        let is_refused = matches!(result, Ok(Ok(answer)) if (400..500).contains(&answer.status));
+        if !is_refused {
+            let objects = Objects::new(self, bucket);
+            let deleted = self.shard.reactor.timeout(TEST_TIME_MAX, objects.delete(&key)).await;
+            if upload == Upload::Stored && !matches!(deleted, Ok(Ok(()))) {
+                tracing::warn!(
+                    "a test upload has left {bucket}/{key} behind, which can be deleted"
+                );
+            }
+        }
+        upload
+    }
+}
