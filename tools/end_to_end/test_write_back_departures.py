@@ -168,6 +168,20 @@ def test_nodes_that_start_and_stop_during_an_outage_wait_for_its_end(fleet, fold
     assert missing(objects, fleet.at_origin) == []
 
 
+def test_nodes_that_stop_during_an_outage_leave_their_logs_with_the_one_that_stays(fleet, folder):
+    launch(fleet, NAMES, {"write_back.stop_timeout": "5s"})
+    with fleet.faults(*refused_uploads(folder)):
+        objects = write_dirty(fleet, folder, [SMALL] * 40)
+        fleet.proxy.play({"fault": "status", "status": 503, "code": "ServiceUnavailable", "prefix": "/"})
+        stop_and_erase(fleet, "b", "c", "d")
+        fleet["a"].kill()
+    fleet.restart("a")
+    launch(fleet, "e")
+    assert missing(objects, fleet["e"].read) == []
+    fleet.flush()
+    assert missing(objects, fleet.at_origin) == []
+
+
 @pytest.mark.long
 def test_an_unresolved_attempt_outlives_all_stores(origin, tmp_path, folder):
     with WriteBackCluster(origin, tmp_path, KEYS) as cluster:

@@ -9,6 +9,7 @@ import pytest
 from lakehouse import machine, programs
 from lakehouse.cluster import wait_patiently, wait_until
 from lakehouse.process import Child
+from lakehouse.recorder import Recorder
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.write_back import WriteBackCluster, refused_uploads
 
@@ -95,6 +96,48 @@ def test_a_member_without_the_origin_gives_up_its_partitions(origin, tmp_path, f
         assert not cluster["c"].is_ready()
         assert "Member c does not reach the origin" in cluster.command("status", status=None).stdout
         assert_uploaded(cluster, objects)
+
+
+def test_a_member_that_may_only_read_gives_up_its_partitions_until_it_may_write(origin, tmp_path, folder):
+    denied = {"fault": "status", "status": 403, "code": "AccessDenied", "prefix": "/"}
+    (tmp_path / "own").mkdir()
+    with contextlib.ExitStack() as stack:
+        own = Recorder(origin, tmp_path / "own")
+        stack.callback(own.stop)
+        cluster = stack.enter_context(WriteBackCluster(origin, tmp_path, KEYS))
+        cluster.form("a", "b")
+        narrow = cluster.start("c", {"origin.endpoint": f"http://{own.endpoint.host}"})
+        cluster.form()
+        cluster.enable(f"{OBJECT_BUCKET}/{folder}")
+        own.play(*(denied | {"method": method} for method in ("PUT", "POST", "DELETE")))
+        objects = {f"{folder}{number}": random.randbytes(1_000) for number in range(48)}
+        for key, body in objects.items():
+            wait_until(lambda key=key, body=body: cluster["a"].ask("PUT", key, body=body).status == 200, cluster.describe)
+        wait_until_replaced(cluster, "c")
+        assert store_states(cluster)["c"] == "no_origin" and not narrow.is_ready()
+        assert_uploaded(cluster, objects)
+        own.lift()
+        cluster.wait_until_healthy()
+        assert store_states(cluster)["c"] == "ok"
+        listed = origin.boto3().list_objects_v2(Bucket=OBJECT_BUCKET, Prefix=folder)["Contents"]
+        assert {entry["Key"] for entry in listed} == set(objects)
+
+
+def test_a_key_that_is_refused_to_all_members_moves_nothing(origin, tmp_path, folder):
+    with WriteBackCluster(origin, tmp_path, KEYS) as cluster:
+        cluster.form("a", "b")
+        cluster.enable(f"{OBJECT_BUCKET}/{folder}")
+        before, mark = cluster.logs(), cluster.proxy.mark()
+        denied = {"fault": "status", "status": 403, "code": "AccessDenied", "method": "PUT", "prefix": f"/{OBJECT_BUCKET}/{folder}denied"}
+        with cluster.faults(denied):
+            cluster["a"].write(f"{folder}denied", b"data")
+
+            def has_tested():
+                return any(it["method"] == "DELETE" and ".nilas-probe-" in it["path"] for it in cluster.proxy.since(mark))
+
+            wait_until(has_tested, cluster.describe)
+            assert set(store_states(cluster).values()) == {"ok"} and cluster.logs() == before
+        assert_uploaded(cluster, {f"{folder}denied": b"data"})
 
 
 @pytest.mark.long

@@ -78,7 +78,7 @@ pub struct StoreStatus {
     pub node: String,
     /// The store's ID.
     pub store: Option<String>,
-    /// `ok`, `failed`, `hung`, `no_origin` (its node does not reach the origin), `missing` (not configured alike) or
+    /// `ok`, `failed`, `hung`, `no_origin` (its node cannot read or upload), `missing` (not configured alike) or
     /// `unknown` (members report only while there are logs).
     pub state: String,
     /// Its size.

@@ -292,9 +292,9 @@ fn member_problems(page: &Value) -> Vec<Finding> {
     }
     for node in nodes_in_state(page, "no_origin") {
         add(
-            format!("Member {node} does not reach the origin, although others do."),
+            format!("Member {node} does not reach the origin or cannot upload, unlike others."),
             "It is not ready, and the other nodes take its logs.",
-            "Check its route to the origin, and its credentials.",
+            "Check its route to the origin, and that its credentials may read and write.",
         );
     }
     if is_in_use(page) {

@@ -10,7 +10,7 @@
 //! | A second lost store in a run with named logs | Without a policy, they tolerate one. | `promises` |
 //! | A failed write that a short term has shown, and that vanishes with the term's stores | The manual states this exception. | |
 
-use super::plan::{Action, OriginState, Plan, Step};
+use super::plan::{Action, Defect, OriginState, Plan, Step};
 
 /// A case in which a promise cannot hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +29,12 @@ pub enum Exemption {
     OriginFails,
     /// Requests may fail until the cluster has had the time to notice a member's defect.
     DefectUnnoticed,
+    /// A drain may wait while a member is cut off from the others, because neither side can know whether the other needs its
+    /// fragments. If the origin takes nothing either, a stopping machine keeps its disk where its side has too few members.
+    CutOff,
+    /// A device that has moved may keep its client waiting while the origin takes nothing, because its new owner must first
+    /// replace the device's head.
+    DeviceMoved,
     /// The redundancy need not become complete if the user has chosen `local` for a log. Nothing is destroyed then.
     LocalByChoice,
     /// The status need not promise that the loss of a zone is survived, since zones may be too uneven for that. No zone is
@@ -38,9 +44,11 @@ pub enum Exemption {
 
 /// Why the machines that a step stops may keep their disks.
 pub fn for_keeping_disks(plan: &Plan, step: &Step) -> Option<Exemption> {
+    let has_sole_copy = plan.has_local_log() || !plan.do_enough_stay(step);
     match step.origin {
         OriginState::Healthy => None,
         _ if step.action.leaving() == plan.nodes => Some(Exemption::NowhereToGo),
+        _ if step.defect == Some(Defect::SmallMtu) && has_sole_copy => Some(Exemption::CutOff),
         _ => plan.has_small_zones.then_some(Exemption::NoRoom),
     }
 }
@@ -52,6 +60,12 @@ pub fn for_errors(plan: &Plan, step: &Step) -> Option<Exemption> {
         _ if !plan.do_enough_stay(step) => Some(Exemption::TooFewMembers),
         _ => for_origin(plan, step),
     }
+}
+
+/// Why clients may have to wait after the cluster has worked around a defect.
+pub fn for_waiting(plan: &Plan, step: &Step) -> Option<Exemption> {
+    let is_throttled = step.origin == OriginState::Throttling;
+    (is_throttled && plan.device.is_some()).then_some(Exemption::DeviceMoved)
 }
 
 /// Why requests may fail from the start of a step.

@@ -128,9 +128,9 @@ impl Plan {
         Step { origin, defect, action }
     }
 
-    /// The choices for the stream and the device.
-    pub fn named_logs(&self) -> impl Iterator<Item = Choice> {
-        self.stream.into_iter().chain(self.device)
+    /// Whether the user has chosen `local` for the stream or the device.
+    pub fn has_local_log(&self) -> bool {
+        [self.stream, self.device].contains(&Some(Some(Durability::Local)))
     }
 
     /// Whether a step leaves enough members for a write to have the cluster's tolerance.

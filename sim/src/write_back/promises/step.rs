@@ -5,7 +5,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use nilas_ec::Durability;
 use nilas_write_back::StatusReport;
 
 use super::clients::Clients;
@@ -39,12 +38,15 @@ pub struct Fleet<'a, 'b> {
 impl Fleet<'_, '_> {
     pub fn take(&mut self, step: Step) -> Result<(), String> {
         self.note(format!("the next step is {step:?}"));
-        let survives_zone_loss = step.action == Action::DestroyZone
-            && self.is_promised(|report| report.survives_zone_loss == Some(true));
-        self.build_backlog(&step)?;
+        let is_spread = |report: &StatusReport| report.survives_zone_loss == Some(true);
+        let mut survives_zone_loss =
+            step.action == Action::DestroyZone && self.is_promised(is_spread);
+        self.build_backlog(&step, None)?;
         let defective = self.processes().swap_remove(0);
         if let Some(defect) = step.defect {
             self.work_around(&step, defect, &defective)?;
+            // The member may have been the only one of its zone.
+            survives_zone_loss = survives_zone_loss && self.is_promised(is_spread);
         }
         if step.origin == OriginState::Down {
             self.stores.model.scene.origin_outages.set(1);
@@ -52,7 +54,7 @@ impl Fleet<'_, '_> {
         self.clients.excuse(exemptions::for_errors(self.plan, &step));
         let gone = match step.action {
             Action::Stop { count, notice } => self.stop(&step, count, notice)?,
-            Action::Drain { count } => self.drain(count)?,
+            Action::Drain { count } => self.drain(&step, count, &defective)?,
             Action::Destroy => self.destroy_tolerated(&step)?,
             Action::DestroyZone if survives_zone_loss => {
                 let zones = self.plan.zones;
@@ -88,7 +90,7 @@ impl Fleet<'_, '_> {
     }
 
     /// Has objects, WAL and blocks written. They stay on the stores if the origin throttles.
-    fn build_backlog(&mut self, step: &Step) -> Result<(), String> {
+    fn build_backlog(&mut self, step: &Step, may_wait: Option<Exemption>) -> Result<(), String> {
         let model = &self.stores.model;
         model.throttles.set(usize::from(step.origin == OriginState::Throttling));
         self.clients.excuse(exemptions::for_origin(self.plan, step));
@@ -101,7 +103,10 @@ impl Fleet<'_, '_> {
         self.wait_until(PATIENCE, |_| {
             is_written.get().then_some(()).ok_or_else(|| "the objects are not written".to_owned())
         })?;
-        self.await_progress()?;
+        match may_wait {
+            Some(exemption) => self.note(format!("clients may wait: {exemption:?}")),
+            None => self.await_progress()?,
+        }
         if step.origin == OriginState::Down {
             self.flush()?;
         }
@@ -118,7 +123,7 @@ impl Fleet<'_, '_> {
             return Ok(());
         }
         self.clients.end_excuse();
-        self.build_backlog(step)?;
+        self.build_backlog(step, exemptions::for_waiting(self.plan, step))?;
         if step.origin == OriginState::Healthy {
             self.flush()?;
         }
@@ -161,8 +166,13 @@ impl Fleet<'_, '_> {
         Ok(stopping.iter().map(|process| process.machine).collect())
     }
 
-    /// A drain may wait for the origin, which therefore recovers meanwhile.
-    fn drain(&mut self, count: usize) -> Result<Vec<usize>, String> {
+    /// A drain may wait for the origin and for broken links, which therefore recover meanwhile.
+    fn drain(
+        &mut self,
+        step: &Step,
+        count: usize,
+        defective: &Process,
+    ) -> Result<Vec<usize>, String> {
         let draining = self.choose(count);
         for process in &draining {
             self.stores.plan_stop(process.machine, StopPlan::AFTER_DRAIN);
@@ -172,6 +182,10 @@ impl Fleet<'_, '_> {
         draining.iter().for_each(|process| self.faults.shut_down(Rc::clone(process)));
         self.faults.pass(ORIGIN_FAULT_TIME - WARM_WINDOW)?;
         self.restore_origin();
+        if step.defect == Some(Defect::SmallMtu) {
+            self.note(format!("the drain may wait for the links: {:?}", Exemption::CutOff));
+            self.set_defect(Defect::SmallMtu, defective, false);
+        }
         self.wait_until(PATIENCE, |fleet| fleet.check_exited(&draining))?;
         Ok(draining.iter().map(|process| process.machine).collect())
     }
@@ -179,14 +193,16 @@ impl Fleet<'_, '_> {
     fn destroy_tolerated(&mut self, step: &Step) -> Result<Vec<usize>, String> {
         if !self.is_promised(|report| report.is_redundancy_complete) {
             let exemption = match step.origin {
-                _ if self.plan.named_logs().any(|it| it == Some(Durability::Local)) => {
-                    Exemption::LocalByChoice
-                }
-                OriginState::Down => Exemption::OriginFails,
-                _ if !self.plan.do_enough_stay(step) => Exemption::TooFewMembers,
+                _ if self.plan.has_local_log() => Some(Exemption::LocalByChoice),
+                OriginState::Down => Some(Exemption::OriginFails),
+                _ if !self.plan.do_enough_stay(step) => Some(Exemption::TooFewMembers),
+                // The status counts broken links as reduced redundancy. The loss must be survived all the same.
+                _ if step.defect == Some(Defect::SmallMtu) => None,
                 _ => return Err(format!("the redundancy is not complete: {:?}", self.report())),
             };
-            return Ok(self.skip(exemption));
+            if let Some(exemption) = exemption {
+                return Ok(self.skip(exemption));
+            }
         }
         self.destroy(self.processes().into_iter().take(self.plan.tolerate.into()))
     }
