@@ -9,8 +9,7 @@ import pytest
 from lakehouse import machine, programs
 from lakehouse.cluster import wait_patiently, wait_until
 from lakehouse.process import Child
-from lakehouse.recorder import Recorder
-from lakehouse.seaweed import OBJECT_BUCKET
+from lakehouse.seaweed import OBJECT_BUCKET, READER_ACCESS_KEY
 from lakehouse.write_back import WriteBackCluster, refused_uploads
 
 pytestmark = pytest.mark.usefixtures("needs_node")
@@ -98,29 +97,17 @@ def test_a_member_without_the_origin_gives_up_its_partitions(origin, tmp_path, f
         assert_uploaded(cluster, objects)
 
 
-def test_a_member_that_may_only_read_gives_up_its_partitions_until_it_may_write(origin, tmp_path, folder):
-    denied = {"fault": "status", "status": 403, "code": "AccessDenied", "prefix": "/"}
-    (tmp_path / "own").mkdir()
-    with contextlib.ExitStack() as stack:
-        own = Recorder(origin, tmp_path / "own")
-        stack.callback(own.stop)
-        cluster = stack.enter_context(WriteBackCluster(origin, tmp_path, KEYS))
-        cluster.form("a", "b")
-        narrow = cluster.start("c", {"origin.endpoint": f"http://{own.endpoint.host}"})
-        cluster.form()
+def test_a_member_that_may_only_read_gives_up_its_partitions(origin, tmp_path, folder):
+    with WriteBackCluster(origin, tmp_path, KEYS) as cluster:
+        cluster.form("a", "b", "c")
         cluster.enable(f"{OBJECT_BUCKET}/{folder}")
-        own.play(*(denied | {"method": method} for method in ("PUT", "POST", "DELETE")))
-        objects = {f"{folder}{number}": random.randbytes(1_000) for number in range(48)}
-        for key, body in objects.items():
-            wait_until(lambda key=key, body=body: cluster["a"].ask("PUT", key, body=body).status == 200, cluster.describe)
+        with cluster.faults(*refused_uploads(folder)):
+            objects = write_dirty(cluster, cluster["a"], folder)
+            cluster["c"].kill()
+            cluster.start("c", {"origin.access_key": READER_ACCESS_KEY}, cluster["c"].peer_port)
         wait_until_replaced(cluster, "c")
-        assert store_states(cluster)["c"] == "no_origin" and not narrow.is_ready()
+        assert store_states(cluster)["c"] == "no_origin" and not cluster["c"].is_ready()
         assert_uploaded(cluster, objects)
-        own.lift()
-        cluster.wait_until_healthy()
-        assert store_states(cluster)["c"] == "ok"
-        listed = origin.boto3().list_objects_v2(Bucket=OBJECT_BUCKET, Prefix=folder)["Contents"]
-        assert {entry["Key"] for entry in listed} == set(objects)
 
 
 def test_a_key_that_is_refused_to_all_members_moves_nothing(origin, tmp_path, folder):

@@ -116,7 +116,7 @@ pub(crate) async fn leave(service: &Service, limit: Duration, then: Afterwards) 
         }
         let is_unused = !view.is_known && view.problem.is_some() && !local.has_seen_logs();
         let is_idle = now.since(active_at) >= IDLE_TIME_MIN.max(limit / 5);
-        let deposits = then == Afterwards::Exits && !is_unused && local.can_deposit();
+        let deposits = then == Afterwards::Exits && local.can_deposit();
         let deposit_time = if deposits { DEPOSIT_TIME.min(limit / 5) } else { Duration::ZERO };
         if is_unused || is_idle || now.since(started) >= limit - deposit_time {
             let dependents = describe(service, &partitions);

@@ -31,3 +31,15 @@ fn the_losses_that_a_complete_status_allows_are_survived() {
 fn a_drain_ends_and_gives_no_client_an_error() {
     assert_kept(&[33, 2289, 9, 60]);
 }
+
+/// The origin is down, and then it throttles while too few members stay for a named log.
+#[test]
+fn logs_that_cannot_move_outlast_a_stop() {
+    assert_kept(&[150, 371, 200, 264]);
+}
+
+/// A member may not write to the origin, and then its links drop large packets.
+#[test]
+fn a_member_that_cannot_work_is_worked_around() {
+    assert_kept(&[46, 129, 59, 62]);
+}

@@ -11,6 +11,7 @@ ORIGIN_ACCESS_KEY = "origin-access"
 ORIGIN_SECRET_KEY = "origin-secret-9f3a"
 TABLE_BUCKET = "lakehouse"
 OBJECT_BUCKET = "objects"
+READER_ACCESS_KEY = "origin-reader"
 CATALOG_READY_LINE = "All enabled components are running"
 
 
@@ -73,4 +74,8 @@ class Seaweed:
 def _identities():
     actions = ["Admin", "Read", "Write", "List", "Tagging"]
     credentials = [{"accessKey": ORIGIN_ACCESS_KEY, "secretKey": ORIGIN_SECRET_KEY}]
-    return [{"name": "origin", "credentials": credentials, "actions": actions}]
+    reading = [{"accessKey": READER_ACCESS_KEY, "secretKey": ORIGIN_SECRET_KEY}]
+    return [
+        {"name": "origin", "credentials": credentials, "actions": actions},
+        {"name": "origin-reader", "credentials": reading, "actions": ["Read", "List"]},
+    ]

@@ -72,9 +72,9 @@ impl Node {
 }
 
 impl Local {
-    /// Whether a member stays that could take this node's copies.
+    /// Whether a member stays that could take this node's copies. Without the layout, the node cannot judge its store.
     pub fn can_deposit(&self) -> bool {
-        !self.node.is_failed() && !self.recipients(StreamId(0)).is_empty()
+        self.view().is_known && !self.node.is_failed() && !self.recipients(StreamId(0)).is_empty()
     }
 
     /// Makes this node's copies final, and sends them to members that stay. Returns whether nothing depends on the store
@@ -91,7 +91,7 @@ impl Local {
             })
         });
         let results = self.shard.reactor.timeout(limit, join_all(shards)).await;
-        self.node.is_recovered() && results.is_ok_and(|all| all.iter().all(|it| *it == Some(true)))
+        results.is_ok_and(|all| all.iter().all(|it| *it == Some(true)))
     }
 
     /// Returns whether nothing depends on the lane afterwards.
@@ -105,6 +105,9 @@ impl Local {
 
     /// Returns whether any recipient has the copy, which starts at `start`.
     async fn deposit(self: &Rc<Self>, own: FinalCopy, start: u64) -> bool {
+        if self.node.is_unverifiable(own.stream) {
+            return false;
+        }
         let mut copies = self.node.own_deposits();
         copies.retain(|copy| (copy.stream, copy.term) == (own.stream, own.term));
         copies.insert(own);
