@@ -9,10 +9,10 @@ fn assert_kept(seeds: &[u64]) {
     }
 }
 
-/// Four members become one, and six become two.
+/// Four members become one, six become two, and three become one that cannot upload.
 #[test]
 fn large_objects_outlast_a_scale_in_while_the_origin_throttles() {
-    assert_kept(&[685, 369]);
+    assert_kept(&[685, 369, 1434]);
 }
 
 #[test]

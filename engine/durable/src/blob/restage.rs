@@ -12,7 +12,8 @@
 //! matter which of the two records a takeover finds last.
 //!
 //! If N or fewer members stay, each gets a whole copy, and leaving members get the rest of the N + 1. Those may only be
-//! restarting, and without their copies the loss of the members that stay would lose the blob.
+//! restarting, and without their copies the loss of the members that stay would lose the blob. A member that only
+//! lacks the origin counts as staying here, since its store works.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -51,22 +52,24 @@ impl Local {
     fn plan_copies(&self, old: &Blob, id: BlobId) -> Option<BlobPlan> {
         let view = self.view();
         let (directory, tolerate) = (&view.directory, view.layout.tolerate);
-        let with = |presence| {
-            old.holders.iter().flatten().filter(move |it| directory.presence(it) == presence)
-        };
-        let mut holders = stores_with_room(directory, id, old.length);
-        if holders.is_empty()
-            || holders.len() + usize::from(old.data) <= with(Presence::Present).count() + 1
-        {
-            return None;
-        }
         let takes_copy = |holder: &&Holder| {
             let report = directory.find(holder.store).and_then(|node| node.report());
             directory.is_reachable(holder)
                 && report.is_some_and(|report| report.room_bytes >= old.length)
                 && self.impairment_of(&holder.node) != Some(Impairment::HungStore)
         };
-        holders.extend(with(Presence::Draining).filter(takes_copy).cloned());
+        let reserves = self.partition_placement(&view).reserves;
+        let (staying, others): (Vec<&Holder>, Vec<&Holder>) =
+            old.holders.iter().flatten().partition(|holder| {
+                directory.presence(holder) == Presence::Present || reserves.contains(holder)
+            });
+        let mut holders = stores_with_room(directory, id, old.length);
+        holders.extend(reserves.iter().filter(takes_copy).cloned());
+        if holders.is_empty() || holders.len() + usize::from(old.data) <= staying.len() + 1 {
+            return None;
+        }
+        let leaving = others.into_iter().filter(|it| directory.presence(it) == Presence::Draining);
+        holders.extend(leaving.filter(takes_copy).cloned());
         let geometry = Geometry { data: 1, parity: tolerate, quorum: tolerate + 1 };
         holders.truncate(geometry.fragments());
         let quorum = holders.len();
@@ -95,8 +98,10 @@ impl Local {
         let fragments = new.holders.iter().flatten().count();
         assert!(fragments >= usize::from(new.data) + tolerate, "{new:?} lacks the tolerance");
         // A store that has begun to drain meanwhile may have been told that nothing needs it, unless `old` does.
+        let reserves = self.partition_placement(&self.view()).reserves;
         let can_hold = |holder: &Holder| match self.view().directory.presence(holder) {
             Presence::Present => true,
+            Presence::Draining if reserves.contains(holder) => true,
             Presence::Draining => old.holders.iter().flatten().any(|it| it.store == holder.store),
             Presence::Offline | Presence::Lost => false,
         };

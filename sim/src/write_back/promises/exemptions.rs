@@ -16,7 +16,7 @@ use super::plan::{Action, Defect, OriginState, Plan, Step};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exemption {
     /// A stopping machine keeps its disk if it is still needed: no member stays and the origin takes nothing, so the data
-    /// has nowhere to go.
+    /// has nowhere to go. A drain waits in that case, also if the origin refuses only the member that has the data.
     NowhereToGo,
     /// The same if the origin takes nothing and the stores are full, since those that stay may have no room for it.
     NoRoom,
@@ -50,6 +50,17 @@ pub fn for_keeping_disks(plan: &Plan, step: &Step) -> Option<Exemption> {
         _ if step.action.leaving() == plan.nodes => Some(Exemption::NowhereToGo),
         _ if step.defect == Some(Defect::SmallMtu) && has_sole_copy => Some(Exemption::CutOff),
         _ => plan.has_small_zones.then_some(Exemption::NoRoom),
+    }
+}
+
+/// Why a drain need not end while a member has its defect.
+pub fn for_drain(plan: &Plan, step: &Step) -> Option<Exemption> {
+    match step.defect? {
+        Defect::SmallMtu => Some(Exemption::CutOff),
+        Defect::RefusedWrites => {
+            let is_nobody_left = step.action.leaving() == plan.nodes;
+            (is_nobody_left && plan.has_local_log()).then_some(Exemption::NowhereToGo)
+        }
     }
 }
 

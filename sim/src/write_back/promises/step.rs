@@ -166,7 +166,7 @@ impl Fleet<'_, '_> {
         Ok(stopping.iter().map(|process| process.machine).collect())
     }
 
-    /// A drain may wait for the origin and for broken links, which therefore recover meanwhile.
+    /// A drain may wait for the origin, which therefore recovers meanwhile.
     fn drain(
         &mut self,
         step: &Step,
@@ -182,9 +182,9 @@ impl Fleet<'_, '_> {
         draining.iter().for_each(|process| self.faults.shut_down(Rc::clone(process)));
         self.faults.pass(ORIGIN_FAULT_TIME - WARM_WINDOW)?;
         self.restore_origin();
-        if step.defect == Some(Defect::SmallMtu) {
-            self.note(format!("the drain may wait for the links: {:?}", Exemption::CutOff));
-            self.set_defect(Defect::SmallMtu, defective, false);
+        if let Some((defect, exemption)) = step.defect.zip(exemptions::for_drain(self.plan, step)) {
+            self.note(format!("the drain may wait for the defect to end: {exemption:?}"));
+            self.set_defect(defect, defective, false);
         }
         self.wait_until(PATIENCE, |fleet| fleet.check_exited(&draining))?;
         Ok(draining.iter().map(|process| process.machine).collect())
