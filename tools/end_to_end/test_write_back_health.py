@@ -120,7 +120,7 @@ def test_a_key_that_is_refused_to_all_members_moves_nothing(origin, tmp_path, fo
             cluster["a"].write(f"{folder}denied", b"data")
 
             def has_tested():
-                return any(it["method"] == "DELETE" and ".nilas-probe-" in it["path"] for it in cluster.proxy.since(mark))
+                return any(it["status"] in (404, 412) and ".nilas-probe-" in it["path"] for it in cluster.proxy.since(mark))
 
             wait_until(has_tested, cluster.describe)
             assert set(store_states(cluster).values()) == {"ok"} and cluster.logs() == before

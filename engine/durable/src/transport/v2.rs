@@ -221,7 +221,7 @@ impl Local {
                 let testing =
                     |first: Rc<Local>| async move { Ok(first.test_upload(&destination).await) };
                 let upload = self.run_at(Target::Lane(0), testing).await?;
-                Ok(if upload == Upload::Stored { Response::Done } else { Response::Busy })
+                Ok(if upload == Upload::Accepted { Response::Done } else { Response::Busy })
             }
             Request::Forward { to, envelope: Payload(envelope), limit } => {
                 Ok(Response::Bytes(Payload(self.forward(&to, envelope, limit).await)))

@@ -141,7 +141,7 @@ impl Local {
         let next = Layout { revision: layout.revision + 1, ..(*layout).clone() };
         let document = Document::new(next, self.node.document().guards.clone());
         match self.write(document, &mut etag).await {
-            Ok(()) => Upload::Stored,
+            Ok(()) => Upload::Accepted,
             Err((upload, _)) => upload,
         }
     }
@@ -308,7 +308,7 @@ impl Local {
             return Err((Upload::of_answer(&answer), describe(&answer)));
         };
         self.keeper.origin_responses.update(|count| count + 1);
-        self.node.failed_uploads().note(Upload::Stored, || Destination::Layout);
+        self.node.failed_uploads().note(Upload::Accepted, || Destination::Layout);
         *etag = Some(new.clone());
         self.accept(layout);
         Ok(())

@@ -5,8 +5,9 @@
 //! member to make one, and then tries again itself. Only if the other's has succeeded between two failures of its own does
 //! the node count as impaired. It stays so until a test of its own succeeds, or the cluster no longer uses the place.
 //!
-//! The test is a real PUT of an object that is deleted at once, or of the layout with the next revision. The layout also
-//! decides where the first place gives no result, as while the origin throttles the other member's test.
+//! The test is a real PUT with a condition that cannot hold. The origin checks the node's rights before the condition, and no
+//! object appears in anybody's listing. Where that gives no result, as while the origin throttles the other member's test,
+//! the layout decides: both try to store it with the next revision.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -28,8 +29,10 @@ const TEST_INTERVAL: Duration = Duration::from_secs(3);
 const TEST_TIME_MAX: Duration = Duration::from_secs(10);
 /// Several packets of the largest size.
 static TEST_CONTENT: [u8; 32 << 10] = [0; _];
-/// The failures that lead to a test. The number doubles with each test that succeeds, or else a key that is refused to
-/// everybody would cause a test object every minute.
+/// No object has this ETag.
+const IMPOSSIBLE_ETAG: &str = "\"00000000000000000000000000000000\"";
+/// The failures that lead to a test. The number doubles with each test that succeeds, or else a prefix that is refused to
+/// everybody would keep the layout changing.
 const FAILURES_MIN: u32 = 3;
 const DOUBLINGS_MAX: u32 = 5;
 
@@ -43,7 +46,7 @@ pub(crate) enum Destination {
 /// How an upload has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Upload {
-    Stored,
+    Accepted,
     Failed,
     /// It says nothing about this node, as when it is throttled or loses a race.
     Undecided,
@@ -60,7 +63,7 @@ impl Upload {
 
     pub(super) fn of_answer(answer: &OriginAnswer) -> Upload {
         match answer.status {
-            200..300 => Upload::Stored,
+            200..300 => Upload::Accepted,
             404 | 409 | 412 => Upload::Undecided,
             _ if answer.is_throttled() || is_rate_limited(answer) => Upload::Undecided,
             _ => Upload::Failed,
@@ -86,10 +89,10 @@ impl FailedUploads {
                 self.last = Some(destination());
                 self.count = self.count.saturating_add(1);
             }
-            Upload::Stored if self.last.as_ref().is_some_and(|last| *last == destination()) => {
+            Upload::Accepted if self.last.as_ref().is_some_and(|last| *last == destination()) => {
                 (self.last, self.count, self.passed_tests) = (None, 0, 0);
             }
-            Upload::Stored | Upload::Undecided => {}
+            Upload::Accepted | Upload::Undecided => {}
         }
     }
 
@@ -115,7 +118,7 @@ pub(super) async fn watch(local: Rc<Local>) {
         local.node.failed_uploads().is_own_fault = true;
         loop {
             reactor.sleep(TEST_INTERVAL).await;
-            if local.test_upload(&refused).await == Upload::Stored || !local.is_in_use(&refused) {
+            if local.test_upload(&refused).await == Upload::Accepted || !local.is_in_use(&refused) {
                 break;
             }
         }
@@ -157,7 +160,7 @@ impl Local {
         for place in places {
             let member = self.draw_fit_member().filter(|_| self.is_in_use(&place))?;
             match self.test_upload(&place).await {
-                Upload::Stored => {
+                Upload::Accepted => {
                     self.node.failed_uploads().passed_tests += 1;
                     return None;
                 }
@@ -196,20 +199,22 @@ impl Local {
         let key = fixed_key(prefix, self.node.superblock.store);
         let mut request = node_request(Method::PUT, bucket, &key, String::new());
         let md5 = checksum(Algorithm::Md5, &TEST_CONTENT);
-        set_body(&mut request, Bytes::from_static(&TEST_CONTENT), &md5, Condition::None);
+        let content = Bytes::from_static(&TEST_CONTENT);
+        set_body(&mut request, content, &md5, Condition::Matches(IMPOSSIBLE_ETAG));
         let result = self.shard.reactor.timeout(TEST_TIME_MAX, self.ask_origin(request)).await;
-        let upload = result.as_ref().map_or(Upload::Failed, Upload::of);
-        // Only a refusal shows that nothing was stored.
-        let is_refused = matches!(result, Ok(Ok(answer)) if (400..500).contains(&answer.status));
-        if !is_refused {
-            let objects = Objects::new(self, bucket);
-            let deleted = self.shard.reactor.timeout(TEST_TIME_MAX, objects.delete(&key)).await;
-            if upload == Upload::Stored && !matches!(deleted, Ok(Ok(()))) {
-                tracing::warn!(
-                    "a test upload has left {bucket}/{key} behind, which can be deleted"
-                );
+        let Ok(result) = result else { return Upload::Failed };
+        let upload = Upload::of(&result);
+        match result {
+            Ok(answer) if answer.error_code() == Some("NoSuchBucket") => Upload::Undecided,
+            Ok(answer) if matches!(answer.status, 404 | 412) => Upload::Accepted,
+            // Some origins ignore the condition on a missing key. Policies refuse those, but named logs do not.
+            Ok(_) if upload == Upload::Accepted => {
+                if let Err(error) = Objects::new(self, bucket).delete(&key).await {
+                    tracing::warn!("a test upload has left {bucket}/{key} behind: {error}");
+                }
+                upload
             }
+            _ => upload,
         }
-        upload
     }
 }
