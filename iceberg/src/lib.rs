@@ -9,6 +9,7 @@ pub mod footer;
 pub mod heat;
 pub mod idempotency;
 pub mod location;
+pub mod maintenance;
 pub mod manifest;
 pub mod mapper;
 pub mod metadata;

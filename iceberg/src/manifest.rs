@@ -1,12 +1,13 @@
 //! Manifest lists and manifests: Avro bytes in, facts out, projected by Iceberg's field ids, so that
 //! renamed, missing and unknown members cost nothing. Statistics of columns are skipped unread.
 //! → `container` and `codec` for Avro's blocks, `schema` and `walk` for its values, `list`, `entry`;
-//! `file` is how a million files are kept, `partition` their tuples.
+//! `file` is how a million files are kept, `partition` their tuples. `encode` writes such files, and `edit` changes them.
 
 mod codec;
 mod container;
 mod cursor;
 mod edit;
+mod encode;
 mod entry;
 mod file;
 mod list;
@@ -20,6 +21,7 @@ mod tests;
 mod walk;
 
 pub use edit::{FieldName, Record};
+pub use encode::{AvroWriter, Encoder};
 pub use file::{Content, File, FileKey, FilePath, FileStatus, Format, Manifest, Vector};
 pub use list::{ManifestContent, ManifestFile, ManifestList};
 pub use partition::{Partition, PartitionValue};

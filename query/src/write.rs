@@ -4,7 +4,6 @@
 
 mod alter;
 mod arrow58;
-mod avro;
 mod branches;
 mod cast;
 mod columns;

@@ -1,20 +1,12 @@
 //! Changes single fields of a manifest or manifest list, as moving a table requires.
 //! The writer's schema and every other field keep their bytes, so fields that this crate does not know survive.
 
-use std::io::Write;
-
-use flate2::Compression;
-use flate2::write::DeflateEncoder;
-
-use super::container::{Container, MAGIC};
+use super::container::Container;
 use super::cursor::{Cursor, Flaw};
+use super::encode::{AvroWriter, Encoder};
 use super::schema::{Member, Node, NodeId, Schema};
 use super::walk::Walker;
 use crate::fault::Fault;
-
-/// A block is closed at this size before compression, as Avro's own writers do.
-const BLOCK_BYTES: usize = 64 << 10;
-const CODEC_MEMBER: &[u8] = b"avro.codec";
 
 /// A field's Iceberg ID, and the name by which it is found if the writer's schema has no IDs.
 pub type FieldName = (i64, &'static str);
@@ -23,7 +15,7 @@ pub type FieldName = (i64, &'static str);
 /// Getters return `None`, and setters do nothing, for a field that is missing, null or of another type.
 pub struct Record<'s> {
     schema: &'s Schema,
-    fields: Vec<(&'s Member, Vec<u8>)>,
+    fields: Vec<(&'s Member, Encoder)>,
 }
 
 impl<'s> Record<'s> {
@@ -43,15 +35,27 @@ impl<'s> Record<'s> {
         bytes: &[u8],
         edit: &mut dyn FnMut(&mut Record<'_>),
     ) -> Result<Vec<u8>, Fault> {
-        let container = Container::open(bytes).map_err(|flaw| flaw.at(path))?;
-        let mut writer = Writer::new(&container);
-        let written = each_record(&container, &mut |record| {
+        Record::retain(path, bytes, &mut |record| {
             edit(record);
-            writer.push(record);
+            true
+        })
+    }
+
+    /// Like [`Record::rewrite_all`], but with only the records for which `edit` returns true.
+    pub fn retain(
+        path: &str,
+        bytes: &[u8],
+        edit: &mut dyn FnMut(&mut Record<'_>) -> bool,
+    ) -> Result<Vec<u8>, Fault> {
+        let container = Container::open(bytes).map_err(|flaw| flaw.at(path))?;
+        let mut writer = AvroWriter::like(&container);
+        let written = each_record(&container, &mut |record| {
+            if edit(record) {
+                writer.append(|output| record.write(output));
+            }
         });
         written.map_err(|flaw| flaw.at(path))?;
-        writer.close_block();
-        Ok(writer.file)
+        Ok(writer.finish())
     }
 
     fn read(walker: &mut Walker<'s, '_>, node: NodeId) -> Result<Record<'s>, Flaw> {
@@ -61,14 +65,14 @@ impl<'s> Record<'s> {
         };
         let mut fields = Vec::with_capacity(members.len());
         for member in members {
-            fields.push((member, walker.raw(member.node)?.to_vec()));
+            fields.push((member, Encoder(walker.raw(member.node)?.to_vec())));
         }
         Ok(Record { schema, fields })
     }
 
-    fn write(&self, output: &mut Vec<u8>) {
+    fn write(&self, output: &mut Encoder) {
         for (_, encoded) in &self.fields {
-            output.extend_from_slice(encoded);
+            output.fixed(&encoded.0);
         }
     }
 
@@ -81,19 +85,19 @@ impl<'s> Record<'s> {
     /// A walker at the field's value, and the value's type.
     fn open(&self, field: FieldName) -> Option<(Walker<'s, '_>, NodeId)> {
         let (member, encoded) = &self.fields[self.position(field)?];
-        let mut walker = Walker::new(self.schema, encoded);
+        let mut walker = Walker::new(self.schema, &encoded.0);
         let node = walker.present(member.node).ok()??;
         Some((walker, node))
     }
 
     /// Removes the value of a field that exists, and keeps the branch of its union.
-    fn emptied(&mut self, field: FieldName) -> &mut Vec<u8> {
+    fn emptied(&mut self, field: FieldName) -> &mut Encoder {
         let position = self.position(field).expect("the field was just read");
         let (member, encoded) = &mut self.fields[position];
-        let branch = Cursor::new(encoded).long();
-        encoded.clear();
+        let branch = Cursor::new(&encoded.0).long();
+        encoded.0.clear();
         if let (Node::Union(_), Ok(branch)) = (self.schema.node(member.node), branch) {
-            put_long(encoded, branch);
+            encoded.long(branch);
         }
         encoded
     }
@@ -107,7 +111,7 @@ impl<'s> Record<'s> {
     /// Replaces an `int` or a `long`.
     pub fn set_integer(&mut self, field: FieldName, value: i64) {
         if self.integer(field).is_some() {
-            put_long(self.emptied(field), value);
+            self.emptied(field).long(value);
         }
     }
 
@@ -120,7 +124,7 @@ impl<'s> Record<'s> {
     /// Replaces what [`Record::text`] returns.
     pub fn set_text(&mut self, field: FieldName, value: &str) {
         if self.text(field).is_some() {
-            put_bytes(self.emptied(field), value.as_bytes());
+            self.emptied(field).bytes(value.as_bytes());
         }
     }
 
@@ -132,8 +136,8 @@ impl<'s> Record<'s> {
         if let Node::Union(branches) = schema.node(member.node)
             && let Some(branch) = branches.iter().position(|it| *schema.node(*it) == Node::Null)
         {
-            encoded.clear();
-            put_long(encoded, branch as i64);
+            encoded.0.clear();
+            encoded.long(branch as i64);
         }
     }
 
@@ -161,14 +165,7 @@ impl<'s> Record<'s> {
         let mut records = Vec::new();
         walker.each_item(|walker| Record::read(walker, item).map(|it| records.push(it))).ok()?;
         let result = edit(&mut records);
-        let encoded = self.emptied(field);
-        if !records.is_empty() {
-            put_long(encoded, records.len() as i64);
-        }
-        for record in &records {
-            record.write(encoded);
-        }
-        put_long(encoded, 0);
+        self.emptied(field).list(&records, |output, record| record.write(output));
         Some(result)
     }
 }
@@ -181,65 +178,6 @@ fn each_record(
         visit(&mut Record::read(walker, container.schema.root)?);
         Ok(())
     })
-}
-
-struct Writer<'a> {
-    file: Vec<u8>,
-    marker: &'a [u8],
-    block: Vec<u8>,
-    records_in_block: i64,
-}
-
-impl<'a> Writer<'a> {
-    fn new(original: &Container<'a>) -> Writer<'a> {
-        let mut members = original.members.clone();
-        members.retain(|(name, _)| *name != CODEC_MEMBER);
-        members.push((CODEC_MEMBER, b"deflate".as_slice()));
-        let mut file = MAGIC.to_vec();
-        put_long(&mut file, members.len() as i64);
-        for (name, value) in members {
-            put_bytes(&mut file, name);
-            put_bytes(&mut file, value);
-        }
-        put_long(&mut file, 0);
-        file.extend_from_slice(original.marker);
-        Writer { file, marker: original.marker, block: Vec::new(), records_in_block: 0 }
-    }
-
-    fn push(&mut self, record: &Record<'_>) {
-        record.write(&mut self.block);
-        self.records_in_block += 1;
-        if self.block.len() >= BLOCK_BYTES {
-            self.close_block();
-        }
-    }
-
-    fn close_block(&mut self) {
-        if self.records_in_block == 0 {
-            return;
-        }
-        let mut encoder = DeflateEncoder::new(Vec::new(), Compression::default());
-        encoder.write_all(&self.block).expect("writing to memory cannot fail");
-        put_long(&mut self.file, self.records_in_block);
-        put_bytes(&mut self.file, &encoder.finish().expect("writing to memory cannot fail"));
-        self.file.extend_from_slice(self.marker);
-        self.block.clear();
-        self.records_in_block = 0;
-    }
-}
-
-fn put_long(output: &mut Vec<u8>, value: i64) {
-    let mut zigzag = ((value << 1) ^ (value >> 63)) as u64;
-    while zigzag >= 0x80 {
-        output.push(zigzag as u8 | 0x80);
-        zigzag >>= 7;
-    }
-    output.push(zigzag as u8);
-}
-
-fn put_bytes(output: &mut Vec<u8>, bytes: &[u8]) {
-    put_long(output, bytes.len() as i64);
-    output.extend_from_slice(bytes);
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use nilas_iceberg::catalog::FOLDER_PROPERTIES;
+use nilas_iceberg::maintenance::{DELETE_AFTER_COMMIT, ENABLED, GC_ENABLED, is_on};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
@@ -42,7 +43,6 @@ const NO_PARTITION_FIELD_ID: i32 = 999;
 /// How versions 1 and 2 spell the absence of a current snapshot.
 const NO_SNAPSHOT_ID: i64 = -1;
 
-const DELETE_AFTER_COMMIT: &str = "write.metadata.delete-after-commit.enabled";
 const PREVIOUS_VERSIONS_MAX: &str = "write.metadata.previous-versions-max";
 const PREVIOUS_VERSIONS_DEFAULT: usize = 100;
 const METADATA_PATH: &str = "write.metadata.path";
@@ -194,12 +194,11 @@ impl Metadata {
 
     /// A table whose files others use as well has `gc.enabled` set to false.
     pub(crate) fn shares_files(&self) -> bool {
-        self.property("gc.enabled").is_some_and(|value| !value.eq_ignore_ascii_case("true"))
+        !is_on(self.property(GC_ENABLED))
     }
 
     pub(crate) fn declines_maintenance(&self) -> bool {
-        self.property("nilas.maintenance.enabled")
-            .is_some_and(|it| !it.eq_ignore_ascii_case("true"))
+        !is_on(self.property(ENABLED))
     }
 
     /// The folders that properties direct writers to.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
+use nilas_iceberg::maintenance;
 use nilas_iceberg::manifest::{Manifest, ManifestList};
 use object_store::ObjectStore;
 use object_store::path::Path;
@@ -24,8 +25,6 @@ use crate::{names, table_files};
 /// Their names are held in memory.
 const FILES_MAX: usize = 1_000_000;
 const READS_IN_FLIGHT_MAX: usize = 8;
-/// Where `nilas-query` keeps the lists of expired files that wait for their deletion.
-const MAINTENANCE_FOLDER: &str = "metadata/_maintenance";
 
 /// In the order of deletion.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,7 +71,7 @@ impl<'a> Purge<'a> {
                     && names::has_folder_suffix(folder.path().as_ref())
             }
         };
-        let mut rest = purge.take_folder(MAINTENANCE_FOLDER);
+        let mut rest = purge.take_folder(maintenance::FOLDER);
         let lists = rest.iter().filter(|it| it.extension() == Some("deletions"));
         let lists = Vec::from_iter(lists.map(|it| format!("s3://{}/{it}", folder.bucket())));
         if is_made_for_table {

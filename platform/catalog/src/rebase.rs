@@ -10,7 +10,6 @@
 //! confirm what the summaries claim, the commit keeps its 409.
 
 mod append;
-mod avro;
 mod list;
 
 use std::collections::BTreeMap;

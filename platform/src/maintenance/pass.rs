@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use nilas_base::counted;
+use nilas_iceberg::maintenance::{ENABLED, is_on};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -15,7 +16,6 @@ use crate::shared::error::{ErrorKind, Result};
 use crate::shared::holds::{Hold, HoldKind};
 use crate::shared::tables::{Table, TableName};
 
-const ENABLED_PROPERTY: &str = "nilas.maintenance.enabled";
 /// A table is quiet after this many intervals without a write. Its last few small files are then merged too.
 const QUIET_INTERVALS: i64 = 5;
 /// About half of the size at which the built-in catalog refuses new snapshots.
@@ -95,12 +95,9 @@ impl Pass<'_> {
     async fn steps(&mut self) -> Result<bool> {
         let table = self.maintenance.tables()?.load(&self.target.name).await?;
         let table = table.ok_or_else(|| ErrorKind::NotFound.error("it was renamed or dropped"))?;
-        // Other engines can set any value, and one that is misspelt was meant to stop us.
-        if let Some(value) = table.properties.get(ENABLED_PROPERTY)
-            && !value.eq_ignore_ascii_case("true")
-        {
+        if !is_on(table.properties.get(ENABLED)) {
             self.record.is_off = true;
-            self.record.notes.push(format!("{ENABLED_PROPERTY} is not true"));
+            self.record.notes.push(format!("{ENABLED} is not true"));
             return Ok(false);
         }
         if self.target.is_registered {

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use iceberg::spec::{Operation, Snapshot};
 use nilas_base::HashSet;
+use nilas_iceberg::maintenance::SNAPSHOT_MARK;
 use serde::Serialize;
 
 pub(super) use self::pace::Pace;
@@ -31,8 +32,6 @@ use crate::lakehouse::{Table, TableName};
 use crate::scan::{Reads, current_files};
 use crate::service::Query;
 
-/// In the summary of the snapshots that maintenance makes.
-const MARK: &str = "nilas.maintenance";
 /// An automatic pass starts no piece after this time, so that other tables get their turn.
 const PASS_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -121,11 +120,12 @@ pub(crate) async fn file_counts(query: &Query, table: &Table) -> Result<FileCoun
 
 /// The summary properties of an automatic compaction.
 pub(super) fn mark() -> Vec<(String, String)> {
-    vec![(MARK.to_owned(), "compaction".to_owned())]
+    vec![(SNAPSHOT_MARK.to_owned(), "compaction".to_owned())]
 }
 
 /// Whether maintenance has made a snapshot, which then has the rows of its parent.
 pub(crate) fn is_automatic(snapshot: &Snapshot) -> bool {
     let summary = snapshot.summary();
-    summary.operation == Operation::Replace && summary.additional_properties.contains_key(MARK)
+    summary.operation == Operation::Replace
+        && summary.additional_properties.contains_key(SNAPSHOT_MARK)
 }

@@ -8,12 +8,13 @@ use iceberg::spec::{
     DataContentType, DataFile, Datum, FormatVersion, ManifestContentType, ManifestFile,
     ManifestStatus, PartitionSpec, UNASSIGNED_SEQUENCE_NUMBER,
 };
+use nilas_iceberg::manifest::{AvroWriter, Encoder};
 use serde_json::json;
 
 use self::partition::{Tuples, binary_form};
 use self::schema::entry_schema;
-use super::avro::{Container, Encoder};
 use super::manifests::Entry;
+use super::random;
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Table, schemas_newest_first};
 
@@ -34,9 +35,9 @@ pub fn encode(
     let partitions: Vec<_> = entries.iter().map(|entry| entry.file().partition()).collect();
     let tuples = Tuples::new(table, spec, &partitions)?;
     let schema = entry_schema(version, &tuples.schema()?);
-    let mut container = Container::new(schema, header(table, spec, &tuples, content))?;
+    let mut writer = AvroWriter::new(&schema, &header(table, spec, &tuples, content), random()?);
     for (index, entry) in entries.iter().enumerate() {
-        container.append(|output| {
+        writer.append(|output| -> Result<()> {
             encode_status(*entry, snapshot_id, version, output)?;
             let file = entry.file();
             if version > FormatVersion::V1 {
@@ -49,7 +50,7 @@ pub fn encode(
             Ok(())
         })?;
     }
-    let bytes = container.finish()?;
+    let bytes = writer.finish();
 
     let with = |wanted| entries.iter().filter(move |entry| status(**entry) == wanted);
     let files = |status| Some(with(status).count() as u32);

@@ -3,10 +3,11 @@
 
 use iceberg::spec::{FormatVersion, TableProperties};
 use nilas_base::HashMap;
+use nilas_iceberg::maintenance::{ENABLED, GC_ENABLED, SETTING_PREFIX};
 
 use super::definition::invalid;
 use super::parquet_format;
-use super::retention::policy::{MAINTENANCE_PREFIX, PERIODS, SNAPSHOTS_MAX};
+use super::retention::policy::{PERIODS, SNAPSHOTS_MAX};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::service::Query;
 
@@ -98,9 +99,7 @@ fn check_value(key: &str, value: &str) -> Result<()> {
         | "write.delete.target-file-size-bytes"
         | "commit.manifest.target-size-bytes"
         | "read.split.target-size" => number(1, i64::MAX),
-        "commit.manifest-merge.enabled" | "gc.enabled" | "nilas.maintenance.enabled" => {
-            one_of(&["true", "false"])
-        }
+        "commit.manifest-merge.enabled" | GC_ENABLED | ENABLED => one_of(&["true", "false"]),
         "write.format.default" | "write.delete.format.default" => {
             one_of(&["parquet", "avro", "orc"])
         }
@@ -109,7 +108,7 @@ fn check_value(key: &str, value: &str) -> Result<()> {
         }
         LOG_RETENTION => number(1, u16::MAX.into()),
         _ if PERIODS.contains(&key) => number(0, i64::MAX),
-        _ if key.starts_with(MAINTENANCE_PREFIX) => {
+        _ if key.starts_with(SETTING_PREFIX) => {
             Err(ErrorKind::InvalidInput.error(format!("maintenance has no property {key}")))
         }
         _ if key.starts_with("write.") && key.ends_with(".distribution-mode") => {

@@ -24,6 +24,7 @@ mod sweep;
 use std::sync::Arc;
 
 use futures::FutureExt;
+use nilas_iceberg::maintenance::{GC_ENABLED, is_on};
 
 pub(crate) use self::automatic::{Upkeep, reclaim};
 pub(super) use self::draft::Draft;
@@ -219,8 +220,8 @@ fn now_ms(query: &Query) -> i64 {
 
 /// A table that shares its files with another has `gc.enabled` set to false.
 fn require_gc(table: &Table) -> Result<()> {
-    match table.metadata.properties().get("gc.enabled") {
-        Some(value) if !value.eq_ignore_ascii_case("true") => Err(ErrorKind::Forbidden.error(format!(
+    match table.metadata.properties().get(GC_ENABLED) {
+        Some(value) if !is_on(Some(value)) => Err(ErrorKind::Forbidden.error(format!(
             "{} has gc.enabled set to {value}, so VACUUM may not expire its snapshots or delete its files",
             table.name
         ))),

@@ -7,6 +7,7 @@ use std::io::{Read, Write};
 use flate2::Compression;
 use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
+use nilas_iceberg::maintenance::{DELETION_LIST_PREFIX, EXPIRED_KEYS_PREFIX};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::{RawValue, to_raw_value};
@@ -29,8 +30,6 @@ const FOLDER_PROPERTIES: [&str; 4] = [
     "write.object-storage.path",
     "write.folder-storage.path",
 ];
-/// The value of such a property is JSON, whose `file` has the idempotency keys of expired snapshots.
-const EXPIRED_KEYS_PREFIX: &str = "nilas.expired-keys.";
 const STATISTICS: [&str; 2] = ["statistics", "partition-statistics"];
 
 /// Returns the digest of the new metadata file.
@@ -167,7 +166,7 @@ impl MetadataFile {
         self.set("location", &paths.moved_folder(&self.get::<String>("location")?));
         let mut properties: BTreeMap<String, Value> = self.get("properties")?;
         // These lists name the original's files.
-        properties.retain(|name, _| !name.starts_with("nilas.deletion-list."));
+        properties.retain(|name, _| !name.starts_with(DELETION_LIST_PREFIX));
         for name in FOLDER_PROPERTIES {
             if let Some(Value::String(folder)) = properties.get_mut(name) {
                 *folder = paths.moved_folder(folder);

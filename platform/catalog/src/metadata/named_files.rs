@@ -3,13 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use nilas_iceberg::maintenance::DELETION_LIST_PREFIX;
 use serde::Deserialize;
 
 use super::changes::{Changes, Update};
 use super::{Metadata, or_default};
-
-/// How the properties that name deletion lists begin.
-const DELETION_LIST: &str = "nilas.deletion-list.";
 
 /// The files that a commit adds to the document, and the lists on which they must not be.
 #[derive(Default)]
@@ -77,7 +75,8 @@ impl Changes {
 
 impl Metadata {
     pub(crate) fn deletion_lists(&self) -> impl Iterator<Item = &str> {
-        let lists = self.properties.iter().filter(|(name, _)| name.starts_with(DELETION_LIST));
+        let lists =
+            self.properties.iter().filter(|(name, _)| name.starts_with(DELETION_LIST_PREFIX));
         lists.filter_map(|(_, location)| location.as_str())
     }
 

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use nilas_iceberg::maintenance::SNAPSHOT_MARK;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -13,8 +14,6 @@ use super::{Metadata, or_default};
 
 /// In the summary of a moved snapshot: the name of the manifest list that its writer sent.
 pub(crate) const REBASED_FROM: &str = "nilas.rebased-from";
-/// In the summary of a `replace` that automatic maintenance has written.
-const MAINTENANCE: &str = "nilas.maintenance";
 /// For those that are moved, and for those that they pass.
 const SNAPSHOTS_MAX: usize = 1000;
 
@@ -161,8 +160,8 @@ impl Changes {
         else {
             return None;
         };
-        let is_maintenance =
-            snapshots[0].has_operation("replace") && snapshots[0].summary.contains_key(MAINTENANCE);
+        let is_maintenance = snapshots[0].has_operation("replace")
+            && snapshots[0].summary.contains_key(SNAPSHOT_MARK);
         (is_maintenance && snapshot.schema_id() == Some(base.current_schema_id)).then_some("append")
     }
 

@@ -5,7 +5,7 @@ use nilas_iceberg::manifest::{FieldName, FileStatus, Manifest, Record};
 use uuid::Uuid;
 
 use super::list::{Counts, Listed};
-use super::{Rebase, add, avro, by_path, refusal};
+use super::{Rebase, add, by_path, refusal};
 use crate::error::Result;
 use crate::metadata::ParsedSnapshot;
 
@@ -124,24 +124,22 @@ impl Rebase<'_> {
 fn rewrite(path: &str, bytes: &[u8], old: i64, new: i64) -> Result<Option<Vec<u8>>> {
     const STATUS: FieldName = (0, "status");
     const ADDED: i64 = 1;
-    let (mut is_added, mut has_numbers) = (Vec::new(), false);
-    let renumbered = Record::rewrite_all(path, bytes, &mut |entry| {
-        is_added.push(entry.integer(STATUS) == Some(ADDED));
+    let mut is_changed = false;
+    let rewritten = Record::retain(path, bytes, &mut |entry| {
         for field in SEQUENCE_NUMBERS {
             if old != new && entry.integer(field) == Some(old) {
                 entry.set_integer(field, new);
-                has_numbers = true;
+                is_changed = true;
             }
         }
         entry.edit_record(DATA_FILE, |file| {
-            has_numbers |= file.integer(FIRST_ROW_ID).is_some();
+            is_changed |= file.integer(FIRST_ROW_ID).is_some();
             file.set_null(FIRST_ROW_ID);
         });
+        let is_added = entry.integer(STATUS) == Some(ADDED);
+        is_changed |= !is_added;
+        is_added
     });
-    let renumbered = renumbered.map_err(refusal)?;
-    if !is_added.contains(&false) {
-        return Ok(has_numbers.then_some(renumbered));
-    }
-    let filtered = avro::filter(&renumbered, &is_added);
-    filtered.map(Some).ok_or_else(|| refusal(format!("{path} has an unusual Avro schema")))
+    let rewritten = rewritten.map_err(refusal)?;
+    Ok(is_changed.then_some(rewritten))
 }

@@ -1,10 +1,10 @@
 //! Reads and writes manifest lists with all fields of format versions 1 to 3.
 //! A rebased list joins entries of two writers, whose Avro schemas differ, so it has a schema of its own.
 
-use nilas_iceberg::manifest::{Field, MANIFESTS_MAX, Value, read_records};
+use nilas_iceberg::manifest::{AvroWriter, Encoder, Field, MANIFESTS_MAX, Value, read_records};
 use serde_json::json;
+use uuid::Uuid;
 
-use super::avro::{self, Encoder};
 use super::refusal;
 use crate::error::Result;
 use crate::metadata::ParsedSnapshot;
@@ -99,8 +99,7 @@ impl Listed {
     }
 
     /// In the order of [`schema`].
-    fn write(&self, version: u8) -> Vec<u8> {
-        let mut record = Encoder::default();
+    fn write(&self, version: u8, record: &mut Encoder) {
         record.bytes(self.path.as_bytes());
         record.long(self.length);
         record.long(self.spec_id);
@@ -119,13 +118,12 @@ impl Listed {
             }
         }
         record.optional(self.partitions.as_deref(), |record, all| {
-            record.list(all, FieldSummary::write)
+            record.list(all, |record, summary| summary.write(record));
         });
         record.optional(self.key_metadata.as_deref(), Encoder::bytes);
         if version > 2 {
             record.optional(self.first_row_id, Encoder::long);
         }
-        record.0
     }
 }
 
@@ -165,14 +163,17 @@ pub(super) fn decode(path: &str, bytes: &[u8]) -> Result<Vec<Listed>> {
 
 pub(super) fn encode(version: u8, snapshot: &ParsedSnapshot, manifests: &[Listed]) -> Vec<u8> {
     let mut header = vec![
-        ("avro.schema", schema(version)),
         ("format-version", version.to_string()),
         ("snapshot-id", snapshot.snapshot_id.to_string()),
         ("parent-snapshot-id", json!(snapshot.parent_snapshot_id).to_string()),
     ];
     header.extend(snapshot.sequence_number.map(|it| ("sequence-number", it.to_string())));
     header.extend(snapshot.first_row_id.map(|it| ("first-row-id", it.to_string())));
-    avro::file(header, &Vec::from_iter(manifests.iter().map(|it| it.write(version))))
+    let mut writer = AvroWriter::new(&schema(version), &header, Uuid::new_v4().into_bytes());
+    for manifest in manifests {
+        writer.append(|record| manifest.write(version, record));
+    }
+    writer.finish()
 }
 
 fn schema(version: u8) -> String {

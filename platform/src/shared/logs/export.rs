@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use nilas_iceberg::maintenance;
 use tokio::sync::{Mutex, Notify};
 
 use super::StoredEntry;
@@ -142,9 +143,8 @@ pub async fn expire(context: &Context) -> Result<()> {
 
 async fn expire_in_table(context: &Context) -> Result<()> {
     let Some(found) = context.tables.load(&table()).await? else { return Ok(()) };
-    let enabled = found.properties.get("nilas.maintenance.enabled");
-    let is_maintained = context.platform.settings.maintenance
-        && enabled.is_none_or(|it| it.eq_ignore_ascii_case("true"));
+    let enabled = found.properties.get(maintenance::ENABLED);
+    let is_maintained = context.platform.settings.maintenance && maintenance::is_on(enabled);
     let days = match found.properties.get(RETENTION_PROPERTY).map(|it| it.parse::<u16>()) {
         Some(Ok(days @ 1..)) => days,
         Some(_) => {

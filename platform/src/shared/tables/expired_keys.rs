@@ -1,11 +1,10 @@
 //! What a table's properties say about the idempotency keys that `nilas-query` keeps for expired snapshots.
 //! Only their hashes are stored, so the platform can tell since when they are complete, but cannot list them.
 
+use nilas_iceberg::maintenance::EXPIRED_KEYS_PREFIX;
 use serde::Deserialize;
 
 use super::Table;
-
-const SEGMENT_PREFIX: &str = "nilas.expired-keys.";
 
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -29,7 +28,7 @@ pub struct ExpiredKeys {
 impl ExpiredKeys {
     /// For the history that ends with the expired snapshot `last_id`.
     pub fn of(table: &Table, last_id: i64) -> Self {
-        let values = table.properties.iter().filter(|it| it.0.starts_with(SEGMENT_PREFIX));
+        let values = table.properties.iter().filter(|it| it.0.starts_with(EXPIRED_KEYS_PREFIX));
         let mut segments: Vec<Segment> = values.flat_map(|it| serde_json::from_str(it.1)).collect();
         segments.sort_by_key(|it| it.position);
         let linked = segments.iter().filter(|segment| {

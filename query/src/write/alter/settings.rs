@@ -3,6 +3,7 @@
 use iceberg::TableUpdate;
 use iceberg::spec::{FormatVersion, Schema, TableProperties};
 use nilas_base::HashMap;
+use nilas_iceberg::maintenance::{EXPIRED_KEYS_PREFIX, SETTING_PREFIX};
 
 use super::commit::Commit;
 use super::{guards, imported};
@@ -10,9 +11,7 @@ use crate::error::{ErrorKind, Result};
 use crate::lakehouse::Table;
 use crate::scan::NAME_MAPPING_PROPERTY;
 use crate::service::Query;
-use crate::write::idempotency::archive::SEGMENT_PREFIX;
 use crate::write::properties::{self, COLUMN_PREFIXES, LOG_RETENTION};
-use crate::write::retention::policy::MAINTENANCE_PREFIX;
 
 /// Nilas keeps the definitions of indexes, and its marks on tables, in properties that begin with this.
 const OWN_PREFIX: &str = "nilas.";
@@ -26,7 +25,7 @@ const COMPRESSION: [&str; 2] = [
 
 /// Whether only Nilas itself sets a property.
 pub fn is_internal_property(key: &str) -> bool {
-    key.starts_with(OWN_PREFIX) && !key.starts_with(MAINTENANCE_PREFIX) && key != LOG_RETENTION
+    key.starts_with(OWN_PREFIX) && !key.starts_with(SETTING_PREFIX) && key != LOG_RETENTION
 }
 
 /// Plans changes of properties. Those without a value are removed.
@@ -94,7 +93,7 @@ pub fn check(
     for (key, value) in changes {
         let mut reserved = TableProperties::RESERVED_PROPERTIES.iter().chain(&PSEUDO_PROPERTIES);
         // Damaged keys would otherwise fail every write with a key until they are old.
-        let forgets_keys = value.is_none() && key.starts_with(SEGMENT_PREFIX);
+        let forgets_keys = value.is_none() && key.starts_with(EXPIRED_KEYS_PREFIX);
         if is_internal_property(key) && !forgets_keys
             || value.is_some() && reserved.any(|name| name == key)
         {

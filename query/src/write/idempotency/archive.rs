@@ -10,6 +10,7 @@
 
 use futures::future::try_join_all;
 use iceberg::spec::{Operation, Snapshot, TableMetadata};
+use nilas_iceberg::maintenance::EXPIRED_KEYS_PREFIX;
 use serde::{Deserialize, Serialize};
 
 use super::records::{self, Position, RECORD_BYTES, Record};
@@ -20,7 +21,6 @@ use crate::write::random_uuid;
 use crate::write::retention::Expired;
 use crate::write::vacuum::Draft;
 
-pub const SEGMENT_PREFIX: &str = "nilas.expired-keys.";
 /// A merge holds them in memory: 8 MiB, twice.
 const MERGED_KEYS_MAX: usize = 1 << 17;
 /// A segment goes when its newest key is old, so a merged one spans at most this part of the retention.
@@ -59,7 +59,7 @@ pub enum Archived {
 pub fn segments(metadata: &TableMetadata) -> Result<Vec<Segment>> {
     let mut segments = Vec::new();
     for (property, value) in metadata.properties() {
-        if property.starts_with(SEGMENT_PREFIX) {
+        if property.starts_with(EXPIRED_KEYS_PREFIX) {
             let segment: Segment = serde_json::from_str(value).map_err(|it| lost(property, &it))?;
             segments.push(Segment { property: property.clone(), ..segment });
         }
@@ -169,7 +169,7 @@ fn next_segment(
     let removals = needed.iter().filter(|it| it.summary().operation != Operation::Append);
     let id = random_uuid()?.simple().to_string();
     let segment = Segment {
-        property: format!("{SEGMENT_PREFIX}{id}"),
+        property: format!("{EXPIRED_KEYS_PREFIX}{id}"),
         lineage: previous.map_or(id, |it| it.lineage.clone()),
         snapshot_id: cut[0].snapshot_id(),
         position: records::position(cut[0]),

@@ -5,12 +5,12 @@ use iceberg::spec::{
     FieldSummary, Literal, PartitionField, PartitionSpec, PrimitiveLiteral, PrimitiveType, Struct,
     Type,
 };
+use nilas_iceberg::manifest::Encoder;
 use serde_json::{Value, json};
 
 use super::schema::{optional_field, primitive_type, record};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Table, avro_name, promote};
-use crate::write::avro::Encoder;
 
 /// The values of each partition field, for all entries.
 pub(super) struct Tuples(Vec<Column>);

@@ -5,8 +5,6 @@ use iceberg::spec::TableMetadata;
 
 use crate::error::{ErrorKind, Result};
 
-/// Users may set the properties that begin with this, unlike the others of Nilas.
-pub const MAINTENANCE_PREFIX: &str = "nilas.maintenance.";
 pub const SNAPSHOTS_MAX: &str = "nilas.maintenance.max-snapshots";
 const SNAPSHOT_AGE_MIN: &str = "nilas.maintenance.min-snapshot-age-ms";
 const DELETE_AFTER: &str = "nilas.maintenance.delete-after-ms";

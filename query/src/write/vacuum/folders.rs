@@ -2,14 +2,13 @@
 //! Paths have the form `bucket/key`, so schemes do not matter. Folders end with a slash, so `t/` never matches `t_2/`.
 
 use nilas_iceberg::catalog::FOLDER_PROPERTIES;
+use nilas_iceberg::maintenance::FOLDER as MAINTENANCE_FOLDER;
 use object_store::path::Path;
 use uuid::Uuid;
 
 use crate::error::Result;
 use crate::lakehouse::Table;
 
-/// Within the location. Spark's `remove_orphan_files` skips folders that begin with an underscore.
-const MAINTENANCE_FOLDER: &str = "metadata/_maintenance/";
 const MAINTENANCE_ENDINGS: [&str; 2] = [".deletions", ".keys"];
 /// Our own files of deletion vectors have no extension.
 const TABLE_ENDINGS: [&str; 6] =

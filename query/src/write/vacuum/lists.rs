@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use datafusion::execution::memory_pool::MemoryReservation;
+use nilas_iceberg::maintenance::DELETION_LIST_PREFIX;
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 
@@ -18,8 +19,6 @@ use crate::write::memory::reservation;
 use crate::write::uncommitted::{Uncommitted, delete_files};
 use crate::write::{random_uuid, update_metadata};
 
-/// Followed by `TIME_MS-BYTES-RANDOM`. The built-in catalog refuses commits that name a file on such a list.
-const PROPERTY_PREFIX: &str = "nilas.deletion-list.";
 /// The deletion of this many is recorded at once, well within a query's time limit.
 pub const FILES_PER_LIST_MAX: usize = 10_000;
 const LIST_BYTES_MAX: u64 = 64 << 20;
@@ -100,7 +99,8 @@ pub async fn stage(
     for files in files.chunks(FILES_PER_LIST_MAX) {
         let location = draft.add_file(table, "deletions", encode(files).into_bytes())?;
         let (bytes, random) = (total_bytes(files), random_uuid()?.as_fields().0);
-        draft.set_property(format!("{PROPERTY_PREFIX}{now_ms}-{bytes}-{random:08x}"), location);
+        draft
+            .set_property(format!("{DELETION_LIST_PREFIX}{now_ms}-{bytes}-{random:08x}"), location);
     }
     let staged = match draft.stage(table).await {
         Err(error) if error.kind == ErrorKind::Forbidden && !table.is_in_built_in_catalog() => {
@@ -156,7 +156,7 @@ pub async fn carry_out_some(
 
 impl List {
     fn parse(property: &str, location: &str) -> Option<Self> {
-        let mut parts = property.strip_prefix(PROPERTY_PREFIX)?.split('-');
+        let mut parts = property.strip_prefix(DELETION_LIST_PREFIX)?.split('-');
         let (listed_ms, bytes) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
         Some(Self {
             property: property.to_owned(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures::TryStreamExt;
 use nilas_base::HashSet;
+use nilas_iceberg::maintenance::{DELETE_AFTER_COMMIT, is_on};
 
 use super::folders::{Folders, is_metadata_json};
 use super::lists::{File, Files, registered};
@@ -20,7 +21,6 @@ use crate::write::retention::{Rules, expired};
 
 /// The next survey finds the others.
 const ORPHANS_MAX: usize = 100_000;
-const DELETE_AFTER_COMMIT: &str = "write.metadata.delete-after-commit.enabled";
 
 /// Which unused files count as orphans.
 #[derive(Clone, Copy)]
@@ -42,8 +42,7 @@ impl Criteria {
         // A stopped streaming writer commits the files of its last checkpoints when it resumes.
         let marker_ms = expired(&table.metadata, &table.refs, rules)?.oldest_marker_ms;
         let deletes = table.metadata.properties().get(DELETE_AFTER_COMMIT);
-        let keeps_metadata =
-            is_automatic && deletes.is_some_and(|it| !it.eq_ignore_ascii_case("true"));
+        let keeps_metadata = is_automatic && !is_on(deletes);
         Ok(Self {
             files_before_ms: marker_ms.map_or(now_ms, |it| it.min(now_ms)).saturating_sub(age_ms),
             metadata_before_ms: if keeps_metadata {
