@@ -75,6 +75,11 @@ impl LocalDirectory {
         Ok(LocalDirectory { root: root.into(), clock })
     }
 
+    /// The origin in `path` for a caller that only reads, so the directory need not be writable.
+    pub fn open_for_reading(path: &Path, clock: Clock) -> Result<LocalDirectory, String> {
+        Ok(LocalDirectory { root: root::find(path)?.into(), clock })
+    }
+
     async fn answer(&self, request: OriginRequest) -> OriginResult {
         let resource = request.path_raw.clone();
         let is_head = request.method == Method::HEAD;

@@ -13,8 +13,8 @@ use super::bucket::{Bucket, is_readable_name, unique_name};
 /// ones at this moment.
 const LEFTOVER_AGE: Duration = Duration::from_secs(24 * 3600);
 
-/// The canonical path of a directory that can be an origin; or what is wrong and what to do.
-pub(super) fn check(path: &Path) -> Result<PathBuf, String> {
+/// The canonical path of a directory; or what is wrong and what to do.
+pub(super) fn find(path: &Path) -> Result<PathBuf, String> {
     let shown = path.display();
     let root = fs::canonicalize(path).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => {
@@ -28,6 +28,12 @@ pub(super) fn check(path: &Path) -> Result<PathBuf, String> {
     if !root.is_dir() {
         return Err(format!("the origin path {shown} is not a directory; choose a directory"));
     }
+    Ok(root)
+}
+
+/// The same for a directory that must also be writable.
+pub(super) fn check(path: &Path) -> Result<PathBuf, String> {
+    let (root, shown) = (find(path)?, path.display());
     let trial = root.join(format!(".nilas-trial-{}", unique_name()));
     let written = fs::write(&trial, b"").and_then(|()| fs::remove_file(&trial));
     written.map_err(|error| {
