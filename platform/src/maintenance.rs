@@ -10,6 +10,7 @@ mod heat;
 mod ledger;
 mod pass;
 mod record;
+mod room;
 mod scheduler;
 mod status;
 mod target;

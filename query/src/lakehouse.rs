@@ -160,6 +160,7 @@ impl Lakehouse {
         if let Some(endpoint) = entry.tables_endpoint.clone() {
             let catalog = self.catalogs.open(caller, &name.catalog).await?;
             table.ownership = Some(Arc::new(Ownership::new(catalog, endpoint, &table.metadata)));
+            table.claim = Arc::clone(&entry.claim);
         }
         Ok(Arc::new(table))
     }

@@ -67,7 +67,7 @@ pub use self::cast::parse_uuids;
 pub use self::columns::{assign, assign_to, cast, default_value};
 use self::commit::{Statement, Work};
 pub(crate) use self::compaction::{
-    Compacted, FileCounts, compact_due, file_counts, is_automatic, optimize,
+    Compacted, FileCounts, Unasked, compact_all, compact_due, file_counts, is_automatic, optimize,
 };
 pub(crate) use self::creation::{create_empty, create_filled, create_table, create_with_rows};
 pub use self::defaults::default_literal;

@@ -1,6 +1,7 @@
 //! `nilas catalog export`: lists each table with its metadata file, through the catalog's REST routes.
 //! People move their tables by this list, so a table that cannot be loaded is named, and fails the command.
 
+mod adopt;
 mod dropped;
 mod restore;
 mod views;
@@ -38,6 +39,12 @@ pub(crate) enum CatalogCommand {
     /// Views follow the tables, with `view` in a third column, or as their `type`.
     #[command(verbatim_doc_comment, after_help = examples(&["catalog export", "catalog export --json > tables.jsonl"]))]
     Export(ConnectionArguments),
+    /// Let maintenance work on tables that were registered, or that got a folder with files in it
+    ///
+    /// First drop each table from any other catalog, without a purge. Maintenance then compacts it,
+    /// expires its snapshots and deletes their files. Files that it never named stay.
+    #[command(verbatim_doc_comment, after_help = examples(&["catalog adopt shop.orders shop.customers"]))]
+    Adopt(adopt::AdoptArguments),
     /// Restore a missing, damaged or outdated state from its newest copy
     ///
     /// The platform must be running. An intact state is left alone. The exit code is 1 if

@@ -57,6 +57,7 @@ enum Operation {
     RestoreDropped,
     PurgeDropped,
     FindImporter,
+    AdoptTable,
 }
 
 const ENDPOINTS: [(Method, &str, Operation); 24] = [
@@ -86,7 +87,7 @@ const ENDPOINTS: [(Method, &str, Operation); 24] = [
     (Method::POST, "views/rename", Operation::RenameView),
 ];
 
-const EXTENSIONS: [(Method, &str, Operation); 8] = [
+const EXTENSIONS: [(Method, &str, Operation); 9] = [
     (Method::GET, "nilas/tables", Operation::ListFolders),
     (Method::GET, "nilas/views", Operation::ListViewFiles),
     (Method::POST, "nilas/restore", Operation::Restore),
@@ -95,6 +96,7 @@ const EXTENSIONS: [(Method, &str, Operation); 8] = [
     (Method::POST, "nilas/dropped/restore", Operation::RestoreDropped),
     (Method::POST, "nilas/dropped/purge", Operation::PurgeDropped),
     (Method::GET, "namespaces/{namespace}/tables/{table}/nilas-importer", Operation::FindImporter),
+    (Method::POST, "namespaces/{namespace}/tables/{table}/nilas-adopt", Operation::AdoptTable),
 ];
 
 pub(crate) fn routes(catalog: Arc<Catalog>) -> Router {
@@ -159,6 +161,7 @@ async fn run(operation: Operation, call: Call) -> Result<Response> {
         Operation::CommitTable => tables::commit(call).await,
         Operation::DropTable => tables::remove(call).await,
         Operation::FindImporter => tables::importer(call).await,
+        Operation::AdoptTable => tables::adopt(call).await,
         Operation::LoadCredentials => tables::credentials(call).await,
         Operation::RenameTable => tables::rename(call).await,
         Operation::CommitTransaction => tables::commit_transaction(call).await,

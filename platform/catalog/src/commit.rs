@@ -194,7 +194,7 @@ impl Catalog {
             state.check_vacant(name)?;
             let metadata = changes
                 .create(now_ms, |uuid| folders::default_location(root, state, name, uuid))?;
-            let prepared = self.with_new_file(key, state, name, metadata)?;
+            let prepared = self.with_new_file(key, state, name, metadata).await?;
             size::check_growth(0, prepared.file.json.len(), changes.adds_snapshots())?;
             return Ok(prepared);
         }
@@ -206,19 +206,23 @@ impl Catalog {
             return Ok(Prepared::new(swap, file));
         };
         let expired = metadata.log_previous(entry.metadata.to_string(), &file.metadata);
-        let mut prepared = Prepared { rebased, ..self.with_new_file(key, state, name, metadata)? };
+        let mut prepared =
+            Prepared { rebased, ..self.with_new_file(key, state, name, metadata).await? };
         size::check_growth(file.json.len(), prepared.file.json.len(), changes.adds_snapshots())?;
         if prepared.swap.next.has_deletions {
             prepared.added = changes.added_files(&file.metadata, &prepared.file.metadata);
         }
-        // The log of a registered table can name any file.
+        // The log of a registered table can name any file, and another catalog may still point to one that it wrote.
         let expired = expired.iter().filter(|file| file.contains(".metadata.json"));
         let expired = expired.filter_map(|file| Location::parse(file).ok());
-        prepared.expired = expired.filter(|file| entry.owns(file)).collect();
+        let is_own = |file: &Location| {
+            entry.owns(file) && (!entry.is_registered(root) || Mark::of(root).is_on(file.path()))
+        };
+        prepared.expired = expired.filter(is_own).collect();
         Ok(prepared)
     }
 
-    fn with_new_file(
+    async fn with_new_file(
         &self,
         key: &NodeKey,
         state: &State,
@@ -233,10 +237,7 @@ impl Catalog {
         let next = self.new_entry(key, expected.as_deref(), &location, &file)?;
         let mut swap = Swap { name: name.clone(), expected, next: Arc::new(next) };
         folders::check_leaves_room(&self.storage.root, state, &swap)?;
-        // Maintenance would take those files for this table's orphans.
-        if swap.gains_folders() && state.has_kept_files_in(&swap.next) {
-            Arc::make_mut(&mut swap.next).registered = Some(true);
-        }
+        Box::pin(self.inspect_new_folders(&mut swap, &file.metadata)).await?;
         Ok(Prepared::new(swap, file))
     }
 
@@ -269,6 +270,7 @@ impl Catalog {
             metadata,
             digest,
             registered: Some(previous.is_some_and(|it| it.is_registered(&self.storage.root))),
+            prior_content: Vec::new(),
             has_deletions: previous.is_some_and(|it| it.has_deletions)
                 || file.metadata.deletion_lists().next().is_some(),
         };
@@ -282,6 +284,9 @@ impl Catalog {
                 "a table can have had at most {OTHER_FOLDERS_MAX} folders outside its location; \
                  use one of those"
             )));
+        }
+        if let Some(previous) = previous {
+            entry.inherit_content(previous, &file.metadata);
         }
         Ok(entry)
     }

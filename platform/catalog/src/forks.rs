@@ -41,6 +41,11 @@ impl Mark {
         format!("{version:05}-{uuid}{ENDING}")
     }
 
+    /// Whether this catalog has written a metadata file.
+    pub(crate) fn is_on(self, file: &Path) -> bool {
+        self.read(file).is_some()
+    }
+
     /// The version in the UUID of a file that has this mark.
     fn read(self, file: &Path) -> Option<u64> {
         let (_, uuid) = file.filename()?.strip_suffix(ENDING)?.split_once('-')?;

@@ -1,6 +1,6 @@
 //! Finds out whether a table's folders hold files of another table, as after `add_files` or Spark's `snapshot`.
-//! The result comes from the snapshots of all other tables. Nothing is stored: a process only remembers what it has
-//! read, and then reads what is new.
+//! The result comes from the snapshots of all other tables, including the dropped ones that can come back. Nothing is
+//! stored: a process only remembers what it has read, and then reads what is new.
 //!
 //! An unreadable manifest could name any file that existed when it was written. So a damaged table counts as a user of
 //! every table that was created before its newest snapshot, until it is repaired or dropped.
@@ -74,7 +74,9 @@ impl Catalog {
                     continue;
                 }
                 let scan = scans.entry(own_folders(&table)).or_default();
-                if scan.digest != table.digest || scan.unreadable.is_some() {
+                // Some engines delete a table's files themselves after they have dropped it.
+                let is_gone = is_dropped && scan.newest_snapshot_ms.is_none();
+                if scan.digest != table.digest || (scan.unreadable.is_some() && !is_gone) {
                     *scan = Box::pin(self.scan(&table, scan)).await.map_err(|error| {
                         error.kind.error(format!("{name} cannot be read: {}", error.message))
                     })?;
@@ -103,7 +105,7 @@ impl Catalog {
             tables.push(Candidate { name, table: table.clone(), is_dropped: false });
         }
         for record in state.dropped(&self.storage.root) {
-            if record.status == DropStatus::Recoverable {
+            if record.status != DropStatus::Purging {
                 let name = format!("the dropped table {}", record.table_name());
                 tables.push(Candidate { name, table: record.entry.clone(), is_dropped: true });
             }

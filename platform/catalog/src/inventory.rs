@@ -21,7 +21,7 @@ pub struct TableSummary {
     pub folders: Vec<String>,
     /// Its current metadata file.
     pub metadata_location: String,
-    /// Whether another catalog may use its files, so that none may be deleted automatically.
+    /// Whether others may use it or files in its folders, so that it gets no maintenance until it is adopted.
     pub is_registered: bool,
     grants: Vec<PrefixGrant>,
 }

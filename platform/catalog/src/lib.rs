@@ -5,8 +5,8 @@
 //! the entry still names the file that it started from. Nothing else is shared, so any number of processes can serve
 //! one catalog. `views` are stored in the same way.
 //!
-//! For maintenance, `rebase` lets appends and compactions pass each other, `deletions` keeps deleted files out of
-//! commits, and `dropped` holds tables until they are purged.
+//! For maintenance, `ownership` records what may be touched, `rebase` lets appends and compactions pass each other,
+//! `deletions` keeps deleted files out of commits, and `dropped` holds tables until they are purged.
 
 mod access;
 mod api;
@@ -24,6 +24,7 @@ mod location;
 mod metadata;
 mod names;
 mod other_users;
+mod ownership;
 mod purge;
 mod rebase;
 mod size;

@@ -180,6 +180,10 @@ impl Metadata {
         self.table_uuid
     }
 
+    pub(crate) fn with_uuid(&self, uuid: Uuid) -> Self {
+        Self { table_uuid: Some(uuid), ..self.clone() }
+    }
+
     pub(crate) fn location(&self) -> &str {
         &self.location
     }

@@ -1,6 +1,6 @@
 //! Finds and deletes the files of a dropped table: those in its location that its metadata reaches.
-//! A location that a client has chosen may hold anything else. In one that the catalog has made for the table, all of
-//! `data/` and `metadata/` goes too, since nothing else would ever remove the leftovers of failed writes.
+//! If the table owns its location, all of `data/` and `metadata/` goes too, since nothing else would ever remove the
+//! leftovers of failed writes. Files that were in the location before the table always stay.
 //!
 //! A file is deleted before those that name it, so that an interrupted purge still finds the rest.
 
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use nilas_iceberg::maintenance;
+use nilas_iceberg::maintenance::{self, PriorContent};
 use nilas_iceberg::manifest::{Manifest, ManifestList};
 use object_store::ObjectStore;
 use object_store::path::Path;
@@ -58,24 +58,19 @@ impl<'a> Purge<'a> {
             return Err(bad_request("gc.enabled is false for this table; drop it without a purge"));
         }
         let folder = &table.location;
-        let others = list(storage, folder).await?;
-        let doubt = doubt(table, metadata, &others);
+        let prior = match table.prior_content(metadata).next() {
+            _ if metadata.is_none() && looks_made_for_table(storage, table) => PriorContent::Empty,
+            found => found.map_or(PriorContent::UNKNOWN, |(_, prior)| prior),
+        };
+        let (mut others, earlier) = list(storage, folder, prior).await?;
+        let (doubt, nested) = (doubt(table, metadata, &others), nested_tables(table, &others));
+        others.retain(|file| !earlier.contains(file));
         let mut purge = Self { storage, table, own: BTreeMap::new(), others, doubt };
         purge.claim(Stage::CurrentMetadata, &table.metadata.to_string());
-        let is_made_for_table = match metadata {
-            Some(metadata) => metadata
-                .uuid()
-                .is_some_and(|uuid| folder.path().as_ref().ends_with(&names::folder_suffix(uuid))),
-            None => {
-                storage.root.join("tables").contains(folder)
-                    && names::has_folder_suffix(folder.path().as_ref())
-            }
-        };
         let mut rest = purge.take_folder(maintenance::FOLDER);
         let lists = rest.iter().filter(|it| it.extension() == Some("deletions"));
         let lists = Vec::from_iter(lists.map(|it| format!("s3://{}/{it}", folder.bucket())));
-        if is_made_for_table {
-            let nested = nested_tables(table, &purge.others);
+        if prior == PriorContent::Empty {
             let is_nested = |file: &Path| nested.iter().any(|it| file.as_ref().starts_with(it));
             for folder in ["data", "metadata"] {
                 let (foreign, own): (Vec<_>, Vec<_>) =
@@ -163,6 +158,13 @@ impl<'a> Purge<'a> {
     }
 }
 
+/// Without the table's UUID, only the form of a location's name can show that the catalog has made it.
+fn looks_made_for_table(storage: &Storage, table: &Entry) -> bool {
+    table.prior_content.is_empty()
+        && storage.root.join("tables").contains(&table.location)
+        && names::has_folder_suffix(table.location.path().as_ref())
+}
+
 fn doubt(
     table: &Entry,
     metadata: Option<&Metadata>,
@@ -194,10 +196,17 @@ fn nested_tables(table: &Entry, files: &BTreeSet<Path>) -> BTreeSet<String> {
     folders.map(|it| it.strip_suffix("metadata/").unwrap_or(it).to_owned()).collect()
 }
 
-async fn list(storage: &Storage, folder: &Location) -> Result<BTreeSet<Path>> {
+/// All files, and those of them that were in the folder before the table.
+async fn list(
+    storage: &Storage,
+    folder: &Location,
+    prior: PriorContent,
+) -> Result<(BTreeSet<Path>, BTreeSet<Path>)> {
     let listing = storage.client(folder).list(Some(folder.path()));
-    let files = listing.map_ok(|file| file.location).take(FILES_MAX + 1).try_collect();
-    let files: Vec<Path> =
+    let files =
+        listing.map_ok(|it| (it.location, prior.had_file(it.last_modified.timestamp_millis())));
+    let files = files.take(FILES_MAX + 1).try_collect();
+    let files: Vec<(Path, bool)> =
         files.await.map_err(|error| storage_failure(&format!("list {folder}"), &error))?;
     if files.len() > FILES_MAX {
         return Err(bad_request(format!(
@@ -205,8 +214,10 @@ async fn list(storage: &Storage, folder: &Location) -> Result<BTreeSet<Path>> {
              its files in {folder} yourself"
         )));
     }
+    let earlier =
+        files.iter().filter(|(_, is_earlier)| *is_earlier).map(|it| it.0.clone()).collect();
     // A folder marker is listed without its slash, which names an object outside the folder.
-    Ok(files.into_iter().filter(|file| file != folder.path()).collect())
+    Ok((files.into_iter().map(|it| it.0).filter(|file| file != folder.path()).collect(), earlier))
 }
 
 /// A file that is missing, or is not the table's, counts as empty.

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use nilas_config::Mode;
 use nilas_iceberg::catalog::{Namespace, Properties, TableName};
+use nilas_iceberg::maintenance::PriorContent;
 use nilas_service::access::PrefixGrant;
 use serde::{Deserialize, Serialize};
 
@@ -60,9 +61,13 @@ pub(crate) struct Entry {
     pub(crate) metadata: Location,
     /// Of that file. The table's writers could otherwise overwrite it, and so move the table without a commit.
     pub(crate) digest: String,
-    /// Whether another catalog may use files in its folders. Earlier releases did not record it.
+    /// Whether others may use it or files in its folders, until it is adopted. Release `fbc96630` did not record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) registered: Option<bool>,
+    /// What each folder held when the table got it, in the order of [`Entry::folders`]. Empty if `ownership` derives the
+    /// same. It names no path, so a copy of the table keeps it unchanged, together with `registered` and that order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) prior_content: Vec<PriorContent>,
     /// Whether it has ever had a deletion list.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_deletions: bool,

@@ -74,7 +74,7 @@ impl Catalog {
         state.check_vacant(name)?;
         let prepared = self.prepare(key, &state, name, creation).await?;
         state.check_swaps(std::slice::from_ref(&prepared.swap))?;
-        Ok(prepared.into_table())
+        Ok(self.seal_staged(prepared.into_table()))
     }
 
     pub(crate) async fn create(

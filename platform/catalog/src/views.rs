@@ -249,6 +249,7 @@ fn new_entry(view: &ViewMetadata, file: Location, digest: String) -> Result<Arc<
         metadata: file,
         digest,
         registered: None,
+        prior_content: Vec::new(),
         has_deletions: false,
     }))
 }

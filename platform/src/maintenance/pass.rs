@@ -9,13 +9,15 @@ use nilas_iceberg::maintenance::{ENABLED, is_on};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::Maintenance;
 use super::record::{Figures, Record};
 use super::target::Target;
+use super::{Maintenance, room};
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::holds::{Hold, HoldKind};
 use crate::shared::tables::{Table, TableName};
 
+const NOT_OWNED: &str = "it was registered, or got a folder that had files; if no other catalog \
+    uses it, run `nilas catalog adopt`";
 /// A table is quiet after this many intervals without a write. Its last few small files are then merged too.
 const QUIET_INTERVALS: i64 = 5;
 /// About half of the size at which the built-in catalog refuses new snapshots.
@@ -42,12 +44,15 @@ struct Compacted {
     files: FileCounts,
     /// Why it lost against the table's writers.
     conflict: Option<String>,
+    #[serde(default)]
+    lacks_room: bool,
 }
 
 #[derive(Deserialize)]
 struct FileCounts {
     data_files: u64,
     small_files: u64,
+    data_bytes: u64,
     is_due: bool,
     /// Until when compaction waits for a branch.
     waits_until_ms: Option<i64>,
@@ -93,15 +98,17 @@ pub(super) async fn inspect(maintenance: &Maintenance, target: &Target) -> Resul
 
 impl Pass<'_> {
     async fn steps(&mut self) -> Result<bool> {
+        if self.target.is_registered {
+            self.record.is_off = true;
+            self.record.notes.push(NOT_OWNED.to_owned());
+            return Ok(false);
+        }
         let table = self.maintenance.tables()?.load(&self.target.name).await?;
         let table = table.ok_or_else(|| ErrorKind::NotFound.error("it was renamed or dropped"))?;
         if !is_on(table.properties.get(ENABLED)) {
             self.record.is_off = true;
             self.record.notes.push(format!("{ENABLED} is not true"));
             return Ok(false);
-        }
-        if self.target.is_registered {
-            self.record.notes.push("it was registered, so its files are never deleted".to_owned());
         }
         if let Err(error) = self.reclaim(&table).await {
             self.record.problems.push(format!("expiry or deletion failed: {error}"));
@@ -166,7 +173,7 @@ impl Pass<'_> {
         let was_shared =
             maintenance.state().records.get(&target.key).is_some_and(|it| it.is_shared);
         // Deletion lists would pile up in a table that is never swept.
-        let may_delete = !target.is_registered && (!was_shared || self.is_sole_user().await);
+        let may_delete = !was_shared || self.is_sole_user().await;
         upkeep["may_delete"] = may_delete.into();
         upkeep["defers_sweep"] = (!target.metadata_location.is_empty()).into();
         let mut done: Reclaimed = target.request(maintenance, "reclaim", upkeep.clone()).await?;
@@ -233,11 +240,14 @@ impl Pass<'_> {
         let quiet_ms = QUIET_INTERVALS * self.maintenance.interval_ms();
         let quiet_from_ms = last_write_ms(&table.metadata).saturating_add(quiet_ms);
         let is_idle = quiet_from_ms <= self.began_ms;
-        let body = json!({"is_idle": is_idle, "is_full": self.record.is_daily});
-        let Compacted { commits, files, conflict } =
+        let room_bytes = room::for_compaction(self.maintenance, self.target);
+        let body =
+            json!({"is_idle": is_idle, "is_full": self.record.is_daily, "room_bytes": room_bytes});
+        let Compacted { commits, files, conflict, lacks_room } =
             self.target.request(self.maintenance, "compact", body).await?;
         self.record.figures.data_files = Some(files.data_files);
         self.record.figures.small_files = Some(files.small_files);
+        self.record.figures.data_bytes = Some(files.data_bytes);
         self.record.is_unsettled = files.is_due || !is_idle;
         if self.record.is_unsettled {
             self.record.make_due_by(if files.is_due { self.began_ms } else { quiet_from_ms });
@@ -254,7 +264,12 @@ impl Pass<'_> {
         if let Some(conflict) = conflict {
             self.record.problems.push(format!("compaction is starved by writers: {conflict}"));
         }
-        Ok(files.is_due && commits > 0)
+        if lacks_room {
+            let problem =
+                "compaction waits, because the origin's disk would run short; free some space";
+            self.record.problems.push(problem.to_owned());
+        }
+        Ok(files.is_due && commits > 0 && !lacks_room)
     }
 }
 

@@ -11,6 +11,7 @@ const RETRY_INTERVALS_MAX: i64 = 30;
 pub(super) struct Figures {
     pub data_files: Option<u64>,
     pub small_files: Option<u64>,
+    pub data_bytes: Option<u64>,
     pub snapshots: Option<u64>,
     pub history_since_ms: Option<i64>,
     pub reclaimable_bytes: Option<u64>,

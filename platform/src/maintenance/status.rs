@@ -72,7 +72,10 @@ async fn page(
     let state = maintenance.state();
     let mut rows = Vec::new();
     for target in &targets {
-        rows.push(row(&maintenance, &state, &target.name, &target.key, &target.metadata_location));
+        let mut row =
+            row(&maintenance, &state, &target.name, &target.key, &target.metadata_location);
+        row["needs_adoption"] = target.is_registered.into();
+        rows.push(row);
     }
     let mut problems = Vec::new();
     if key.is_unrestricted() && parameters.table.is_none() {

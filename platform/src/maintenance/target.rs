@@ -26,8 +26,9 @@ pub(super) struct Target {
     pub key: String,
     /// Normalised.
     pub name: TableName,
-    /// Empty on another catalog.
+    /// Empty on another catalog. It has a suffix while the table is registered, so that an adoption is a change.
     pub metadata_location: String,
+    /// The catalog does not own the table, so it gets no maintenance.
     pub is_registered: bool,
     /// In the built-in catalog, the first is for the table's location.
     pub grants: Vec<PrefixGrant>,
@@ -98,7 +99,8 @@ pub(super) async fn list(maintenance: &Maintenance, age_max: Duration) -> Result
             namespace: summary.name.namespace.0,
             table: summary.name.name,
         }),
-        metadata_location: summary.metadata_location,
+        metadata_location: summary.metadata_location
+            + if summary.is_registered { "#registered" } else { "" },
         is_registered: summary.is_registered,
     };
     Ok(all.into_iter().map(target).collect())

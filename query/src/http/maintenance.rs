@@ -17,7 +17,7 @@ use crate::caller::Caller;
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::NameDefaults;
 use crate::service::Service;
-use crate::write::{self, Compacted, FileCounts, Target, Upkeep};
+use crate::write::{self, Compacted, FileCounts, Unasked, Upkeep};
 
 const BODY_BYTES_MAX: usize = 16 << 10;
 
@@ -35,6 +35,8 @@ struct Compaction {
     /// Takes all small files, as `OPTIMIZE` does, and does not count its commits.
     #[serde(default)]
     is_full: bool,
+    /// How much it may write.
+    room_bytes: Option<u64>,
 }
 
 pub(super) fn routes() -> Router<Arc<Service>> {
@@ -75,13 +77,14 @@ async fn reclaim(mut request: Admitted, body: Body) -> Result<Json<Value>> {
 }
 
 async fn compact(mut request: Admitted, body: Body) -> Result<Json<Value>> {
-    let Compaction { is_idle, is_full } = read_options(&mut request, body).await?;
+    let Compaction { is_idle, is_full, room_bytes } = read_options(&mut request, body).await?;
     let Admitted { query, name } = &request;
+    let unasked = Unasked { room_bytes };
     let outcome = if is_full {
-        let target = Target { query, name, branch: None, digest: [0; 32] };
-        query.run(Box::pin(write::optimize(&target))).await.map(|_| Compacted::default())
+        let total = query.run(Box::pin(write::compact_all(query, name, unasked))).await;
+        total.map(|it| Compacted { lacks_room: it.lacks_room, ..Compacted::default() })
     } else {
-        query.run(Box::pin(write::compact_due(query, name, is_idle))).await
+        query.run(Box::pin(write::compact_due(query, name, is_idle, unasked))).await
     };
     let (compacted, conflict) = match outcome {
         Ok(compacted) => (compacted, None),
@@ -92,7 +95,10 @@ async fn compact(mut request: Admitted, body: Body) -> Result<Json<Value>> {
     };
     let mut files = query.run(count_files(&request)).await?;
     files.is_due |= compacted.is_partial;
-    Ok(Json(json!({"commits": compacted.commits, "conflict": conflict, "files": files})))
+    let Compacted { commits, lacks_room, .. } = compacted;
+    Ok(Json(
+        json!({"commits": commits, "conflict": conflict, "lacks_room": lacks_room, "files": files}),
+    ))
 }
 
 async fn count_files(request: &Admitted) -> Result<FileCounts> {

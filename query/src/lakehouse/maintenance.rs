@@ -1,13 +1,37 @@
-//! What `nilas-platform` knows about a table's maintenance, and serves beside the built-in catalog: the status for
-//! the SQL page, which can reach only this process, and whether other tables use the table's files.
+//! What `nilas-platform` knows about a table's maintenance, and serves with the built-in catalog: what the table owns,
+//! whether other tables use its files, and the status for the SQL page, which can reach only this process.
+
+use std::collections::BTreeMap;
 
 use nilas_iceberg::catalog::Question;
+use nilas_iceberg::maintenance::{FOLDERS_CONFIG, PriorContent, REGISTERED_CONFIG};
 use serde_json::Value;
 
 use super::change::table_request;
 use super::{Freshness, Lakehouse, TableName};
 use crate::caller::Caller;
 use crate::error::{ErrorKind, Result};
+
+/// What the built-in catalog has recorded about a table. Other catalogs prove nothing about its folders.
+#[derive(Default)]
+pub(crate) struct Claim {
+    /// Others may use the table, so it gets no automatic commit until its owner adopts it.
+    pub is_registered: bool,
+    /// By the location of each folder.
+    pub prior_content: BTreeMap<String, PriorContent>,
+}
+
+impl Claim {
+    /// `config` looks up a member of the `config` of a load.
+    pub(super) fn from_config<'a>(config: impl Fn(&str) -> Option<&'a str>) -> Self {
+        let folders = config(FOLDERS_CONFIG).map(serde_json::from_str);
+        Self {
+            // A record that this release cannot read may forbid more than it knows of.
+            is_registered: config(REGISTERED_CONFIG).is_some() || matches!(folders, Some(Err(_))),
+            prior_content: folders.and_then(|it| it.ok()).unwrap_or_default(),
+        }
+    }
+}
 
 impl Lakehouse {
     /// Fails if another table or catalog may use files in the folders of this table of the built-in catalog.
@@ -25,11 +49,6 @@ impl Lakehouse {
         })?;
         let Some(cause) = found["cause"].as_str() else { return Ok(()) };
         Err(ErrorKind::Conflict.error(format!("no file of {name} may be deleted, because {cause}")))
-    }
-
-    /// The files of a registered table are never deleted automatically.
-    pub(crate) async fn is_registered(&self, caller: &Caller, name: &TableName) -> Result<bool> {
-        Ok(self.entry(caller, name, Freshness::Revalidate).await?.is_registered)
     }
 
     /// Null for a table of another catalog.

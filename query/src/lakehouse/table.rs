@@ -22,6 +22,7 @@ use super::cache::{AddedBy, Content, FileCaches, FileKey};
 use super::column_cache::{ColumnCache, FileIdentity};
 use super::derived::DerivedCache;
 use super::footer::Footer;
+use super::maintenance::Claim;
 use super::manifest::ManifestList;
 use super::metadata::ParsedMetadata;
 use super::ownership::Ownership;
@@ -52,6 +53,8 @@ pub struct Table {
     pub(super) token: Option<Secret>,
     /// Present if a write may copy what it reads here.
     pub(super) ownership: Option<Arc<Ownership>>,
+    /// Known only for a table that was loaded for a write.
+    pub(crate) claim: Arc<Claim>,
     /// The branch that is read and written, unless it is `main`.
     pub(super) branch: Option<String>,
     files: TableFiles,
@@ -86,6 +89,7 @@ impl Table {
             metadata_location,
             token: None,
             ownership: None,
+            claim: Arc::default(),
             branch: None,
             files,
         }

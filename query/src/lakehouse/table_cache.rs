@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 
 use super::cache::{CacheStatistics, Counters, FileCaches, FileKey, task_failed};
 use super::catalog::{Catalog, Identity};
+use super::maintenance::Claim;
 use super::metadata::ParsedMetadata;
 use super::{Freshness, TableName, metadata, ownership};
 use crate::error::{ErrorKind, Result};
@@ -44,8 +45,7 @@ pub(super) struct CatalogEntry {
     pub(super) token: Option<Secret>,
     /// Where the built-in catalog lists the folders of all tables.
     pub(super) tables_endpoint: Option<String>,
-    /// Whether the built-in catalog got the table from existing metadata, which another catalog may still use.
-    pub(super) is_registered: bool,
+    pub(super) claim: Arc<Claim>,
     /// Names `metadata` in the `manifest` cache.
     metadata_key: FileKey,
     etag: Option<String>,
@@ -240,7 +240,7 @@ impl TableCache {
             credentials,
             token,
             tables_endpoint: config.get(ownership::ENDPOINT_PROPERTY).cloned(),
-            is_registered: config.contains_key("nilas.registered"),
+            claim: Arc::new(Claim::from_config(|name| config.get(name).map(String::as_str))),
             metadata_key,
             etag: etag.filter(|_| can_revalidate),
             response_bytes: json.len(),

@@ -50,6 +50,9 @@ async fn run(service: &Arc<Service>, name: &TableName, caller: Arc<Caller>) -> R
 
 async fn update_indexes(query: &Arc<Query>, name: &TableName) -> Result<()> {
     let table = write::load(query, name).await?;
+    if table.claim.is_registered {
+        return Ok(());
+    }
     for field_id in defined_fields(&table) {
         let turn = Arc::clone(&query.service.searches.build_turn).lock_owned().await;
         let source = current(query, write::reload(query, &table).await?).await?;

@@ -100,7 +100,8 @@ impl Maintenance {
     async fn compact(&self) -> Result<()> {
         let query = &self.begin("compact").await?;
         let work = async {
-            if needs_compaction(&*query.load(&self.name, Access::Write).await?).await? {
+            let table = query.load(&self.name, Access::Write).await?;
+            if !table.claim.is_registered && needs_compaction(&table).await? {
                 let target = Target { query, name: &self.name, branch: None, digest: [0; 32] };
                 write::compact(&target, &|table| choose(query, table).boxed()).await?;
             }
@@ -117,6 +118,9 @@ impl Maintenance {
         }
         let query = self.begin("vacuum").await?;
         let table = query.run(query.load(&self.name, Access::Write)).await?;
+        if table.claim.is_registered {
+            return Ok(None);
+        }
         let retention_ms = table.metadata.table_properties().max_snapshot_age_ms()?;
         let retention = Duration::from_millis(retention_ms.max(0) as u64);
         let interval = Some(EXPIRY_INTERVAL_MIN.max(retention / EXPIRIES_PER_RETENTION));

@@ -23,6 +23,8 @@ use serde::Serialize;
 pub(super) use self::pace::Pace;
 use self::pass::Mode;
 pub(super) use self::pass::Pass;
+pub(crate) use self::pass::Unasked;
+pub(super) use self::plan::Group;
 use self::plan::{Sizes, bytes};
 pub(super) use self::rewrite::rewrite;
 use super::commit::Work;
@@ -62,13 +64,29 @@ pub(crate) struct Compacted {
     pub snapshot_id: Option<i64>,
     /// Whether its last piece left planned work undone.
     pub is_partial: bool,
+    /// Whether it has stopped because the disk would run short.
+    pub lacks_room: bool,
 }
 
 /// Compacts all small files, applies all delete files and merges the manifests.
 pub(crate) async fn optimize(target: &Target<'_>) -> Result<WriteResult> {
-    let pass = Pass::new(Mode::Everything, Pace::default());
+    run_to_end(target, &Pass::new(Mode::Everything, Pace::default(), None)).await
+}
+
+/// The same for the daily pass.
+pub(crate) async fn compact_all(
+    query: &Arc<Query>,
+    name: &TableName,
+    unasked: Unasked,
+) -> Result<Compacted> {
+    let pass = Pass::new(Mode::Everything, Pace::default(), Some(unasked));
+    run_to_end(&Target { query, name, branch: None, digest: [0; 32] }, &pass).await?;
+    Ok(pass.total())
+}
+
+async fn run_to_end(target: &Target<'_>, pass: &Pass) -> Result<WriteResult> {
     loop {
-        let result = run(target, Work::Piece(&pass), &Reads::default()).await?;
+        let result = run(target, Work::Piece(pass), &Reads::default()).await?;
         if result.replayed {
             return Ok(result);
         }
@@ -85,9 +103,10 @@ pub(crate) async fn compact_due(
     query: &Arc<Query>,
     name: &TableName,
     is_idle: bool,
+    unasked: Unasked,
 ) -> Result<Compacted> {
     let target = Target { query, name, branch: None, digest: [0; 32] };
-    let pass = Pass::new(Mode::Due { is_idle }, Pace::yielding(query));
+    let pass = Pass::new(Mode::Due { is_idle }, Pace::yielding(query), Some(unasked));
     let deadline = query.elapsed() + PASS_TIME_MAX;
     loop {
         let result = run(&target, Work::Piece(&pass), &Reads::default()).await?;

@@ -54,8 +54,11 @@ fn is_defined_alike(base: &Table, current: &Table) -> bool {
 async fn has_files(table: &Table, removed: &Removal) -> Result<bool> {
     let tasks = current_files(table, &[]).await?;
     let mut by_path = HashMap::<&str, Vec<FileTask>>::default();
-    let takes_late_deletes = removed.superseded.is_empty()
-        && removed.data.iter().all(|task| repair::keeps_partition(table, &task.data));
+    let stays = |task: &FileTask| match removed.extent {
+        Extent::Piece { is_automatic: true } => !repair::has_false_null(table, &task.data),
+        _ => repair::keeps_partition(table, &task.data),
+    };
+    let takes_late_deletes = removed.superseded.is_empty() && removed.data.iter().all(stays);
     let sequence = if takes_late_deletes { removed.last_sequence() } else { i64::MAX };
     // The new files lack a column that has been dropped.
     let has_keys = |delete: &LiveFile| {

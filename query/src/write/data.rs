@@ -82,19 +82,16 @@ pub(super) async fn fill(
     order: Order,
     mut sink: FileSink<'_>,
 ) -> Result<NewFiles> {
-    let mut columns = Columns::new(sink.format().stored.clone());
-    let schema = columns.file_schema()?;
-    let fitted = schema.clone();
-    let mut rows = rows.map(move |batch| columns.fit(batch?, &fitted)).boxed();
     let spec = table.metadata.default_partition_spec();
     let place = |partition| Placement { spec_id: spec.spec_id(), partition, data_file: None };
     if spec.is_unpartitioned() {
         let placement = place(spec.fields().iter().map(|_| None).collect::<Struct>());
-        while let Some(batch) = rows.try_next().await? {
-            sink.write(&placement, &arrow58::convert(&batch)?).await?;
-        }
-        return sink.finish().await;
+        return fill_partition(rows, &placement, sink).await;
     }
+    let mut columns = Columns::new(sink.format().stored.clone());
+    let schema = columns.file_schema()?;
+    let fitted = schema.clone();
+    let rows = rows.map(move |batch| columns.fit(batch?, &fitted)).boxed();
     let partitions = Partitions::new(table.metadata.clone(), Allowance::new(query, "partitions"));
     let partitions = Arc::new(Mutex::new(partitions));
     let mut rows = with_keys(rows, &schema, partitions.clone());
@@ -112,6 +109,20 @@ pub(super) async fn fill(
             sink.write(&place(partition), &batch.slice(start, run.len())).await?;
             start += run.len();
         }
+    }
+    sink.finish().await
+}
+
+/// Writes `rows`, which all belong to one partition of any spec, into `sink`.
+pub(super) async fn fill_partition(
+    mut rows: BoxStream<'static, Result<RecordBatch>>,
+    placement: &Placement,
+    mut sink: FileSink<'_>,
+) -> Result<NewFiles> {
+    let mut columns = Columns::new(sink.format().stored.clone());
+    let schema = columns.file_schema()?;
+    while let Some(batch) = rows.try_next().await? {
+        sink.write(placement, &arrow58::convert(&columns.fit(batch, &schema)?)?).await?;
     }
     sink.finish().await
 }

@@ -9,7 +9,7 @@ use iceberg::spec::Operation;
 use nilas_base::HashSet;
 use roaring::RoaringTreemap;
 
-use super::compaction::{Pace, rewrite};
+use super::compaction::{Group, Pace, rewrite};
 use super::deletes::{pair_with_files, write_positions};
 use super::removal::{Extent, Removal};
 use super::snapshot::Changes;
@@ -52,11 +52,12 @@ pub(crate) async fn compact_part(
     let paths: HashSet<String> =
         rewritten.iter().map(|task| task.data.entry.file_path().to_owned()).collect();
     tasks.retain(|task| !task.deletes.is_empty() && !paths.contains(task.data.entry.file_path()));
-    let files = rewrite(query, table, &rewritten, &Pace::default(), uncommitted).await?;
+    let group = Group::in_current_spec(rewritten);
+    let files = rewrite(query, table, &group, &Pace::default(), uncommitted).await?;
     changes.rows = files.rows();
     changes.added = vec![files, write_positions(query, table, deleted, uncommitted).await?];
     changes.removed = Removal {
-        data: rewritten,
+        data: group.tasks,
         superseded: tasks,
         extent: Extent::Compaction,
         ..Removal::default()

@@ -102,12 +102,9 @@ pub(crate) async fn expire(
     now_ms: i64,
 ) -> Result<Option<Cleanup>> {
     let table = load(query, name).await?;
-    let mut keeps_files = table.is_in_built_in_catalog()
-        && query.service.lakehouse.is_registered(&query.caller, name).boxed().await?;
     // The cleanup checks in any case. If it has left a list, further ones must not pile up behind it.
-    if !keeps_files && !registered(&table).is_empty() {
-        keeps_files = check_unshared(query, &table).await.is_err();
-    }
+    let keeps_files =
+        !registered(&table).is_empty() && check_unshared(query, &table).await.is_err();
     let listed = if keeps_files { Listed::Nothing } else { Listed::InLocation };
     Ok(expire_and_list(query, table, now_ms, listed).await?.filter(|_| !keeps_files))
 }
@@ -176,8 +173,10 @@ pub(crate) async fn preview_vacuum(
     if !lists.is_empty() {
         let used = Reach::of(query, &mut table, &mut |_| Ok(())).await?;
         for list in lists {
-            let listed = list.read(&table, &folders).await?.into_iter();
-            listed.filter(|it| !used.contains(&it.path)).try_for_each(|it| files.push(it))?;
+            let mut listed = list.read(&table, &folders).await?;
+            listed.retain(|it| !used.contains(&it.path));
+            folders.spare_earlier_files(&table, &mut listed).await?;
+            listed.into_iter().try_for_each(|it| files.push(it))?;
         }
     }
     if with_orphans {

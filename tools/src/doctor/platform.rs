@@ -1,6 +1,7 @@
 //! The doctor's check of `[platform]`: whether `nilas-platform` runs, and whether it can run and isolate workers.
 //! It also reports workers, containers and databases that fail.
 
+use nilas_base::counted;
 use nilas_engine::config::{Config, endpoint_url};
 use nilas_engine::startup::diagnosis::Check;
 use nilas_shards::{Finding, Severity};
@@ -10,12 +11,13 @@ use super::error;
 use super::query::{platform_listeners, port_conflicts};
 use crate::admin::{list, number, text};
 use crate::up::probe::{Key, get};
+use crate::up::variables::quoted;
 
 const NAME: &str = "platform";
 const CONSEQUENCE: &str = "nilas-platform cannot work.";
 /// As in the alert `NilasMaintenanceOverdue`.
 const OVERDUE_SECONDS_MAX: u64 = 3600;
-const OVERDUE_TABLES_SHOWN_MAX: usize = 10;
+const TABLES_SHOWN_MAX: usize = 10;
 
 /// Finds nothing unless the catalog or workers are configured, since the process is optional.
 pub(super) async fn check(config: &Config, is_node_running: bool) -> Vec<Check> {
@@ -89,7 +91,7 @@ async fn maintenance(url: &str, key: &Key) -> Vec<Check> {
     };
     let mut causes = Vec::from_iter(list(&status["problems"]).map(text));
     let is_overdue = |table: &&Value| number(&table["overdue_seconds"]) > OVERDUE_SECONDS_MAX;
-    for table in list(&status["tables"]).filter(is_overdue).take(OVERDUE_TABLES_SHOWN_MAX) {
+    for table in list(&status["tables"]).filter(is_overdue).take(TABLES_SHOWN_MAX) {
         let cause = list(&table["held_up_by"]).next().map(text);
         let cause = cause.unwrap_or_else(|| "it waits for other tables".to_owned());
         causes.push(format!("{} is overdue: {cause}", text(&table["table"])));
@@ -104,7 +106,24 @@ async fn maintenance(url: &str, key: &Key) -> Vec<Check> {
     } else if checks.is_empty() {
         checks.push(Check::new(NAME, None, "no table is overdue".to_owned()));
     }
+    checks.extend(adoption(&status));
     checks
+}
+
+/// A table may have been registered only to be read, so this does not change the exit code either.
+fn adoption(status: &Value) -> Option<Check> {
+    let tables = list(&status["tables"]).filter(|table| table["needs_adoption"] == true);
+    let names = Vec::from_iter(tables.map(|table| {
+        let levels = list(&table["namespace"]).chain([&table["name"]]);
+        quoted(&Vec::from_iter(levels.map(text)).join("."))
+    }));
+    let shown = &names[..names.len().min(TABLES_SHOWN_MAX)];
+    let advice = format!(
+        "maintenance leaves out {} that others may use; if no other catalog does, run `nilas catalog adopt {}`",
+        counted(names.len() as u64, "table"),
+        shown.join(" ")
+    );
+    (!names.is_empty()).then(|| Check::skipped("ownership", &advice))
 }
 
 async fn workers(url: &str, key: &Key) -> Check {

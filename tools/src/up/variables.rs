@@ -163,7 +163,7 @@ pub(super) fn restart_if_misleading(config: &Config, started_in: &Path) -> Resul
 }
 
 /// One word for a shell.
-pub(super) fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     let quoter = shlex::Quoter::new().allow_nul(true);
     quoter.quote(text).expect("only a NUL can be refused").into_owned()
 }

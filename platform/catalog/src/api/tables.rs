@@ -1,6 +1,7 @@
 //! The endpoints for tables.
 //! A response holds the metadata file's own bytes, beside the credentials for this caller.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
@@ -9,9 +10,10 @@ use http::StatusCode;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use nilas_config::Mode;
 use nilas_iceberg::catalog::{Properties, TableName};
+use nilas_iceberg::maintenance::{FOLDERS_CONFIG, REGISTERED_CONFIG};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::call::{Call, no_content};
@@ -91,6 +93,11 @@ pub(super) async fn importer(call: Call) -> Result<Response> {
     Ok(([(CACHE_CONTROL, "no-store")], Json(json!({"cause": cause}))).into_response())
 }
 
+pub(super) async fn adopt(call: Call) -> Result<Response> {
+    call.catalog.adopt(&call.key, &call.target.table()).await?;
+    Ok(no_content())
+}
+
 pub(super) async fn create(call: Call) -> Result<Response> {
     check_admin(&call.key)?;
     let creation: Creation = call.json()?;
@@ -154,13 +161,19 @@ fn vend(call: &Call, table: &Entry) -> Option<Properties> {
 
 /// A staged table has no `name` yet, and no metadata file.
 fn describe(call: &Call, table: &Table, name: Option<&TableName>) -> Response {
-    let members = members(call, &table.entry, name);
+    let mut members = members(call, &table.entry, name);
     let etag = etag(&members, &table.entry);
-    not_modified(call, &etag).unwrap_or_else(|| tagged(&etag, with_metadata(&members, table)))
+    not_modified(call, &etag).unwrap_or_else(|| {
+        let content = table.entry.prior_content(Some(&table.file.metadata));
+        let folders: BTreeMap<_, _> =
+            content.map(|(folder, it)| (folder.to_string(), it)).collect();
+        members["config"][FOLDERS_CONFIG] = json!(folders).to_string().into();
+        tagged(&etag, with_metadata(&members.to_string(), table))
+    })
 }
 
-/// The response to a load as a JSON object, without `metadata`.
-fn members(call: &Call, entry: &Entry, name: Option<&TableName>) -> String {
+/// The response to a load as a JSON object, without `metadata` and what follows from it.
+fn members(call: &Call, entry: &Entry, name: Option<&TableName>) -> Value {
     let credentials = if call.wants_credentials() { vend(call, entry) } else { None };
     let mut members = json!({"config": {}});
     if let Some(credentials) = &credentials {
@@ -176,13 +189,14 @@ fn members(call: &Call, entry: &Entry, name: Option<&TableName>) -> String {
     }
     members["config"]["nilas.tables-endpoint"] = "v1/nilas/tables".into();
     if entry.is_registered(&call.catalog.storage.root) {
-        members["config"]["nilas.registered"] = "true".into();
+        members["config"][REGISTERED_CONFIG] = "true".into();
     }
-    members.to_string()
+    members
 }
 
 /// It covers the credentials, so that a client which keeps getting 304 is not left with expired ones.
-fn etag(members: &str, entry: &Entry) -> String {
+fn etag(members: &Value, entry: &Entry) -> String {
+    let members = format!("{members}{}", json!(entry.prior_content));
     format!("{}-{}", entry.digest, hex::encode(&Sha256::digest(members)[..16]))
 }
 

@@ -62,11 +62,6 @@ impl State {
         self.dropped.iter().filter(|it| it.lake == *root).cloned().collect()
     }
 
-    /// Whether `table` lies among files that another catalog may use.
-    pub(crate) fn has_kept_files_in(&self, table: &Entry) -> bool {
-        self.dropped.iter().any(|it| it.status == DropStatus::Kept && it.overlaps(table))
-    }
-
     pub(crate) fn record_drop(&mut self, record: Dropped) {
         let now_ms = record.dropped_at_ms;
         self.dropped.push(Arc::new(record));

@@ -34,10 +34,18 @@ pub(super) enum Mode {
     Due { is_idle: bool },
 }
 
+/// What limits a compaction that nobody has asked for. Its rows stay in their partition specs.
+#[derive(Clone, Copy)]
+pub(crate) struct Unasked {
+    /// How much it may write, if the origin is a disk.
+    pub room_bytes: Option<u64>,
+}
+
 /// A compaction of one table.
 pub(crate) struct Pass {
     mode: Mode,
     pace: Pace,
+    unasked: Option<Unasked>,
     /// Requested before the first rewrite, whose own reads the node counts too.
     heat: OnceCell<Heat>,
     state: Mutex<State>,
@@ -64,8 +72,8 @@ struct Piece {
 }
 
 impl Pass {
-    pub(super) fn new(mode: Mode, pace: Pace) -> Self {
-        Self { mode, pace, heat: OnceCell::new(), state: Mutex::default() }
+    pub(super) fn new(mode: Mode, pace: Pace, unasked: Option<Unasked>) -> Self {
+        Self { mode, pace, unasked, heat: OnceCell::new(), state: Mutex::default() }
     }
 
     pub(super) fn total(&self) -> Compacted {
@@ -104,7 +112,8 @@ impl Pass {
         table: &Arc<Table>,
         uncommitted: &mut Uncommitted,
     ) -> Result<Changes> {
-        if self.mode != Mode::Everything && branches::current_wait(query, table).is_some() {
+        let waits = self.mode != Mode::Everything && branches::current_wait(query, table).is_some();
+        if waits || (self.unasked.is_some() && table.claim.is_registered) {
             lock(&self.state).piece = Piece::default();
             return Ok(no_changes());
         }
@@ -123,9 +132,12 @@ impl Pass {
         }
         let mut piece =
             Piece { is_partial: plan.keep_first_piece(table, sizes), ..Piece::default() };
+        if !self.has_room_for(&plan) {
+            return Ok(no_changes());
+        }
         let mut changes = no_changes();
         for group in plan.groups {
-            let files = rewrite(query, table, &group.tasks, &self.pace, uncommitted).await?;
+            let files = rewrite(query, table, &group, &self.pace, uncommitted).await?;
             piece.small_outputs.extend(self.check_gain(table, &group, &files, sizes)?);
             heat::warm(table, &files, &group.hot, &self.pace).await?;
             piece.rows += files.rows();
@@ -152,6 +164,18 @@ impl Pass {
         Ok(changes)
     }
 
+    /// The replaced files stay for days, so every piece of the pass takes room. A refusal ends the pass.
+    fn has_room_for(&self, plan: &Plan) -> bool {
+        let Some(room_bytes) = self.unasked.and_then(|it| it.room_bytes) else { return true };
+        let mut state = lock(&self.state);
+        if plan.bytes() <= room_bytes.saturating_sub(state.total.bytes) {
+            return true;
+        }
+        state.piece = Piece::default();
+        state.total.lacks_room = true;
+        false
+    }
+
     fn plan_everything(
         &self,
         table: &Table,
@@ -165,7 +189,7 @@ impl Pass {
             state.eligible = tasks.iter().map(|task| task.location().to_owned()).collect();
         }
         tasks.retain(|task| state.eligible.contains(task.location()));
-        Ok(plan::everything(table, tasks, sizes))
+        Ok(plan::everything(table, tasks, sizes, self.unasked.is_some()))
     }
 
     fn plan_due(
@@ -212,9 +236,8 @@ impl Pass {
         if small.len() < group.tasks.len() {
             return Ok(small);
         }
-        let is_improved = |task: &FileTask| {
-            !task.deletes.is_empty() || !repair::keeps_partition(table, &task.data)
-        };
+        let is_improved =
+            |task: &FileTask| !task.deletes.is_empty() || repair::has_false_null(table, &task.data);
         if self.mode == Mode::Everything || group.tasks.iter().any(is_improved) {
             return Ok(Vec::new());
         }

@@ -1,5 +1,8 @@
 //! Chooses the files of a compaction from the manifests alone, and cuts off a piece of bounded size.
 //! `OPTIMIZE` takes all that can be improved. An automatic pass takes only what repays the rewrite.
+//!
+//! An equality delete reaches only files of its own partition spec, and a streaming writer keeps the spec with which it
+//! started. So rows move to the current spec only if the owner asks.
 
 use std::cmp::Reverse;
 
@@ -12,6 +15,7 @@ use crate::error::Result;
 use crate::lakehouse::Table;
 use crate::scan::{FileTask, LiveFile, check_format};
 use crate::service::Query;
+use crate::write::files::Placement;
 use crate::write::memory::query_bytes_max;
 use crate::write::merge::MergePolicy;
 use crate::write::optimize::SMALL_PERCENT;
@@ -51,9 +55,28 @@ impl Sizes {
 }
 
 /// Data files that are rewritten together. There is at least one.
-pub(super) struct Group {
-    pub(super) tasks: Vec<FileTask>,
+pub(crate) struct Group {
+    pub(crate) tasks: Vec<FileTask>,
+    /// The partition in which the rows stay. Without one, they are partitioned by the current spec.
+    pub(super) placement: Option<Placement>,
     pub(super) hot: Hot,
+}
+
+impl Group {
+    pub(crate) fn in_current_spec(tasks: Vec<FileTask>) -> Self {
+        Self { tasks, placement: None, hot: Hot::default() }
+    }
+
+    /// `tasks` have the same partition. Those with a false one are in the current spec, and are repaired.
+    fn in_own_spec(table: &Table, tasks: Vec<FileTask>) -> Self {
+        let is_known = !tasks.iter().any(|task| repair::has_false_null(table, &task.data));
+        let placement = tasks.first().filter(|_| is_known).map(|task| Placement {
+            spec_id: task.data.spec_id,
+            partition: task.data.entry.data_file().partition().clone(),
+            data_file: None,
+        });
+        Self { tasks, placement, hot: Hot::default() }
+    }
 }
 
 #[derive(Default)]
@@ -68,10 +91,15 @@ impl Plan {
         self.groups.is_empty() && self.scattered.is_empty()
     }
 
-    fn add(&mut self, tasks: Vec<FileTask>) {
-        if !tasks.is_empty() {
-            self.groups.push(Group { tasks, hot: Hot::default() });
+    fn add(&mut self, group: Group) {
+        if !group.tasks.is_empty() {
+            self.groups.push(group);
         }
+    }
+
+    /// The size of the files that are rewritten.
+    pub(super) fn bytes(&self) -> u64 {
+        self.groups.iter().flat_map(|group| &group.tasks).map(bytes).sum()
     }
 
     fn file_count(&self) -> usize {
@@ -113,25 +141,42 @@ pub(super) fn identity(file: &LiveFile) -> (&str, Option<i64>) {
     (file.entry.file_path(), file.entry.data_file().content_offset())
 }
 
-/// The files of `OPTIMIZE`: one group for each partition, and one for all earlier partition specs.
-pub(super) fn everything(table: &Table, tasks: Vec<FileTask>, sizes: Sizes) -> Plan {
+/// The files of `OPTIMIZE`: one group for each partition. Unless it `keeps_specs`, all earlier specs are one group.
+pub(super) fn everything(
+    table: &Table,
+    tasks: Vec<FileTask>,
+    sizes: Sizes,
+    keeps_specs: bool,
+) -> Plan {
     let must_be_rewritten =
         |task: &FileTask| !task.deletes.is_empty() || repair::has_false_null(table, &task.data);
     let mut groups = HashMap::<_, Vec<FileTask>>::default();
     for task in tasks {
-        if must_be_rewritten(&task) || sizes.is_small(bytes(&task)) {
+        let is_wanted = must_be_rewritten(&task) || sizes.is_small(bytes(&task));
+        if is_wanted && (!keeps_specs || can_keep_spec(table, &task.data)) {
             let partition = task.data.entry.data_file().partition().clone();
-            let key = repair::keeps_partition(table, &task.data).then_some(partition);
+            let stays = keeps_specs || repair::keeps_partition(table, &task.data);
+            let key = stays.then_some((task.data.spec_id, partition));
             groups.entry(key).or_default().push(task);
         }
     }
     let mut plan = Plan::default();
     for tasks in groups.into_values() {
         if tasks.len() > 1 || tasks.iter().any(must_be_rewritten) {
-            plan.add(tasks);
+            plan.add(if keeps_specs {
+                Group::in_own_spec(table, tasks)
+            } else {
+                Group::in_current_spec(tasks)
+            });
         }
     }
     plan
+}
+
+/// A false partition value can be corrected only under the current spec.
+fn can_keep_spec(table: &Table, file: &LiveFile) -> bool {
+    file.spec_id == table.metadata.default_partition_spec_id()
+        || !repair::has_false_null(table, file)
 }
 
 /// The files of an automatic pass, the most crowded partition first. `tasks` are sorted by location. Up to
@@ -154,7 +199,7 @@ pub(super) fn due(table: &Table, tasks: &[FileTask], sizes: Sizes, mut budget_by
                 plan.scattered.push(task.clone());
             }
         }
-        plan.add(group);
+        plan.add(Group::in_own_spec(table, group));
     }
     plan
 }
@@ -168,6 +213,7 @@ fn partitions<'a>(table: &Table, tasks: &'a [FileTask]) -> Vec<Vec<&'a FileTask>
     for entries in tasks.chunk_by(|one, next| one.location() == next.location()) {
         if let [task] = entries
             && is_readable(&task.data)
+            && can_keep_spec(table, &task.data)
             && task.deletes.iter().all(|delete| check_format(delete).is_ok())
         {
             let key = (task.data.spec_id, task.data.entry.data_file().partition());

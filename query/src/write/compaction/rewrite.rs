@@ -11,12 +11,13 @@ use futures::{StreamExt, TryStreamExt, future};
 use iceberg::spec::DataContentType;
 use roaring::RoaringTreemap;
 
+use super::plan::Group;
 use super::{Pace, sort};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::Table;
 use crate::scan::{FileTask, TableScan, Version};
 use crate::service::Query;
-use crate::write::data::{Order, fill};
+use crate::write::data::{Order, fill, fill_partition};
 use crate::write::deletes::write_positions;
 use crate::write::files::{FileSink, NewFiles};
 use crate::write::parquet_format::ParquetFormat;
@@ -25,14 +26,15 @@ use crate::write::uncommitted::Uncommitted;
 
 const FOOTERS_IN_FLIGHT_MAX: usize = 16;
 
-/// Writes the files that replace `tasks`.
+/// Writes the files that replace a group.
 pub(crate) async fn rewrite(
     query: &Arc<Query>,
     table: &Arc<Table>,
-    tasks: &[FileTask],
+    group: &Group,
     pace: &Pace,
     uncommitted: &mut Uncommitted,
 ) -> Result<NewFiles> {
+    let tasks = &group.tasks;
     let scan = TableScan::new(query, table.clone(), &Version::Current)?;
     let rows = pace.apply(read(query, scan.clone(), tasks).await?);
     // The scan opens one file at a time, which for small files would be one origin request after another.
@@ -52,7 +54,10 @@ pub(crate) async fn rewrite(
     });
     let order = if is_one_partition { Order::Clustered } else { Order::Arbitrary };
     let sink = FileSink::new(query, table, format, uncommitted)?;
-    let files = fill(query, table, rows, order, sink).await?;
+    let files = match &group.placement {
+        Some(placement) => fill_partition(rows, placement, sink).await?,
+        None => fill(query, table, rows, order, sink).await?,
+    };
     if files.rows() != expected {
         return Err(ErrorKind::Internal.error(format!(
             "compaction read {} rows where the manifests and delete files of {} leave {expected}; \

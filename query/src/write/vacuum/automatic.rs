@@ -72,6 +72,9 @@ pub(crate) async fn reclaim(query: &Query, name: &TableName, upkeep: Upkeep) -> 
         report.held_by.push("gc.enabled is false, so all snapshots and files stay".to_owned());
         (may_expire, may_delete) = (false, false);
     }
+    if table.claim.is_registered {
+        (may_expire, may_delete) = (false, false);
+    }
     let mut deleted = Deleted::default();
     if may_expire && earliest_expiry_ms(&table, &policy, rules.now_ms) <= rules.now_ms {
         let listed = if may_delete { Listed::Disposable } else { Listed::Nothing };

@@ -140,7 +140,7 @@ impl Expiry {
         for (location, bytes) in key_files {
             reach.add(table, &location, bytes, &mut found)?;
         }
-        Ok(())
+        folders.spare_earlier_files(table, &mut files.all).await
     }
 
     /// Returns false if the table has changed so that the plan has to be made again. Appends never cause that.

@@ -68,7 +68,8 @@ pub struct Deleted {
 
 impl Deleted {
     /// Deletes files, and counts them.
-    pub async fn delete(&mut self, table: &Table, files: Vec<File>) -> Result<()> {
+    pub async fn delete(&mut self, table: &Table, mut files: Vec<File>) -> Result<()> {
+        Folders::of(table)?.spare_earlier_files(table, &mut files).await?;
         self.files += files.len() as u64;
         self.bytes = self.bytes.saturating_add(total_bytes(&files));
         delete_files(table.store(), files.into_iter().map(|it| it.path).collect()).await

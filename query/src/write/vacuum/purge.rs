@@ -42,12 +42,11 @@ fn check_purgeable(table: &Table) -> Result<()> {
 async fn own_files(query: &Query, table: &Arc<Table>) -> Result<Files> {
     let (folders, mut reach) = (Folders::of(table)?, Reach::new(query));
     let criteria =
-        Criteria { files_before_ms: i64::MAX, metadata_before_ms: i64::MAX, is_automatic: false };
+        Criteria { files_before_ms: i64::MAX, metadata_before_ms: i64::MAX, is_automatic: true };
     let mut unused = Vec::new();
     match Survey::take(query, Arc::clone(table), criteria).boxed().await {
         Ok(survey) => {
-            let orphans = survey.orphans.all.into_iter();
-            unused.extend(orphans.filter(|it| folders.is_disposable(&it.path)));
+            unused.extend(survey.orphans.all);
             unused.extend(survey.old_metadata);
         }
         Err(error) => tracing::warn!("the purge of {} leaves its orphans: {error}", table.name),

@@ -28,7 +28,7 @@ pub struct Criteria {
     /// Only those that were written before this time.
     pub files_before_ms: i64,
     pub metadata_before_ms: i64,
-    /// Only those that [`Folders::is_disposable`] accepts.
+    /// Only those that [`Folders::is_provably_own`] accepts.
     pub is_automatic: bool,
 }
 
@@ -146,7 +146,8 @@ impl Survey {
             }
             let is_metadata = is_metadata_json(&file.path);
             let is_candidate = folders.is_known_kind(&file.path)
-                && (!criteria.is_automatic || folders.is_disposable(&file.path));
+                && !folders.had_file(&file.path, object.last_modified.timestamp_millis())
+                && (!criteria.is_automatic || folders.is_provably_own(&file.path));
             let before_ms =
                 if is_metadata { criteria.metadata_before_ms } else { criteria.files_before_ms };
             let is_orphan = is_candidate && written_ms <= before_ms;
