@@ -935,6 +935,7 @@ paths:
                         maintained_at: {type: [string, "null"], format: date-time}
                         overdue_seconds: {type: integer}
                         held_up_by: {type: array, items: {type: string}}
+                        needs_adoption: {type: boolean, description: "Whether maintenance waits for `nilas catalog adopt`"}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/sandbox:

@@ -184,11 +184,10 @@ def test_only_old_orphans_of_known_kinds_in_the_tables_own_folder_go(lake):
         "metadata/version-hint.text",  # ClickHouse/ClickHouse#113548
         "data/nested/metadata/00000-{}.metadata.json",
         "data/nested/data/{}.parquet",
-        "data/to-be-imported.parquet",
         "raw/{}.parquet",
     ]
     kept = [imported, *statistics.values(), table.plant(days=2), *map(table.plant, others)]
-    orphans = [table.plant(name) for name in ("data/a=%2F é/{}.parquet", "metadata/{}-m0.avro", "metadata/{}.stats")]
+    orphans = [table.plant(name) for name in ("data/a=%2F é/{}.parquet", "data/any-name.parquet", "metadata/{}-m0.avro", "metadata/{}.stats")]
     orphans.append(table.plant_own_metadata(0, table.metadata()))
     assert table.sweep()["problem"] is None
     assert [path for path in kept + orphans if path.exists()] == kept
@@ -267,18 +266,13 @@ def test_a_damaged_table_counts_as_a_user_of_older_tables_until_it_is_dropped(la
     assert owner.sweep()["problem"] is None and not imported.exists()
 
 
-@pytest.mark.parametrize("cause", ["imported", pytest.param("registered", marks=pytest.mark.long)])
-def test_a_vector_table_expires_but_keeps_files_that_others_may_use(lake, cause):
+def test_a_vector_table_expires_but_keeps_files_that_another_table_uses(lake):
     index = VectorIndex.create(vectors_client(lake.query, ADMIN), 1)
     table = lake.catalog.load_table(index.table)
     table.transaction().set_properties(AT_ONCE).commit_transaction()
-    if cause == "registered":
-        lake.catalog.drop_table(index.table)
-        lake.catalog.register_table(index.table, table.metadata_location)
     index.put({"a": ([0], {})})
     first = table.refresh().current_snapshot().manifest_list
-    if cause == "imported":
-        Table(lake, {}).import_from(table)
+    Table(lake, {}).import_from(table)
     # The second expiry begins only after the deletions of the first.
     for value in (1, 2):
         index.put({"a": ([value], {})})

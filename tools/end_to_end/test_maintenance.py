@@ -129,19 +129,19 @@ def test_a_subscriber_blocks_its_table_only_once_it_is_far_behind(lake):
 
 
 @pytest.mark.long
-def test_a_registered_table_keeps_its_files_and_any_name_is_maintained(lake):
+def test_an_adopted_table_of_any_name_is_maintained(lake):
     create(lake, "shop.moved", enabled="false")
     fill(lake, "shop.moved")
     catalog = lake.pyiceberg()
     table = catalog.load_table("shop.moved")
-    files = list((lake.data / table.location().removeprefix("s3://")).glob("*/*"))
     catalog.drop_table("shop.moved")
     catalog.create_namespace(("a.b",))
     moved = catalog.register_table(("a.b", "C$files@d"), table.metadata_location)
     moved.transaction().set_properties({"nilas.maintenance.enabled": "true"}).commit_transaction()
+    wait_for_cause(lake, "a.b.C$files@d", "nilas catalog adopt")
+    cli.nilas("catalog", "adopt", "a.b.C$files@d", env=cli.environment(lake.endpoint, **lake.endpoints))
     wait_for_expiry(lake, moved.name())
     until("it settles", lambda: status(lake.platform, "a.b.C$files@d")["state"] == "idle")
-    assert all(it.exists() for it in files)
 
 
 @pytest.mark.long

@@ -173,6 +173,26 @@ def test_equality_deletes_that_overtake_a_compaction_apply_to_its_files(query, r
     assert query.duckdb().sql(f"SELECT list(id ORDER BY id) FROM lake.{table}").fetchall() == [(expected,)]
 
 
+@pytest.mark.parametrize("is_full", [False, True])
+def test_rows_stay_in_the_partition_spec_of_a_writer_that_upserts(query, relay, relayed, is_full):
+    """The daily pass `is_full`."""
+    table = WrittenTable(query, "(id INT, part INT) PARTITIONED BY (part)")
+    query.sql(f"ALTER TABLE {table} ADD PARTITION FIELD bucket(2, id)")
+
+    def upsert(*keys):
+        loaded, rows = table.load(), [{"id": key, "part": 7} for key in keys]
+        files = [raw_commits.data(loaded, [row], [7]) for row in rows]
+        raw_commits.commit(loaded, raw_commits.equality_deletes(loaded, ["id", "part"], rows, [7]), *files, spec_id=0)
+
+    upsert(*range(12))
+    before_commits(relay, [lambda: upsert(3)])
+    body = {"namespace": table.name.split(".")[:1], "is_idle": False, "is_full": is_full}
+    assert relayed.request("POST", f"/v1/tables/{table}/maintenance/compact", body).checked().json()["files"]["data_files"] <= 2
+    upsert(4, 5)
+    assert ids(table) == list(range(12)) and {file.spec_id for file in table.files()} == {0}
+    assert query.duckdb().sql(f"SELECT list(id ORDER BY id) FROM lake.{table}").fetchall() == [(list(range(12)),)]
+
+
 def test_a_file_that_a_writer_changes_is_left_out_and_the_rest_compacted(query, relay, relayed):
     table = WrittenTable(query, "(id INT)")
     [contested, *_] = add_files(table, [0, 1], *singles(2, 14))

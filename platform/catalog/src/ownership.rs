@@ -80,7 +80,8 @@ fn derive(folder: &Location, metadata: Option<&Metadata>) -> PriorContent {
     until_ms.map_or(PriorContent::UNKNOWN, PriorContent::FilesUntilMs)
 }
 
-fn is_named_after(folder: &Location, metadata: &Metadata) -> bool {
+/// Whether a catalog has made up the folder's name for this table.
+pub(crate) fn is_named_after(folder: &Location, metadata: &Metadata) -> bool {
     let name: &str = folder.path().as_ref();
     metadata.uuid().is_some_and(|uuid| name.ends_with(&names::folder_suffix(uuid)))
 }

@@ -1,6 +1,6 @@
 //! Finds and deletes the files of a dropped table: those in its location that its metadata reaches.
-//! If the table owns its location, all of `data/` and `metadata/` goes too, since nothing else would ever remove the
-//! leftovers of failed writes. Files that were in the location before the table always stay.
+//! In a location that the catalog has made for the table, all of `data/` and `metadata/` goes too, since nothing else
+//! would ever remove the leftovers of failed writes. Files that were in the location before the table always stay.
 //!
 //! A file is deleted before those that name it, so that an interrupted purge still finds the rest.
 
@@ -18,6 +18,7 @@ use crate::deletions::listed_files;
 use crate::error::{Result, bad_request, storage_failure};
 use crate::location::Location;
 use crate::metadata::Metadata;
+use crate::ownership::is_named_after;
 use crate::state::Entry;
 use crate::storage::Storage;
 use crate::{names, table_files};
@@ -58,9 +59,10 @@ impl<'a> Purge<'a> {
             return Err(bad_request("gc.enabled is false for this table; drop it without a purge"));
         }
         let folder = &table.location;
-        let prior = match table.prior_content(metadata).next() {
-            _ if metadata.is_none() && looks_made_for_table(storage, table) => PriorContent::Empty,
-            found => found.map_or(PriorContent::UNKNOWN, |(_, prior)| prior),
+        let prior = table.prior_content(metadata).next().map_or(PriorContent::UNKNOWN, |it| it.1);
+        let is_made_for_table = match metadata {
+            Some(metadata) => is_named_after(folder, metadata),
+            None => looks_made_for_table(storage, table),
         };
         let (mut others, earlier) = list(storage, folder, prior).await?;
         let (doubt, nested) = (doubt(table, metadata, &others), nested_tables(table, &others));
@@ -70,7 +72,7 @@ impl<'a> Purge<'a> {
         let mut rest = purge.take_folder(maintenance::FOLDER);
         let lists = rest.iter().filter(|it| it.extension() == Some("deletions"));
         let lists = Vec::from_iter(lists.map(|it| format!("s3://{}/{it}", folder.bucket())));
-        if prior == PriorContent::Empty {
+        if is_made_for_table {
             let is_nested = |file: &Path| nested.iter().any(|it| file.as_ref().starts_with(it));
             for folder in ["data", "metadata"] {
                 let (foreign, own): (Vec<_>, Vec<_>) =
