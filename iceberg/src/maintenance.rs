@@ -20,6 +20,16 @@ pub const EXPIRED_KEYS_PREFIX: &str = "nilas.expired-keys.";
 /// Holds those files, within a table's location. Spark's `remove_orphan_files` skips folders that begin with `_`.
 pub const FOLDER: &str = "metadata/_maintenance/";
 
+/// Followed by the name of a tag or branch. The value is when it was set to an older snapshot, in milliseconds since 1970.
+pub const REFERENCED_PREFIX: &str = "nilas.referenced-ms.";
+/// Followed by a snapshot's ID. The value is when a tag or branch last left it, if the metadata does not show that.
+pub const RETIRED_PREFIX: &str = "nilas.retired-ms.";
+
+/// In a request to the built-in catalog: the key that its journal is to name, beside the sender's.
+pub const CALLER_PARAMETER: &str = "nilas-caller";
+/// In the `config` of a view from a catalog that understands [`CALLER_PARAMETER`].
+pub const JOURNAL_CONFIG: &str = "nilas.journal";
+
 /// In the summary of a `replace` snapshot that automatic maintenance has written.
 pub const SNAPSHOT_MARK: &str = "nilas.maintenance";
 

@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::{BoxFuture, FutureExt};
+use nilas_catalog::LakeClock;
 use nilas_http::AdminToken;
 use tokio::sync::OnceCell;
 
@@ -38,6 +39,7 @@ pub struct Maintenance {
     /// `None` without `platform.postgres`.
     holds: Option<Arc<dyn Holds>>,
     admin_token: AdminToken,
+    lake_clock: Arc<LakeClock>,
     process_id: String,
     /// The name of the `[[catalog]]` entry that leads to the built-in catalog.
     catalog_name: OnceCell<String>,
@@ -72,7 +74,12 @@ impl Maintenance {
         } else {
             Tables::new(platform)
         };
+        let lake_clock = match &platform.catalog {
+            Some(catalog) => catalog.lake_clock(),
+            None => Arc::new(LakeClock::new(&platform.config, platform.storage.clone())),
+        };
         Arc::new(Maintenance {
+            lake_clock,
             platform: Arc::clone(platform),
             tables,
             holds,
@@ -97,6 +104,12 @@ impl Maintenance {
 
     fn now_ms(&self) -> i64 {
         self.platform.clock.wall().0 as i64
+    }
+
+    /// The time that decides what expires and what is deleted. A wrong clock cannot bring it forward.
+    async fn trusted_ms(&self) -> Result<u64> {
+        let time = self.lake_clock.earliest().await;
+        time.map(|it| it.0).map_err(|cause| ErrorKind::Unavailable.error(cause))
     }
 
     fn interval_ms(&self) -> i64 {

@@ -12,6 +12,7 @@ mod earlier_names;
 mod equality_deletes;
 mod file_rows;
 mod history_tables;
+mod journal_table;
 mod key_set;
 mod lineage;
 mod mapping;
@@ -50,6 +51,7 @@ use futures::future::BoxFuture;
 use iceberg::spec::SnapshotRef;
 
 pub use self::file_rows::FileRows;
+pub use self::journal_table::journal_table;
 pub use self::lineage::lineage_fields;
 pub use self::mapping::NAME_MAPPING_PROPERTY;
 pub(crate) use self::metadata_tables::metadata_table;

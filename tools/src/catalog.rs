@@ -3,6 +3,7 @@
 
 mod adopt;
 mod dropped;
+mod journal;
 mod restore;
 mod views;
 
@@ -51,17 +52,29 @@ pub(crate) enum CatalogCommand {
     /// the restored state may lack commits; the warnings say which.
     #[command(verbatim_doc_comment, after_help = examples(&["catalog restore lake"]))]
     Restore(restore::RestoreArguments),
-    /// List the dropped tables that have not been purged, with their sizes
+    /// List the dropped tables and views that have not been purged, with their sizes
     ///
     /// UNDROP TABLE brings one back. Maintenance purges a `recoverable` table after seven days.
     /// A `kept` one may have moved to another catalog, so it stays until you purge it.
     #[command(verbatim_doc_comment, after_help = examples(&["catalog dropped"]))]
     Dropped(ConnectionArguments),
-    /// Delete the files of a dropped table now
+    /// Bring dropped tables and views back as they were
     ///
-    /// This cannot be undone. Make sure that no other catalog has registered the table.
-    #[command(verbatim_doc_comment, after_help = examples(&["catalog purge 5f0c2a9be417"]))]
+    /// Namespaces come back with them. Of several with the same name, the last one does.
+    /// The exit code is 1 if any stays dropped, for example because its name is taken.
+    #[command(verbatim_doc_comment, after_help = examples(&["catalog undrop --since 1h", "catalog undrop 5f0c2a9be417"]))]
+    Undrop(dropped::UndropArguments),
+    /// Delete the files of dropped tables now
+    ///
+    /// This cannot be undone. Make sure that no other catalog has registered the tables.
+    /// --older-than skips those that show signs of that, and then exits with 1.
+    #[command(verbatim_doc_comment, after_help = examples(&["catalog purge 5f0c2a9be417", "catalog purge --older-than 7d"]))]
     Purge(dropped::PurgeArguments),
+    /// Show what was expired, deleted, dropped and purged: when, why, and for which key
+    ///
+    /// The newest entry is first. In SQL, the same entries are in nilas_sys.journal.
+    #[command(verbatim_doc_comment, after_help = examples(&["catalog journal --since 1h", "catalog journal --table shop.orders --find 0f6c.parquet"]))]
+    Journal(journal::JournalArguments),
 }
 
 #[derive(Args)]

@@ -255,6 +255,8 @@ fn execute(command: Command, json: bool) -> Result<Report, Failure> {
         Command::Catalog(CatalogCommand::Dropped(it)) => block_on(it.list_dropped(json)),
         Command::Catalog(CatalogCommand::Purge(it)) => block_on(it.run(json)),
         Command::Catalog(CatalogCommand::Adopt(it)) => block_on(it.run(json)),
+        Command::Catalog(CatalogCommand::Undrop(it)) => block_on(it.run(json)),
+        Command::Catalog(CatalogCommand::Journal(it)) => block_on(it.run(json)),
         Command::Catalog(CatalogCommand::Restore(it)) => block_on(it.run(json)),
         Command::Status(it) => block_on(it.run(json)),
         Command::Top(it) => block_on(it.run(json)),

@@ -1,5 +1,5 @@
 //! `nilas connect`: prints the settings that point a client at a node, from the engine's table of
-//! clients. It contacts nothing. Its Markdown output is docs/CLIENTS.md.
+//! clients. Only a new read-only key makes it contact the lake. Its Markdown output is docs/CLIENTS.md.
 
 use std::fmt::Write;
 use std::sync::LazyLock;
@@ -10,6 +10,7 @@ use nilas_engine::startup::connect::{
 };
 
 use crate::catalog::catalog_url;
+use crate::credential::reader::read_only_key;
 use crate::exit::{Exit, Failure, Report};
 use crate::output::{Style, json_text};
 use crate::share::host_of;
@@ -67,6 +68,9 @@ pub struct ConnectArguments {
     /// The PEM file of the private CA that issued the node's certificate.
     #[arg(long, value_name = "FILE")]
     ca_bundle: Option<String>,
+    /// Print a key that cannot write or drop anything, instead of the key of `nilas env`
+    #[arg(long)]
+    read_only: bool,
     /// Print the settings of all clients as Markdown
     #[arg(long, exclusive = true)]
     reference: bool,
@@ -89,6 +93,7 @@ impl ConnectArguments {
         };
         let is_sql = sql_clients(SQL_EXAMPLE).iter().any(is_named);
         let key = exported_key().filter(|_| self.endpoint.is_none() && self.platform.is_none());
+        let key = if self.read_only { Some(read_only_key(key.is_some())?) } else { key };
         let exported = |name| key.as_ref().and_then(|_| variable(name));
         let (name, default) = match is_sql {
             true => ("NILAS_SQL_ENDPOINT", crate::sql::DEFAULT_ENDPOINT),
@@ -120,7 +125,8 @@ impl ConnectArguments {
             }
         }
         let note = match key {
-            Some(_) => "this contains the lakehouse's secret key",
+            Some(_) if self.read_only => "this contains a secret key that can only read",
+            Some(_) => "this contains the lakehouse's secret key; to only read, add --read-only",
             None => "replace the upper-case placeholders",
         };
         Ok(Report::from(match &chosen[..] {

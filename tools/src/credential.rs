@@ -6,6 +6,7 @@
 pub mod command;
 mod document;
 mod place;
+pub(crate) mod reader;
 
 #[cfg(test)]
 mod tests;

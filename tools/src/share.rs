@@ -174,7 +174,7 @@ fn required(name: &str) -> Result<String, Failure> {
         .ok_or_else(|| Exit::InvalidInput.because(format!("set {name}, as `nilas env` does")))
 }
 
-fn encode(text: &str) -> String {
+pub(crate) fn encode(text: &str) -> String {
     let mut encoded = String::new();
     for byte in text.bytes() {
         let _ = write!(encoded, "%{byte:02X}");
@@ -226,7 +226,7 @@ async fn check_listens(url: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn is_accepted_soon(platform: &str, new: &ClientCredential) -> bool {
+pub(crate) async fn is_accepted_soon(platform: &str, new: &ClientCredential) -> bool {
     let key =
         Key { access_key: new.access_key.clone(), secret_key: new.secret_key.expose().to_owned() };
     for _ in 0..KEY_POLLS_MAX {

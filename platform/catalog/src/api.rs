@@ -4,6 +4,7 @@
 mod call;
 mod dropped;
 mod extensions;
+mod journal;
 mod namespaces;
 mod sharing;
 mod tables;
@@ -56,6 +57,9 @@ enum Operation {
     ListDropped,
     RestoreDropped,
     PurgeDropped,
+    MeasureDropped,
+    ListJournal,
+    RecordDeletion,
     FindImporter,
     AdoptTable,
 }
@@ -87,7 +91,7 @@ const ENDPOINTS: [(Method, &str, Operation); 24] = [
     (Method::POST, "views/rename", Operation::RenameView),
 ];
 
-const EXTENSIONS: [(Method, &str, Operation); 9] = [
+const EXTENSIONS: [(Method, &str, Operation); 12] = [
     (Method::GET, "nilas/tables", Operation::ListFolders),
     (Method::GET, "nilas/views", Operation::ListViewFiles),
     (Method::POST, "nilas/restore", Operation::Restore),
@@ -95,6 +99,9 @@ const EXTENSIONS: [(Method, &str, Operation); 9] = [
     (Method::GET, "nilas/dropped", Operation::ListDropped),
     (Method::POST, "nilas/dropped/restore", Operation::RestoreDropped),
     (Method::POST, "nilas/dropped/purge", Operation::PurgeDropped),
+    (Method::GET, "nilas/dropped/space", Operation::MeasureDropped),
+    (Method::GET, "nilas/journal", Operation::ListJournal),
+    (Method::POST, "nilas/journal", Operation::RecordDeletion),
     (Method::GET, "namespaces/{namespace}/tables/{table}/nilas-importer", Operation::FindImporter),
     (Method::POST, "namespaces/{namespace}/tables/{table}/nilas-adopt", Operation::AdoptTable),
 ];
@@ -180,6 +187,9 @@ async fn run(operation: Operation, call: Call) -> Result<Response> {
         Operation::ListDropped => dropped::list(call).await,
         Operation::RestoreDropped => dropped::restore(call).await,
         Operation::PurgeDropped => dropped::purge(call).await,
+        Operation::MeasureDropped => dropped::space(call).await,
+        Operation::ListJournal => journal::list(call).await,
+        Operation::RecordDeletion => journal::record_deletion(call).await,
     }
 }
 

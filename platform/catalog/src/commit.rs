@@ -1,6 +1,7 @@
 //! Commits to one or several tables. The new metadata files are written first, and then all entries are swapped in one
 //! change of the state. If another commit to one of the tables came between, the requirements are checked again.
 
+mod correction;
 mod locks;
 
 use std::collections::BTreeSet;
@@ -17,6 +18,7 @@ pub(crate) use self::locks::TableLocks;
 use crate::error::{Kind, Result, bad_request};
 use crate::files::MetadataFile;
 use crate::forks::Mark;
+use crate::journal::{Action, Actor, Event};
 use crate::location::Location;
 use crate::metadata::{AddedFiles, Changes, Metadata};
 use crate::state::{Entry, State, Swap};
@@ -40,11 +42,19 @@ pub(crate) struct Prepared {
     rebased: Vec<Location>,
     /// What to check against deletions.
     added: AddedFiles,
+    removed_snapshots: Vec<i64>,
 }
 
 impl Prepared {
     fn new(swap: Swap, file: Arc<MetadataFile>) -> Self {
-        Self { swap, file, expired: Vec::new(), rebased: Vec::new(), added: AddedFiles::default() }
+        Self {
+            swap,
+            file,
+            expired: Vec::new(),
+            rebased: Vec::new(),
+            added: AddedFiles::default(),
+            removed_snapshots: Vec::new(),
+        }
     }
 
     fn has_new_file(&self) -> bool {
@@ -61,6 +71,7 @@ impl Catalog {
     pub(crate) async fn commit(
         &self,
         key: &NodeKey,
+        actor: &Actor,
         changes: &[(TableName, Changes)],
     ) -> Result<Vec<Table>> {
         let names: BTreeSet<_> = changes.iter().map(|(name, _)| name).collect();
@@ -71,7 +82,7 @@ impl Catalog {
             )));
         }
         let locks = self.locks.lock(&names).await;
-        let outcome = self.attempt_until_decided(key, changes).await;
+        let outcome = self.attempt_until_decided(key, actor, changes).await;
         drop(locks);
         let mut prepared = match outcome {
             Err(error) if error.kind == Kind::CommitFailed || error.may_have_applied() => {
@@ -79,8 +90,17 @@ impl Catalog {
             }
             outcome => outcome?,
         };
-        let expired = prepared.iter_mut().flat_map(|it| std::mem::take(&mut it.expired)).collect();
-        self.files.delete(expired).await;
+        let mut files = Vec::new();
+        for Prepared { swap, expired, .. } in
+            prepared.iter_mut().filter(|it| !it.expired.is_empty())
+        {
+            // Most commits delete one, and it holds no rows, so they do not wait for the journal.
+            let event = self.event(Action::DeleteFile, actor, &swap.name, &swap.next.location);
+            let event = event.with(expired.iter().map(|file| (file.to_string(), None)));
+            self.journal.defer(event.because("left the metadata log"));
+            files.append(expired);
+        }
+        self.files.delete(files).await;
         Ok(prepared.into_iter().map(Prepared::into_table).collect())
     }
 
@@ -89,22 +109,35 @@ impl Catalog {
     async fn attempt_until_decided(
         &self,
         key: &NodeKey,
+        actor: &Actor,
         changes: &[(TableName, Changes)],
     ) -> Result<Vec<Prepared>> {
-        let mut outcome = self.attempt(key, changes).await;
+        // The swap checks a commit against the stored state. Any other outcome needs a state that was read.
+        if let Some(state) = self.state.while_busy() {
+            match self.attempt(key, actor, changes, &state).await {
+                Ok(prepared) if prepared.iter().any(Prepared::has_new_file) => return Ok(prepared),
+                Err(error) if error.may_have_applied() || error.kind == Kind::Unavailable => {
+                    return Err(error);
+                }
+                _ => {}
+            }
+        }
+        let attempt =
+            || async { self.attempt(key, actor, changes, &*self.state.current().await?).await };
+        let mut outcome = attempt().await;
         let is_unconfirmed = match &outcome {
             Ok(prepared) => !prepared.is_empty() && !prepared.iter().any(Prepared::has_new_file),
             Err(error) => error.kind == Kind::CommitFailed,
         };
         if is_unconfirmed {
             self.state.change(|_: &mut State| Ok(())).await?;
-            outcome = self.attempt(key, changes).await;
+            outcome = attempt().await;
         }
         for _ in 1..ATTEMPTS_MAX {
             if !outcome.as_ref().is_err_and(|error| error.kind == Kind::Overtaken) {
                 break;
             }
-            outcome = self.attempt(key, changes).await;
+            outcome = attempt().await;
         }
         outcome
     }
@@ -129,19 +162,20 @@ impl Catalog {
     async fn attempt(
         &self,
         key: &NodeKey,
+        actor: &Actor,
         changes: &[(TableName, Changes)],
+        state: &State,
     ) -> Result<Vec<Prepared>> {
-        let state = self.state.current().await?;
         let mut prepared = Vec::new();
         let outcome = async {
             for (name, changes) in changes {
-                prepared.push(self.prepare(key, &state, name, changes).await?);
+                prepared.push(self.prepare(key, state, name, changes).await?);
             }
             let swaps: Vec<Swap> = prepared.iter().map(|it| it.swap.clone()).collect();
             // Before any metadata file is written, since a refused location can be another table's.
             state.check_swaps(&swaps)?;
             let changed: Vec<&Prepared> = prepared.iter().filter(|it| it.has_new_file()).collect();
-            if changed.is_empty() { Ok(()) } else { self.store(key, &changed, swaps).await }
+            if changed.is_empty() { Ok(()) } else { self.store(key, actor, &changed, swaps).await }
         };
         let outcome = outcome.await;
         if outcome.as_ref().is_err_and(|error| !error.may_have_applied()) {
@@ -151,7 +185,13 @@ impl Catalog {
         outcome.map(|()| prepared)
     }
 
-    async fn store(&self, key: &NodeKey, changed: &[&Prepared], swaps: Vec<Swap>) -> Result<()> {
+    async fn store(
+        &self,
+        key: &NodeKey,
+        actor: &Actor,
+        changed: &[&Prepared],
+        swaps: Vec<Swap>,
+    ) -> Result<()> {
         let (mut checks, mut writes) = (Vec::new(), Vec::new());
         for Prepared { swap, file, added, .. } in changed {
             let files = TableFiles { storage: &self.storage, key, table: &swap.next };
@@ -162,7 +202,9 @@ impl Catalog {
         let mut outcome: Result<()> = checks.into_iter().chain(writes).collect();
         if outcome.is_ok() {
             let names = changed.iter().map(|it| it.swap.name.clone()).collect();
-            outcome = self.change_tables(names, move |state: &mut State| state.swap(&swaps)).await;
+            let swap = self.change_tables(names, move |state: &mut State| state.swap(&swaps));
+            let expiries = changed.iter().filter_map(|it| self.expiry(actor, it)).collect();
+            outcome = self.journal.record(expiries, swap).await;
         }
         let mut unused = Vec::new();
         for Prepared { swap, .. } in changed {
@@ -177,6 +219,20 @@ impl Catalog {
         }
         self.files.delete(unused).await;
         outcome
+    }
+
+    fn expiry(&self, actor: &Actor, prepared: &Prepared) -> Option<Event> {
+        let Prepared { swap, removed_snapshots, .. } = prepared;
+        if removed_snapshots.is_empty() {
+            return None;
+        }
+        // `nilas-query` names its caller, and removes snapshots for no other reason.
+        let reason = match actor.through {
+            Some(_) => "past the table's retention",
+            None => "removed by an engine's commit",
+        };
+        let event = self.event(Action::ExpireSnapshot, actor, &swap.name, &swap.next.location);
+        Some(event.because(reason).with(removed_snapshots.iter().map(|id| (id.to_string(), None))))
     }
 
     /// Checks one table's changes against a state, and works out their result.
@@ -206,8 +262,13 @@ impl Catalog {
             return Ok(Prepared::new(swap, file));
         };
         let expired = metadata.log_previous(entry.metadata.to_string(), &file.metadata);
-        let mut prepared =
-            Prepared { rebased, ..self.with_new_file(key, state, name, metadata).await? };
+        let removed_snapshots = metadata.removed_snapshots(&file.metadata);
+        metadata.record_times(&file.metadata, &removed_snapshots, self.lake_clock.latest_ms());
+        let mut prepared = Prepared {
+            rebased,
+            removed_snapshots,
+            ..self.with_new_file(key, state, name, metadata).await?
+        };
         size::check_growth(file.json.len(), prepared.file.json.len(), changes.adds_snapshots())?;
         if prepared.swap.next.has_deletions {
             prepared.added = changes.added_files(&file.metadata, &prepared.file.metadata);

@@ -7,6 +7,7 @@
 //!
 //! For maintenance, `ownership` records what may be touched, `rebase` lets appends and compactions pass each other,
 //! `deletions` keeps deleted files out of commits, and `dropped` holds tables until they are purged.
+//! The `journal` records what is retired, and `lake_clock` says when its grace is over.
 
 mod access;
 mod api;
@@ -20,6 +21,8 @@ mod folders;
 mod forks;
 mod imports;
 mod inventory;
+mod journal;
+mod lake_clock;
 mod location;
 mod metadata;
 mod names;
@@ -49,6 +52,8 @@ use crate::commit::TableLocks;
 use crate::deletions::DeletionLists;
 use crate::files::MetadataFiles;
 pub use crate::inventory::TableSummary;
+use crate::journal::Journal;
+pub use crate::lake_clock::LakeClock;
 use crate::state::StateStore;
 pub use crate::state::check_conditional_puts;
 pub use crate::storage::Storage;
@@ -69,6 +74,8 @@ pub struct Catalog {
     vendor: Option<Vendor>,
     changes: broadcast::Sender<TableName>,
     clock: Clock,
+    lake_clock: Arc<LakeClock>,
+    journal: Journal,
 }
 
 impl Catalog {
@@ -83,6 +90,8 @@ impl Catalog {
             keys,
             state: Arc::new(StateStore::new(storage.clone())),
             files: MetadataFiles::new(storage.clone()),
+            lake_clock: Arc::new(LakeClock::new(config, storage.clone())),
+            journal: Journal::new(storage.clone()),
             storage,
             deletions: DeletionLists::new(),
             imports: imports::Imports::default(),
@@ -94,11 +103,20 @@ impl Catalog {
         }
     }
 
-    /// Begins to read the state and to test the origin, and returns the routes under `/catalog`.
+    /// Begins to read the state, test the origin, and keep the time and the journal. Returns the routes under `/catalog`.
     pub fn start(self: &Arc<Self>) -> Router {
         let state = Arc::clone(&self.state);
         tokio::spawn(async move { state.prepare().await });
+        let catalog = Arc::clone(self);
+        tokio::spawn(async move {
+            tokio::join!(catalog.lake_clock.run(), catalog.journal.run(&catalog.lake_clock))
+        });
         self.routes()
+    }
+
+    /// The clock that [`Self::start`] keeps running.
+    pub fn lake_clock(&self) -> Arc<LakeClock> {
+        Arc::clone(&self.lake_clock)
     }
 
     /// The same routes, without any request to the bucket.

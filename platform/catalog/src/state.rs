@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::dropped::{DropStatus, Dropped, no_dropped_table};
 pub use self::probe::check_conditional_puts;
-pub(crate) use self::store::StateStore;
+pub(crate) use self::store::{STATE_OBJECT, StateStore};
 pub(crate) use self::writer::Change;
 use crate::error::{Error, Kind, Result, bad_request};
 use crate::location::Location;
@@ -185,7 +185,8 @@ impl State {
                 "the namespace {name} is not empty; drop its tables, views and namespaces first"
             )));
         }
-        self.namespaces.remove(name);
+        let properties = self.namespaces.remove(name).unwrap_or_default();
+        self.remember_namespace(name, properties);
         Ok(())
     }
 

@@ -12,6 +12,7 @@ use crate::access::{check_admin, check_new_name, check_table};
 use crate::error::{Kind, Result, bad_request};
 use crate::files::MetadataFile;
 use crate::folders::check_rights_follow;
+use crate::journal::Actor;
 use crate::location::Location;
 use crate::metadata::Changes;
 use crate::size::REGISTERED_BYTES_MAX;
@@ -85,7 +86,7 @@ impl Catalog {
     ) -> Result<Table> {
         check_admin(key)?;
         self.state.current().await?.check_vacant(name)?;
-        match self.commit(key, &[(name.clone(), creation)]).await {
+        match self.commit(key, &Actor::of(key), &[(name.clone(), creation)]).await {
             Ok(mut tables) => Ok(tables.swap_remove(0)),
             Err(error) if error.kind == Kind::CommitFailed => Err(already_exists(name)),
             Err(error) => Err(error),

@@ -1,6 +1,6 @@
-//! Loading, creating, replacing, renaming and dropping views. As for a table, a commit writes a metadata file and then
+//! Loading, creating, replacing and renaming views. As for a table, a commit writes a metadata file and then
 //! swaps the entry. Every change needs the mode `admin`, since a view's SQL runs with the rights of its readers.
-//! No committed file is deleted: a restored state, or a catalog to which the view has moved, may name it.
+//! Only a purge deletes a committed file: a restored state, or a catalog to which the view has moved, may name it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use nilas_http::caller::NodeKey;
 use nilas_iceberg::catalog::TableName;
 use uuid::Uuid;
 
-use crate::access::{check_admin, check_new_folder, check_new_name, covers};
+use crate::access::{check_new_folder, check_new_name, covers};
 use crate::commit::version_after;
 use crate::error::{Kind, Result, bad_request};
 use crate::files::digest;
@@ -139,16 +139,6 @@ impl Catalog {
             state.rename_view(&from, &to)
         };
         self.state.change(rename).await
-    }
-
-    pub(crate) async fn drop_view(&self, key: NodeKey, name: TableName) -> Result<()> {
-        check_admin(&key)?;
-        let remove = move |state: &mut State| {
-            view_entry(&key, state, &name, Mode::Admin)?;
-            state.drop_view(&name);
-            Ok(())
-        };
-        self.state.change(remove).await
     }
 
     async fn attempt_view_commit(

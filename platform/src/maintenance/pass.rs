@@ -130,6 +130,7 @@ impl Pass<'_> {
             // The holds do not cover what is committed, or subscribed to, from now on.
             "keep_since_ms": oldest.map_or(self.began_ms, |it| it.since_ms.min(self.began_ms)),
             "may_expire": holds.is_ok(),
+            "now_ms": self.maintenance.trusted_ms().await?,
             "is_by_age_only": self.record.is_daily,
         });
         let done = self.expire_and_sweep(upkeep).await?;

@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 
 /// An unchanged table whose passes keep failing is tried at most this many intervals apart.
 const RETRY_INTERVALS_MAX: i64 = 30;
+/// A longer wait for the next try was set by a clock that was ahead.
+const RETRY_WAIT_MAX_MS: i64 = 86_400_000;
 
 /// The member names are those in the responses of `nilas-query`. `None` is unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -48,7 +50,10 @@ impl Record {
     pub fn is_due(&self, metadata_location: &str, now_ms: i64) -> bool {
         self.is_daily
             || self.metadata_location != metadata_location
-            || self.due_ms.is_some_and(|due_ms| due_ms <= now_ms)
+            || self.due_ms.is_some_and(|due_ms| {
+                due_ms <= now_ms
+                    || (!self.problems.is_empty() && due_ms - now_ms > RETRY_WAIT_MAX_MS)
+            })
     }
 
     pub fn make_due_by(&mut self, time_ms: i64) {
@@ -61,7 +66,7 @@ impl Record {
         self.checked_ms = now_ms.max(previous.checked_ms.saturating_add(1));
         self.maintained_ms = previous.maintained_ms;
         if !self.problems.is_empty() {
-            let since_ms = previous.blocked_since_ms.unwrap_or(now_ms);
+            let since_ms = previous.blocked_since_ms.unwrap_or(now_ms).min(now_ms);
             self.blocked_since_ms = Some(since_ms);
             // Waiting as long as it has been blocked doubles the pause each time.
             let pause_ms = (now_ms - since_ms).clamp(0, RETRY_INTERVALS_MAX * interval_ms);
@@ -96,6 +101,7 @@ mod tests {
             assert_eq!(record.maintained_ms, Some(5));
             previous = record;
         }
+        assert!(!previous.is_due("", 9299) && previous.is_due("", -RETRY_WAIT_MAX_MS));
         let mut record = Record::default();
         record.follow(&previous, 8000, 10);
         assert_eq!((record.maintained_ms, record.blocked_since_ms), (Some(8000), None));

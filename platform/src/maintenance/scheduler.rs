@@ -27,6 +27,7 @@ const PASSES_AT_ONCE_MAX: usize = 4;
 const PASS_PATIENCE: Duration = Duration::from_secs(20);
 /// A table that has waited for this many intervals goes before hotter ones.
 const WAIT_INTERVALS_MAX: i64 = 10;
+const OPEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const DROPPED_TABLES_KEPT_FOR: Duration = Duration::from_secs(7 * 86_400);
 
 struct Scheduler {
@@ -42,6 +43,22 @@ struct Scheduler {
 
 /// Runs until it is dropped.
 pub async fn run(maintenance: Arc<Maintenance>) {
+    tokio::join!(keep_time(&maintenance), schedule(Arc::clone(&maintenance)));
+}
+
+/// A catalog keeps the time itself. Without one, the daily pass over the workers' tables still needs it.
+async fn keep_time(maintenance: &Maintenance) {
+    let platform = &maintenance.platform;
+    if platform.catalog.is_some() {
+        return;
+    }
+    while !platform.lake.is_open() {
+        sleep(OPEN_CHECK_INTERVAL).await;
+    }
+    maintenance.lake_clock.run().await;
+}
+
+async fn schedule(maintenance: Arc<Maintenance>) {
     let interval = maintenance.platform.settings.maintenance_interval;
     let tick = interval.min(TICK_MAX);
     sleep((2 * interval).min(START_DELAY_MAX)).await;

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::cache::detached;
 use super::catalog::{Catalog, RETRY_AFTER_MAX, patiently, requested_wait};
 use super::grant::{check_mode, is_confined};
+use super::journal::naming;
 use super::{Access, Freshness, Lakehouse, Table, TableName};
 use crate::caller::Caller;
 use crate::error::{ErrorKind, QueryError, Result};
@@ -102,7 +103,7 @@ impl Lakehouse {
         request.query = "purgeRequested=false".to_owned();
         if is_built_in {
             // The table is not moving to another catalog, so maintenance may delete its files when they are due.
-            request.query += "&purgeLater=true";
+            request.query += &format!("&purgeLater=true&{}", naming(caller));
         }
         let sent = self.change(&catalog, name, request, None).await?;
         succeeded(&catalog, &format!("drop the table {name}"), sent).map(drop)
@@ -113,7 +114,7 @@ impl Lakehouse {
         check_mode(caller, Access::Admin)?;
         let catalog = self.catalogs.open(caller, &name.catalog).await?;
         let mut request = table_request(&catalog, name).await?;
-        request.query = "purgeRequested=true".to_owned();
+        request.query = format!("purgeRequested=true&{}", naming(caller));
         let sent = self.change(&catalog, name, request, None).await?;
         succeeded(&catalog, &format!("purge the table {name}"), sent).map(drop)
     }
@@ -129,7 +130,11 @@ impl Lakehouse {
         self.check_writable(caller, table)?;
         let name = &table.name;
         let catalog = self.catalogs.open(caller, &name.catalog).await?;
-        let request = table_request(&catalog, name).await?;
+        let mut request = table_request(&catalog, name).await?;
+        let is_expiry = updates.iter().any(|it| matches!(it, TableUpdate::RemoveSnapshots { .. }));
+        if is_expiry && table.is_in_built_in_catalog() {
+            request.query = naming(caller);
+        }
         if !requirements.contains(&TableRequirement::NotExist) {
             requirements.push(TableRequirement::UuidMatch { uuid: table.metadata.uuid() });
         }

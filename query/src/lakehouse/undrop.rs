@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::change::{encode, succeeded};
 use super::grant::check_mode;
+use super::journal::naming;
 use super::{Access, Lakehouse, TableName};
 use crate::caller::Caller;
 use crate::error::{ErrorKind, Result};
@@ -53,7 +54,8 @@ impl Lakehouse {
         };
         self.authoriser.check_location(caller, name, &table.location)?;
         let body = encode(&json!({"id": table.id}));
-        let sent = self.change(&catalog, name, request("/restore", ""), Some(body)).await?;
+        let sent =
+            self.change(&catalog, name, request("/restore", &naming(caller)), Some(body)).await?;
         succeeded(&catalog, &action, sent).map(drop)
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use iceberg::spec::Schema;
 use nilas_config::Mode;
 use nilas_iceberg::catalog::{CatalogError, Namespace, Question, Routes};
+use nilas_iceberg::maintenance::JOURNAL_CONFIG;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -29,6 +30,8 @@ pub struct StoredView {
     pub(super) dialects: Vec<String>,
     pub(super) properties: BTreeMap<String, String>,
     pub(super) last_version_id: i64,
+    /// Whether its catalog records who drops it.
+    pub(super) has_journal: bool,
     /// A view that cannot be read can still be listed, replaced and dropped.
     pub definition: Result<ViewDefinition>,
 }
@@ -56,6 +59,8 @@ pub struct ViewDefinition {
 #[derive(Deserialize)]
 struct Response {
     metadata: Metadata,
+    #[serde(default)]
+    config: Value,
 }
 
 #[derive(Deserialize)]
@@ -99,9 +104,10 @@ impl Lakehouse {
             return Err(ErrorKind::NotFound.error(format!("the view {name} does not exist")));
         }
         let response = catalog.checked(&action, sent)?;
-        let Response { metadata } = serde_json::from_slice(&response.body).map_err(|error| {
-            catalog.error(&action, CatalogError::Unusable { cause: error.to_string() }.into())
-        })?;
+        let Response { metadata, config } =
+            serde_json::from_slice(&response.body).map_err(|error| {
+                catalog.error(&action, CatalogError::Unusable { cause: error.to_string() }.into())
+            })?;
         if !self.authoriser.allows(caller, &metadata.location, Mode::ReadOnly) {
             return Err(ErrorKind::Forbidden.error(format!(
                 "the buckets and prefixes of this access key do not cover the view {name}"
@@ -113,6 +119,7 @@ impl Lakehouse {
         let texts = metadata.current().map(Version::texts).unwrap_or_default();
         let dialects = texts.into_iter().map(|(dialect, _)| dialect).collect();
         Ok(StoredView {
+            has_journal: config[JOURNAL_CONFIG] == "true",
             last_version_id: metadata.versions.iter().map(|it| it.version_id).max().unwrap_or(0),
             uuid: metadata.view_uuid,
             dialects,

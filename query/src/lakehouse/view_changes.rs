@@ -126,13 +126,16 @@ impl Lakehouse {
     pub async fn drop_view(&self, caller: &Caller, name: &TableName) -> Result<()> {
         check_mode(caller, Access::Admin)?;
         // A view whose metadata file is lost does not load, and only a confined key needs its location.
-        if let Err(error) = self.view(caller, name).await
-            && (error.kind != ErrorKind::Unavailable || is_confined(caller))
-        {
-            return Err(error);
-        }
+        let has_journal = match self.view(caller, name).await {
+            Ok(view) => view.has_journal,
+            Err(error) if error.kind == ErrorKind::Unavailable && !is_confined(caller) => false,
+            Err(error) => return Err(error),
+        };
         let catalog = self.catalogs.open(caller, &name.catalog).await?;
-        let request = view_request(&catalog.routes().await?, name);
+        let mut request = view_request(&catalog.routes().await?, name);
+        if has_journal {
+            request.query = super::journal::naming(caller);
+        }
         let sent = patiently(|| catalog.session.delete(&request)).await;
         succeeded(&catalog, &format!("drop the view {name}"), sent).map(drop)
     }

@@ -42,6 +42,8 @@ pub enum View {
     Metadata(&'static str),
     /// A table of `information_schema`.
     Listing(Listing),
+    /// `nilas_sys.journal`.
+    Journal,
     Version(Box<Expr>),
     Time(Box<Expr>),
 }
@@ -89,7 +91,11 @@ fn resolve(query: &Query, name: &ObjectName, defaults: &NameDefaults) -> Result<
         }
     }
     let name = query.service.lakehouse.table_name(&parts, defaults);
-    Ok(Reference { name: name.map_err(|error| located(error, span))?, view, span, call: None })
+    let name = name.map_err(|error| located(error, span))?;
+    if view == View::Current && name.is_journal() {
+        view = View::Journal;
+    }
+    Ok(Reference { name, view, span, call: None })
 }
 
 /// The table that a statement changes.

@@ -164,6 +164,10 @@ impl Planner {
                 providers.push((name, Arc::new(provider)));
                 continue;
             }
+            if view == View::Journal {
+                providers.push((name.clone(), crate::scan::journal_table(query, &name.catalog)?));
+                continue;
+            }
             if let Some(view) = sources.view(&name) {
                 let provider = views::provider(query, &view, changed, sources).await;
                 providers.push((name, provider.map_err(|error| located(error, span))?));
@@ -229,7 +233,9 @@ impl Planner {
     /// The snapshot that a view selects. Unless `is_bound`, a parameter stands for the current one.
     pub fn version(&self, view: View, is_bound: bool) -> Result<Version> {
         let (expr, is_time) = match view {
-            View::Current | View::Metadata(_) | View::Listing(_) => return Ok(Version::Current),
+            View::Current | View::Metadata(_) | View::Listing(_) | View::Journal => {
+                return Ok(Version::Current);
+            }
             View::Named(name) => return Ok(Version::Reference(name)),
             View::Version(expr) => (self.expression(*expr, &DFSchema::empty())?, false),
             View::Time(expr) => (self.expression(*expr, &DFSchema::empty())?, true),

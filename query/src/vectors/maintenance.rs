@@ -124,13 +124,13 @@ impl Maintenance {
         let retention_ms = table.metadata.table_properties().max_snapshot_age_ms()?;
         let retention = Duration::from_millis(retention_ms.max(0) as u64);
         let interval = Some(EXPIRY_INTERVAL_MIN.max(retention / EXPIRIES_PER_RETENTION));
-        // VACUUM counts a snapshot's age from its creation. It would expire the snapshot of an idle
-        // table right after the next write, while other processes still read it.
-        let cutoff_ms = (self.service.clock.wall().0 as i64).saturating_sub(retention_ms);
+        let now_ms = self.service.clock.wall().0 as i64;
+        // This snapshot's predecessors have been out of use for longer than the retention.
+        let cutoff_ms = now_ms.saturating_sub(retention_ms).saturating_sub(1);
         let Some(kept_ms) = newest_commit_ms(&table.metadata, cutoff_ms) else {
             return Ok(interval.filter(|_| table.metadata.snapshots().len() > 0));
         };
-        let expiry = write::expire(&query, &self.name, kept_ms.saturating_add(retention_ms));
+        let expiry = write::expire(&query, &self.name, now_ms);
         let Some(cleanup) = query.run(expiry.boxed()).await? else {
             return Ok(
                 interval.filter(|_| newest_commit_ms(&table.metadata, i64::MAX) > Some(kept_ms))

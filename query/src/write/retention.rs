@@ -1,6 +1,9 @@
 //! Decides which snapshots and references have expired, by the snapshot retention policy of the
 //! Iceberg specification: a branch's own settings first, then the table's `history.expire.*`.
 //!
+//! Unlike in the specification, a snapshot's age counts from when it was last current, and a reference's from when it was
+//! set. The change that ends a month without commits can otherwise not be undone at all.
+//!
 //! Every snapshot gets a deadline, the last moment at which any rule keeps it. Along a branch the deadlines never
 //! decrease, so its history expires oldest first and without gaps. The earliest one that has not passed says when an
 //! idle table has to be looked at again.
@@ -12,12 +15,14 @@ mod writers;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 use iceberg::spec::{
     MAIN_BRANCH, Operation, Snapshot, SnapshotReference, SnapshotRetention, TableMetadata,
 };
 use nilas_base::{HashMap, HashSet};
 use nilas_iceberg::idempotency::KEY;
+use nilas_iceberg::maintenance::{REFERENCED_PREFIX, RETIRED_PREFIX};
 
 use self::policy::{Limits, Policy};
 use super::branches::{ancestor_ids, commits_ahead};
@@ -89,7 +94,8 @@ pub fn expired(
         let Some(head) = metadata.snapshot_by_id(snapshot_id) else { continue };
         if name != MAIN_BRANCH {
             let age_max_ms = max_ref_age_ms.unwrap_or(policy.reference_age_max_ms);
-            let deadline_ms = head.timestamp_ms().saturating_add(age_max_ms);
+            let set_ms = recorded_ms(metadata, REFERENCED_PREFIX, &name).unwrap_or(i64::MIN);
+            let deadline_ms = head.timestamp_ms().max(set_ms).saturating_add(age_max_ms);
             if deadline_ms < rules.now_ms {
                 expired.references.push(name);
                 continue;
@@ -122,6 +128,11 @@ pub fn expired(
     }
     expired.snapshot_ids.sort_unstable();
     Ok(expired)
+}
+
+/// A time that the built-in catalog has recorded, because the rest of the metadata does not show it.
+fn recorded_ms(metadata: &TableMetadata, prefix: &str, name: impl Display) -> Option<i64> {
+    metadata.properties().get(&format!("{prefix}{name}"))?.parse().ok()
 }
 
 /// The latest snapshots of `main` that a fast-forward would abandon. They show that it loses no row.
@@ -161,7 +172,7 @@ struct Deadlines<'a> {
     metadata: &'a TableMetadata,
     policy: Policy,
     rules: Rules,
-    /// When each snapshot was last the head of a branch.
+    /// When each snapshot was last the head of a branch, or had a tag.
     superseded_ms: HashMap<i64, i64>,
     /// What was current before each snapshot first was. Other engines' replacements leave no other link.
     logged_before: HashMap<i64, Option<i64>>,
@@ -179,7 +190,9 @@ impl<'a> Deadlines<'a> {
             }
         };
         for snapshot in metadata.snapshots() {
-            supersede(Some(snapshot.snapshot_id()), snapshot.timestamp_ms());
+            let id = snapshot.snapshot_id();
+            let retired_ms = recorded_ms(metadata, RETIRED_PREFIX, id).unwrap_or(i64::MIN);
+            supersede(Some(id), snapshot.timestamp_ms().max(retired_ms));
             supersede(predecessor_of(snapshot), snapshot.timestamp_ms());
         }
         let (mut logged_before, mut previous) = (HashMap::default(), None);
@@ -250,9 +263,11 @@ impl<'a> Deadlines<'a> {
             if self.by_id.contains_key(&snapshot.snapshot_id()) {
                 continue;
             }
-            // One may be published later, or get its key back when a rollback is undone, so it stays until it is old.
+            // One may be published later, or get its key or its tag back, so it stays until it is old.
             let summary = &snapshot.summary().additional_properties;
-            let may_return = summary.contains_key(STAGED) || summary.contains_key(KEY);
+            let may_return = summary.contains_key(STAGED)
+                || summary.contains_key(KEY)
+                || recorded_ms(self.metadata, RETIRED_PREFIX, snapshot.snapshot_id()).is_some();
             let deadline_ms =
                 self.deadline_ms(snapshot, age_max_ms, rank >= count_max && !may_return);
             self.keep(snapshot, deadline_ms, self.is_held(snapshot));
@@ -260,11 +275,11 @@ impl<'a> Deadlines<'a> {
     }
 
     fn deadline_ms(&self, snapshot: &Snapshot, age_max_ms: i64, is_beyond_count: bool) -> i64 {
-        let by_age_ms = snapshot.timestamp_ms().saturating_add(age_max_ms);
+        let superseded_ms = self.superseded_ms[&snapshot.snapshot_id()];
+        let by_age_ms = superseded_ms.saturating_add(age_max_ms);
         if !self.rules.is_automatic {
             return by_age_ms;
         }
-        let superseded_ms = self.superseded_ms[&snapshot.snapshot_id()];
         let in_use_ms = superseded_ms.saturating_add(self.policy.snapshot_age_min_ms);
         if is_beyond_count { in_use_ms } else { by_age_ms.max(in_use_ms) }
     }

@@ -12,6 +12,7 @@ use nilas_catalog_client::statistics::{
 };
 use nilas_iceberg::puffin::{self, Blob};
 use object_store::ObjectStoreExt;
+use object_store::path::Path;
 
 use super::memory::reservation;
 use super::retries::Retries;
@@ -243,12 +244,19 @@ impl Rewrite<'_> {
         let unused = unused.filter_map(|file| table.path(&file.statistics_path).ok());
         let unused: Vec<_> = unused.filter(|path| path.prefix_matches(&root)).collect();
         if now.metadata.table_properties().gc_enabled().unwrap_or(false)
-            && let Err(error) = delete_files(table.store(), unused).await
+            && let Err(error) = delete_indexes(self.query, table, unused).await
         {
             tracing::warn!("an old index file of {} remains in its location: {error}", table.name);
         }
         Ok(())
     }
+}
+
+async fn delete_indexes(query: &Query, table: &Table, files: Vec<Path>) -> Result<()> {
+    let entries = Vec::from_iter(files.iter().map(|path| (format!("s3://{path}"), None)));
+    let (lakehouse, reason) = (&query.service.lakehouse, "an index that was replaced or dropped");
+    Box::pin(lakehouse.record_deletion(&query.caller, table, &entries, reason)).await?;
+    delete_files(table.store(), files).await
 }
 
 fn is_listed(table: &Table, file: &StatisticsFile) -> bool {

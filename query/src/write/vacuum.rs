@@ -30,7 +30,7 @@ pub(crate) use self::automatic::{Upkeep, reclaim};
 pub(super) use self::draft::Draft;
 use self::expiry::{Expiry, Listed};
 use self::folders::Folders;
-use self::lists::{Deleted, Files, List, registered};
+use self::lists::{Cause, Deleted, Files, List, registered};
 pub(crate) use self::purge::purge_table;
 use self::reach::Reach;
 use self::survey::{Criteria, Survey};
@@ -55,7 +55,7 @@ pub(crate) async fn vacuum(target: &Target<'_>, with_orphans: bool) -> Result<Wr
     while has_more {
         let survey = find_orphans(query, load(query, name).await?).await?;
         let mut table = survey.table;
-        deleted.delete(&table, survey.old_metadata).await?;
+        deleted.delete(query, &table, survey.old_metadata, Cause::OldMetadata).await?;
         if !lists::register(query, &mut table, &survey.orphans.all).await? {
             delete_unlisted(query, &table, survey.orphans, &mut deleted).await?;
         }
@@ -140,7 +140,7 @@ async fn delete_unlisted(
     let used = Reach::of(query, &mut table, &mut |_| Ok(())).await?;
     require_gc(&table)?;
     files.all.retain(|it| !used.contains(&it.path));
-    deleted.delete(&table, files.all).await
+    deleted.delete(query, &table, files.all, Cause::Expiry).await
 }
 
 /// What `VACUUM` would remove.

@@ -52,6 +52,7 @@ pub(super) async fn check(config: &Config, is_node_running: bool) -> Vec<Check> 
     if platform.catalog {
         checks.extend(exposed_tables(&url, &key).await);
         checks.extend(maintenance(&url, &key).await);
+        checks.extend(dropped_tables(&url, &key).await);
     }
     if platform.postgres.is_some() {
         checks.push(workers(&url, &key).await);
@@ -139,6 +140,21 @@ async fn workers(url: &str, key: &Key) -> Check {
     };
     let cure = "Make Postgres available, or remove platform.postgres.";
     warning("workers", &cause, "No worker runs.", cure)
+}
+
+/// The tables may have moved to another catalog, so the advice does not change the exit code.
+async fn dropped_tables(url: &str, key: &Key) -> Option<Check> {
+    // The catalogs of earlier releases have no such route.
+    let space = get(url, "/catalog/v1/nilas/dropped/space", Some(key)).await.ok()?;
+    let tables = Some(number(&space["tables"])).filter(|count| *count > 0)?;
+    let advice = format!(
+        "maintenance leaves {}{} in {}, which may have moved to another catalog; if none has, run \
+         `nilas catalog purge --older-than 7d`",
+        if space["partial"] == true { "at least " } else { "" },
+        crate::output::size_text(number(&space["bytes"])),
+        nilas_base::counted(tables, "dropped table"),
+    );
+    Some(Check::skipped("space", &advice))
 }
 
 /// Reports each worker that is stopped, or whose outputs lack something.

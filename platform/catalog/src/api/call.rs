@@ -9,15 +9,18 @@ use axum::response::{IntoResponse, Response};
 use http::header::CACHE_CONTROL;
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
+use nilas_config::Mode;
 use nilas_http::body::{self, BodyError};
 use nilas_http::caller::NodeKey;
 use nilas_iceberg::catalog::{Namespace, TableName};
+use nilas_iceberg::maintenance::CALLER_PARAMETER;
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 
 use crate::Catalog;
 use crate::error::{Kind, Result, bad_request};
-use crate::names::SEPARATOR;
+use crate::journal::Actor;
+use crate::names::{SEPARATOR, check_name};
 
 pub(super) const REQUEST_BYTES_MAX: usize = 16 << 20;
 const DELEGATION: &str = "x-iceberg-access-delegation";
@@ -92,6 +95,15 @@ impl Call {
         let values = self.head.headers.get_all(DELEGATION).iter();
         let mut kinds = values.flat_map(|it| it.to_str()).flat_map(|it| it.split(','));
         kinds.any(|it| it.trim().replace('_', "-").eq_ignore_ascii_case("vended-credentials"))
+    }
+
+    /// Whom the journal names. Only an admin key can speak for another, and the journal then names both.
+    pub(super) fn actor(&self) -> Actor {
+        let sender = Actor::of(&self.key);
+        match self.parameter(CALLER_PARAMETER).filter(|it| check_name(it).is_ok()) {
+            Some(key) if self.key.mode() == Mode::Admin => Actor { key, through: Some(sender.key) },
+            _ => sender,
+        }
     }
 
     pub(super) fn parameter(&self, name: &str) -> Option<String> {

@@ -72,7 +72,7 @@ pub(super) async fn load(call: Call) -> Result<Response> {
             }
         }
     }
-    let table = call.catalog.load(&call.key, &name).await?;
+    let table = call.catalog.load_corrected(&call.key, &name).await?;
     Ok(describe(&call, &table, Some(&name)))
 }
 
@@ -120,7 +120,7 @@ pub(super) async fn register(call: Call) -> Result<Response> {
 
 pub(super) async fn commit(call: Call) -> Result<Response> {
     let changes = [(call.target.table(), call.json()?)];
-    let table = call.catalog.commit(&call.key, &changes).await?.swap_remove(0);
+    let table = call.catalog.commit(&call.key, &call.actor(), &changes).await?.swap_remove(0);
     Ok(with_metadata(&json!({"metadata-location": table.entry.metadata}).to_string(), &table))
 }
 
@@ -130,7 +130,7 @@ pub(super) async fn commit_transaction(call: Call) -> Result<Response> {
         let missing = || bad_request("each item of table-changes needs an identifier");
         named.push((changes.identifier.take().ok_or_else(missing)?.into(), changes));
     }
-    call.catalog.commit(&call.key, &named).await?;
+    call.catalog.commit(&call.key, &call.actor(), &named).await?;
     Ok(no_content())
 }
 
@@ -150,7 +150,7 @@ pub(super) async fn remove(call: Call) -> Result<Response> {
         // This is how a table moves to another catalog.
         (false, _) => DropStatus::Kept,
     };
-    call.catalog.drop_table(&call.key, call.target.table(), status).await?;
+    call.catalog.drop_table(&call.key, &call.actor(), call.target.table(), status).await?;
     Ok(no_content())
 }
 

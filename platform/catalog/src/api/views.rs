@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use nilas_config::Mode;
+use nilas_iceberg::maintenance::JOURNAL_CONFIG;
 use serde_json::json;
 
 use super::call::{Call, no_content};
@@ -50,7 +51,7 @@ pub(super) async fn rename(call: Call) -> Result<Response> {
 }
 
 pub(super) async fn remove(call: Call) -> Result<Response> {
-    call.catalog.drop_view(call.key, call.target.table()).await?;
+    call.catalog.drop_view(&call.key, &call.actor(), call.target.table()).await?;
     Ok(no_content())
 }
 
@@ -66,6 +67,7 @@ pub(super) async fn list_files(call: Call) -> Result<Response> {
 }
 
 fn describe(View { entry, metadata }: View) -> Response {
-    let body = json!({"metadata-location": entry.metadata, "metadata": metadata, "config": {}});
+    let config = json!({JOURNAL_CONFIG: "true"});
+    let body = json!({"metadata-location": entry.metadata, "metadata": metadata, "config": config});
     Json(body).into_response()
 }

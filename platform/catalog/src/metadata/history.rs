@@ -1,6 +1,8 @@
 //! Snapshots, the branches and tags that name them, and the log of the main branch.
 //! A refusal that another commit can have caused is a conflict, so that the client tries again.
 
+mod times;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::de::Error;
@@ -152,7 +154,9 @@ impl Metadata {
             Kind::CommitFailed
                 .error(format!("another commit has taken the {what} of the snapshot {id}"))
         };
-        snapshot.check(now_ms).map_err(|problem| invalid(&problem))?;
+        // If the table is ahead of this clock already, a refusal would stop all its writers. They get a minute more.
+        let table_ms = self.last_updated_ms.saturating_sub(CLOCK_SKEW_MAX_MS - 60_000);
+        snapshot.check(now_ms.max(table_ms)).map_err(|problem| invalid(&problem))?;
         if self.snapshot(id).is_some() || numbers.parent_snapshot_id == Some(id) {
             return Err(invalid("its ID is in use"));
         }

@@ -3,14 +3,15 @@
 
 use std::sync::Arc;
 
-use nilas_iceberg::catalog::{Namespace, TableName};
+use nilas_iceberg::catalog::{Namespace, Properties, TableName};
 use serde::{Deserialize, Serialize};
 
 use super::{Entry, State, Swap, TABLES_MAX};
 use crate::error::{Error, Kind, Result, bad_request};
+use crate::journal::Actor;
 use crate::location::Location;
 
-/// Every commit writes the records too, so older ones are forgotten beyond this number.
+/// Every commit writes the records too, so older ones are archived beyond this number.
 const OLD_RECORDS_MAX: usize = 100;
 const OLD_AFTER_MS: u64 = 30 * 24 * 3_600_000;
 
@@ -23,6 +24,15 @@ pub(crate) struct Dropped {
     pub(crate) status: DropStatus,
     /// `platform.location` at that time. A copy of the state at another location must leave the files alone.
     pub(crate) lake: Location,
+    /// Earlier releases did not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) dropped_by: Option<Actor>,
+    /// The state has the record of a view only during its purge.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_view: bool,
+    /// Those of each level of `namespace` that was dropped later. Only the last record in a namespace has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) namespace_properties: Vec<Properties>,
     #[serde(flatten)]
     pub(crate) entry: Entry,
 }
@@ -63,19 +73,41 @@ impl State {
     }
 
     pub(crate) fn record_drop(&mut self, record: Dropped) {
-        let now_ms = record.dropped_at_ms;
         self.dropped.push(Arc::new(record));
+    }
+
+    /// The records of the lake at `root` that should move to the archive, oldest first.
+    pub(crate) fn excess_dropped(&self, root: &Location, now_ms: u64) -> Vec<Arc<Dropped>> {
+        let mut records = self.dropped(root);
+        records.retain(|it| it.status != DropStatus::Purging);
         let is_old = |it: &&Arc<Dropped>| now_ms.saturating_sub(it.dropped_at_ms) > OLD_AFTER_MS;
-        let old = self.dropped.iter().take_while(is_old).count();
-        let excess =
-            old.saturating_sub(OLD_RECORDS_MAX).max(self.dropped.len().saturating_sub(TABLES_MAX));
-        for forgotten in self.dropped.drain(..excess) {
-            tracing::warn!(
-                "the catalog has too many dropped tables, and forgets {}; its files stay in {}",
-                forgotten.table_name(),
-                forgotten.entry.location
-            );
+        let old = records.iter().take_while(is_old).count();
+        records.truncate(
+            old.saturating_sub(OLD_RECORDS_MAX).max(records.len().saturating_sub(TABLES_MAX)),
+        );
+        records
+    }
+
+    /// A purge that has begun meanwhile keeps its record.
+    pub(crate) fn forget_archived(&mut self, id: &str) {
+        self.dropped.retain(|it| it.id != id || it.status == DropStatus::Purging);
+    }
+
+    /// Whether a table, a view or another record has one of the folders of this archived record.
+    pub(crate) fn has_taken_folder(&self, record: &Dropped) -> bool {
+        let others = self.dropped.iter().filter(|it| it.id != record.id).map(|it| &it.entry);
+        let mut entries = self.tables().chain(self.views()).map(|it| it.1).chain(others);
+        entries.any(|entry| record.overlaps(entry))
+    }
+
+    /// Takes a record back from the archive, so that nothing can take its files while they are deleted.
+    pub(crate) fn begin_archived_purge(&mut self, record: &Dropped) -> Result<()> {
+        if self.has_taken_folder(record) {
+            return Err(no_dropped_table(&record.id));
         }
+        self.forget_dropped(&record.id);
+        self.record_drop(Dropped { status: DropStatus::Purging, ..record.clone() });
+        Ok(())
     }
 
     /// A purge that has begun cannot be taken back.
@@ -92,20 +124,57 @@ impl State {
         self.dropped.retain(|it| it.id != id);
     }
 
-    pub(crate) fn undrop(&mut self, id: &str) -> Result<()> {
+    /// Brings a table back as it was, or as a registered one if another catalog has committed to it.
+    pub(crate) fn undrop(&mut self, id: &str, is_forked: bool) -> Result<()> {
         let record =
             self.dropped.iter().find(|it| it.id == id).ok_or_else(|| no_dropped_table(id))?;
-        let (name, mut entry) = (record.table_name(), record.entry.clone());
-        match record.status {
-            DropStatus::Recoverable => {}
-            DropStatus::Kept => entry.registered = Some(true),
-            DropStatus::Purging => return Err(record.being_purged()),
+        if record.status == DropStatus::Purging {
+            return Err(record.being_purged());
         }
-        self.check_vacant(&name).map_err(|error| {
-            let verb = if error.kind == Kind::AlreadyExists { "rename" } else { "create" };
-            error.kind.error(format!("{}; {verb} it first", error.message))
-        })?;
-        self.swap(&[Swap { name, expected: None, next: Arc::new(entry) }])
+        let (name, mut entry) = (record.table_name(), record.entry.clone());
+        if is_forked {
+            entry.registered = Some(true);
+        }
+        let mut next = self.with_room_for(&name)?;
+        next.swap(&[Swap { name, expected: None, next: Arc::new(entry) }])?;
+        *self = next;
+        Ok(())
+    }
+
+    pub(crate) fn undrop_view(&mut self, record: &Dropped) -> Result<()> {
+        let name = record.table_name();
+        let mut next = self.with_room_for(&name)?;
+        next.swap_view(&Swap { name, expected: None, next: Arc::new(record.entry.clone()) })?;
+        *self = next;
+        Ok(())
+    }
+
+    /// A copy in which the namespaces of a dropped table or view exist again.
+    fn with_room_for(&self, name: &TableName) -> Result<State> {
+        let mut next = self.clone();
+        for level in 0..name.namespace.0.len() {
+            let namespace = Namespace(name.namespace.0[..=level].to_vec());
+            if next.namespace(&namespace).is_err() {
+                let last = self.dropped.iter().rfind(|it| it.namespace.starts_with(&namespace.0));
+                let properties = last.and_then(|it| it.namespace_properties.get(level));
+                next.create_namespace(&namespace, properties.unwrap_or(&Properties::new()))?;
+            }
+        }
+        next.check_vacant(name)
+            .map_err(|error| error.kind.error(format!("{}; rename it first", error.message)))?;
+        Ok(next)
+    }
+
+    /// Keeps the properties of a namespace that has been dropped, for the tables that can come back into it.
+    pub(super) fn remember_namespace(&mut self, name: &Namespace, properties: Properties) {
+        let last = self.dropped.iter_mut().rfind(|it| it.namespace.starts_with(&name.0));
+        if let Some(record) = last
+            && !(properties.is_empty() && record.namespace_properties.is_empty())
+        {
+            let record = Arc::make_mut(record);
+            record.namespace_properties.resize(record.namespace.len(), Properties::new());
+            record.namespace_properties[name.0.len() - 1] = properties;
+        }
     }
 
     /// Ends the records whose folders these tables take.
@@ -151,25 +220,25 @@ mod tests {
         purged.create_namespace(&record.table_name().namespace, &Default::default()).unwrap();
         purged.record_drop(record.clone());
         let mut restored = format::decode(&format::encode(&purged)).unwrap();
-        restored.undrop("1").unwrap();
+        restored.undrop("1", false).unwrap();
         assert!(restored.set_drop_status("1", DropStatus::Purging).is_err());
 
         purged.set_drop_status("1", DropStatus::Purging).unwrap();
         purged.set_drop_status("1", DropStatus::Kept).unwrap();
-        assert!(purged.undrop("1").is_err());
+        assert!(purged.undrop("1", false).is_err());
         let registration =
             Swap { name: record.table_name(), expected: None, next: record.entry.into() };
         assert!(purged.swap(&[registration]).is_err());
     }
 
     #[test]
-    fn records_are_bounded_and_mean_nothing_to_a_copy() {
+    fn old_records_move_to_the_archive_and_mean_nothing_to_a_copy() {
         let mut state = State::default();
-        let count =
-            |state: &State, lake: &str| state.dropped(&Location::parse(lake).unwrap()).len();
+        let [lake, copy] = ["s3://lake/a", "s3://lake/b"].map(|it| Location::parse(it).unwrap());
         (0..300).for_each(|number| state.record_drop(record(number, 0)));
-        assert_eq!((count(&state, "s3://lake/a"), count(&state, "s3://lake/b")), (300, 0));
-        state.record_drop(record(300, OLD_AFTER_MS + 1));
-        assert_eq!(count(&state, "s3://lake/a"), OLD_RECORDS_MAX + 1);
+        assert_eq!((state.dropped(&lake).len(), state.dropped(&copy).len()), (300, 0));
+        let excess = |lake, now_ms| state.excess_dropped(lake, now_ms).len();
+        assert_eq!((excess(&lake, OLD_AFTER_MS), excess(&copy, OLD_AFTER_MS + 1)), (0, 0));
+        assert_eq!(excess(&lake, OLD_AFTER_MS + 1), 300 - OLD_RECORDS_MAX);
     }
 }

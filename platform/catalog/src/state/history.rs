@@ -1,8 +1,8 @@
 //! Copies of recent states in `_nilas/catalog.history/`, and the restoration of a lost state from them.
 //!
 //! Only a state that has been stored is copied, so a restoration never brings back a refused commit. A commit waits for
-//! its copy unless further commits are queued, whose copy will include it. A busy catalog thus writes few copies, and
-//! a quiet one always has a copy of its last commit. The copies take turns in a few objects, so none is ever deleted.
+//! its copy unless it is part of a burst, which is copied once a second and at its end. A busy catalog thus writes few
+//! copies, and a quiet one always has a copy of its last commit. The copies take turns in a few objects, so none is ever deleted.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,9 +3,10 @@
 //! that this process has seen gives 503.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::Error as StorageError;
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutMode};
@@ -18,7 +19,7 @@ use crate::error::{Error, Kind, Result, storage_failure};
 use crate::location::Location;
 use crate::storage::Storage;
 
-const STATE_OBJECT: &str = "_nilas/catalog.json";
+pub(crate) const STATE_OBJECT: &str = "_nilas/catalog.json";
 /// Shows that there was a state, even if all its tables lie outside `tables/`.
 const MARKER_OBJECT: &str = "_nilas/catalog.created";
 
@@ -37,6 +38,10 @@ pub(crate) struct StateStore {
     pub(super) copied: Mutex<Option<String>>,
     /// The newest state that this process has read or written.
     newest: watch::Sender<Option<Stored>>,
+    /// The state that this process is writing, and its JSON. A read can find it before the write has ended.
+    pub(super) in_flight: watch::Sender<Option<(Bytes, Arc<State>)>>,
+    /// Whether commits overlap, and the last write of the state has succeeded moments ago.
+    pub(super) is_busy: AtomicBool,
     reads_started: AtomicU64,
     /// The number of the last read that finished, and its error. It is locked during a read.
     last_read: Mutex<(u64, Option<Error>)>,
@@ -53,6 +58,8 @@ impl StateStore {
             queue: Queue::default(),
             copied: Mutex::new(None),
             newest: watch::Sender::new(None),
+            in_flight: watch::Sender::new(None),
+            is_busy: AtomicBool::new(false),
             reads_started: AtomicU64::new(0),
             last_read: Mutex::new((0, None)),
             confirmed_at: watch::Sender::new(None),
@@ -82,6 +89,11 @@ impl StateStore {
             Some(newest) if is_recent => Ok(newest.state),
             _ => self.current().await,
         }
+    }
+
+    /// A state that is probably current, for a change that the writer will check against the stored one.
+    pub(crate) fn while_busy(&self) -> Option<Arc<State>> {
+        self.newest().filter(|_| self.is_busy.load(SeqCst)).map(|it| it.state)
     }
 
     pub(super) async fn revalidated(&self) -> Result<Stored> {
@@ -158,15 +170,19 @@ impl StateStore {
         if etag.is_some() && self.newest().is_some_and(|newest| newest.etag == etag) {
             return Ok(true);
         }
+        let own = self.in_flight.borrow().clone();
         let json = response.bytes().await.map_err(failure)?;
-        let state = format::decode(&json).map_err(|problem| self.refusal(&problem))?;
+        let state = match own {
+            Some((written, state)) if written == json => state,
+            _ => Arc::new(format::decode(&json).map_err(|problem| self.refusal(&problem))?),
+        };
         if known.is_some_and(|known| state.descends_from(&known.state) == Some(false)) {
             return Err(self.refusal(
                 "lacks commits that this process has seen; if it was restored on purpose, restart \
                  nilas-platform, and otherwise run `nilas catalog restore`",
             ));
         }
-        self.remember(Stored { state: Arc::new(state), etag });
+        self.remember(Stored { state, etag });
         Ok(true)
     }
 

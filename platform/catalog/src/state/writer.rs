@@ -9,10 +9,15 @@
 //!   to the new state.
 //!
 //! If the state never changes, the outcome is unknown, unless `attempts` shows that every copy was refused.
+//!
+//! During a burst of commits, the state is neither read before each write nor copied after it. The condition of the PUT
+//! finds another process's write just as well.
 
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use object_store::{ObjectStore, PutMode, PutPayload, UpdateVersion};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -34,6 +39,8 @@ const ATTEMPT_PAUSE: Duration = Duration::from_millis(100);
 const THROTTLED_TIME_MAX: Duration = Duration::from_secs(25);
 /// How often the state is copied while changes keep arriving.
 const COPY_INTERVAL: Duration = Duration::from_secs(1);
+/// A burst of overlapping commits ends with a pause of this length.
+const BURST_PAUSE: Duration = Duration::from_millis(50);
 /// The process that wrote last need not read the state again, so it wins every race, and cannot know that there was
 /// one. After this many writes, it leaves a turn to any others.
 const WRITES_IN_A_ROW_MAX: u32 = 32;
@@ -74,13 +81,28 @@ impl StateStore {
         let mut batch = Vec::new();
         let (mut writes_in_a_row, mut turn_ends) = (0, Instant::now());
         let (mut copied_at, mut lacks_copy) = (Instant::now(), false);
-        while queue.recv_many(&mut batch, CHANGES_QUEUED_MAX).await > 0 {
+        loop {
+            let arrival = queue.recv_many(&mut batch, CHANGES_QUEUED_MAX);
+            if !self.is_busy.load(SeqCst) {
+                if arrival.await == 0 {
+                    return;
+                }
+            } else if tokio::time::timeout(BURST_PAUSE, arrival).await.unwrap_or(0) == 0 {
+                self.is_busy.store(false, SeqCst);
+                self.save_copy().await;
+                (copied_at, lacks_copy) = (Instant::now(), false);
+                continue;
+            }
             let started = Instant::now();
             writes_in_a_row = if started < turn_ends { writes_in_a_row + 1 } else { 1 };
             let outcomes = self.write_batch(&batch).await;
             let outcomes = outcomes.unwrap_or_else(|error| vec![Err(error); batch.len()]);
-            lacks_copy |= outcomes.iter().any(Result::is_ok);
-            if lacks_copy && (queue.is_empty() || copied_at.elapsed() >= COPY_INTERVAL) {
+            let is_stored = outcomes.iter().any(Result::is_ok);
+            let is_burst = batch.len() > 1 || !queue.is_empty() || self.is_busy.load(SeqCst);
+            let is_copy_due = copied_at.elapsed() >= COPY_INTERVAL;
+            self.is_busy.store(is_stored && is_burst, SeqCst);
+            lacks_copy |= is_stored;
+            if lacks_copy && (is_copy_due || !self.is_busy.load(SeqCst)) {
                 self.save_copy().await;
                 (copied_at, lacks_copy) = (Instant::now(), false);
             }
@@ -97,26 +119,40 @@ impl StateStore {
 
     /// Refusals are reported only once the batch is stored, since an earlier change in it may be their cause.
     async fn write_batch(&self, batch: &[Waiting]) -> Result<Vec<Result<()>>> {
-        let mut base = self.revalidated().await?;
+        let unread = self.newest().filter(|_| self.is_busy.load(SeqCst));
+        let mut is_read = unread.is_none();
+        let mut base = match unread {
+            Some(base) => base,
+            None => self.revalidated().await?,
+        };
         self.check_origin().await?;
         for _ in 0..CONFLICTS_MAX {
             let mut next = State::clone(&base.state);
             let outcomes: Vec<_> = batch.iter().map(|it| (it.change)(&mut next)).collect();
             if outcomes.iter().all(Result::is_err) {
-                return Ok(outcomes);
+                if is_read {
+                    return Ok(outcomes);
+                }
+                (base, is_read) = (self.revalidated().await?, true);
+                continue;
             }
             next.advance();
-            match self.replace(&base, next).await? {
+            match self.replace(&base, Arc::new(next)).await? {
                 Replacement::Stored => return Ok(outcomes),
-                Replacement::LostTo(newer) => base = newer,
+                Replacement::LostTo(newer) => {
+                    self.is_busy.store(false, SeqCst);
+                    (base, is_read) = (newer, true);
+                }
             }
         }
         Err(Kind::Unavailable
             .error("other processes keep changing the catalog; nothing was changed, so try again"))
     }
 
-    async fn replace(&self, base: &Stored, next: State) -> Result<Replacement> {
-        let json = PutPayload::from(format::encode(&next));
+    async fn replace(&self, base: &Stored, next: Arc<State>) -> Result<Replacement> {
+        let json = Bytes::from(format::encode(&next));
+        self.in_flight.send_replace(Some((json.clone(), Arc::clone(&next))));
+        let json = PutPayload::from(json);
         let mut etag = base.etag.clone();
         let attempts = Attempts::new(self.storage.transport.clone());
         let (store, path) = (self.storage.store_through(attempts.clone()), self.object.path());
@@ -126,7 +162,7 @@ impl StateStore {
             let mode = PutMode::Update(UpdateVersion { e_tag: etag.clone(), version: None });
             match store.put_opts(path, json.clone(), mode.into()).await {
                 Ok(written) => {
-                    self.remember(Stored { state: Arc::new(next), etag: written.e_tag });
+                    self.remember(Stored { state: next, etag: written.e_tag });
                     return Ok(Replacement::Stored);
                 }
                 Err(it) => cause = storage_failure(&format!("write {}", self.object), &it).message,

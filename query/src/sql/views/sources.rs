@@ -77,7 +77,7 @@ impl Sources {
                 let message = format!("the view {name} refers to itself; break the cycle");
                 return Err(located(ErrorKind::InvalidSql.error(message), *span));
             }
-            if !matches!(view, View::Listing(_))
+            if !matches!(view, View::Listing(_) | View::Journal)
                 && !self.loaded.contains_key(name)
                 && seen.insert(name)
             {

@@ -64,12 +64,15 @@ fn a_malformed_property_is_named_with_its_value_and_a_remedy() {
 }
 
 #[test]
-fn an_old_snapshot_outlasts_the_next_commit_by_an_hour_and_a_compaction_by_five_days() {
-    let mut table = table(&[30 * DAY_MS, 0], json!({}));
-    assert_eq!(apply(&table, MANUAL).snapshot_ids, [1]);
-    assert_eq!(apply(&table, AUTOMATIC).next_ms, NOW_MS + 60 * MINUTE_MS);
-    table["snapshots"][1]["summary"]["operation"] = "replace".into();
-    assert_eq!(apply(&table, AUTOMATIC).next_ms, NOW_MS + 5 * DAY_MS);
+fn an_old_snapshot_outlasts_the_next_commit_by_five_days() {
+    let table = table(&[30 * DAY_MS, 0], json!({}));
+    for rules in [MANUAL, AUTOMATIC] {
+        assert_eq!(apply(&table, rules).next_ms, NOW_MS + 5 * DAY_MS);
+        assert_eq!(
+            apply(&table, Rules { now_ms: NOW_MS + 5 * DAY_MS + 1, ..rules }).snapshot_ids,
+            [1]
+        );
+    }
 }
 
 #[test]

@@ -27,6 +27,8 @@ const LISTS_MAX: usize = 128;
 pub(crate) struct Upkeep {
     /// Keeps the snapshot that was current at this time, all later ones, and their idempotency keys.
     pub keep_since_ms: Option<i64>,
+    /// The lake's trusted time, which decides what is due if it is earlier than this process's clock.
+    pub now_ms: Option<i64>,
     pub may_expire: bool,
     pub may_delete: bool,
     /// Expires only what `VACUUM` would, and leaves orphans.
@@ -63,10 +65,12 @@ pub(crate) struct Reclaimed {
 /// Does what is due. Any number of processes may run this at once.
 pub(crate) async fn reclaim(query: &Query, name: &TableName, upkeep: Upkeep) -> Result<Reclaimed> {
     let mut table = load(query, name).await?;
-    let Upkeep { keep_since_ms, mut may_expire, mut may_delete, is_by_age_only, defers_sweep } =
-        upkeep;
+    let Upkeep {
+        keep_since_ms, mut may_expire, mut may_delete, is_by_age_only, defers_sweep, ..
+    } = upkeep;
     let is_automatic = !is_by_age_only || needs_repair(&table);
-    let rules = Rules { now_ms: now_ms(query), is_automatic, keep_since_ms };
+    let now_ms = now_ms(query).min(upkeep.now_ms.unwrap_or(NEVER));
+    let rules = Rules { now_ms, is_automatic, keep_since_ms };
     let (policy, mut report) = (Policy::of(&table.metadata)?, Reclaimed::default());
     if require_gc(&table).is_err() {
         report.held_by.push("gc.enabled is false, so all snapshots and files stay".to_owned());

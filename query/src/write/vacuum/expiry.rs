@@ -11,7 +11,7 @@ use nilas_catalog_client::statistics::holds_index;
 
 use super::draft::Draft;
 use super::folders::Folders;
-use super::lists::{self, File, Files};
+use super::lists::{self, Cause, File, Files};
 use super::reach::{RESTARTS_MAX, Reach, after_other_expiry};
 use super::require_gc;
 use crate::error::{ErrorKind, Result};
@@ -151,7 +151,8 @@ impl Expiry {
         rules: Rules,
     ) -> Result<bool> {
         let (policy, mut retries) = (Policy::of(&table.metadata)?, Retries::new(table)?);
-        let mut lists = lists::stage(query, table, &self.files.all, &mut self.draft).await?;
+        let mut lists =
+            lists::stage(query, table, &self.files.all, Cause::Expiry, &mut self.draft).await?;
         self.has_lists = lists.is_some();
         let mut staged = self.draft.stage(table).await?;
         loop {

@@ -22,6 +22,8 @@ use crate::write::{random_uuid, update_metadata};
 /// The deletion of this many is recorded at once, well within a query's time limit.
 pub const FILES_PER_LIST_MAX: usize = 10_000;
 const LIST_BYTES_MAX: u64 = 64 << 20;
+/// How the name of a list of orphans ends.
+const ORPHANS_EXTENSION: &str = "orphans.deletions";
 
 /// A file that may be deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,10 +68,44 @@ pub struct Deleted {
     pub bytes: u64,
 }
 
+/// Why files are deleted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    Expiry,
+    Orphan,
+    OldMetadata,
+    Purge,
+}
+
+impl Cause {
+    /// As the journal says it.
+    fn reason(self) -> &'static str {
+        match self {
+            Self::Expiry => "only expired snapshots used it",
+            Self::Orphan => "an orphan, which no snapshot names",
+            Self::OldMetadata => "left the metadata log",
+            Self::Purge => "a drop with a purge",
+        }
+    }
+}
+
 impl Deleted {
-    /// Deletes files, and counts them.
-    pub async fn delete(&mut self, table: &Table, mut files: Vec<File>) -> Result<()> {
+    /// Records files in the journal, deletes them, and counts them.
+    pub async fn delete(
+        &mut self,
+        query: &Query,
+        table: &Table,
+        mut files: Vec<File>,
+        cause: Cause,
+    ) -> Result<()> {
         Folders::of(table)?.spare_earlier_files(table, &mut files).await?;
+        let entry = |it: &File| (format!("s3://{}", it.path), Some(it.bytes).filter(|it| *it > 0));
+        for files in files.chunks(FILES_PER_LIST_MAX) {
+            let (entries, lakehouse) =
+                (Vec::from_iter(files.iter().map(entry)), &query.service.lakehouse);
+            Box::pin(lakehouse.record_deletion(&query.caller, table, &entries, cause.reason()))
+                .await?;
+        }
         self.files += files.len() as u64;
         self.bytes = self.bytes.saturating_add(total_bytes(&files));
         delete_files(table.store(), files.into_iter().map(|it| it.path).collect()).await
@@ -94,11 +130,13 @@ pub async fn stage(
     query: &Query,
     table: &Table,
     files: &[File],
+    cause: Cause,
     commit: &mut Draft,
 ) -> Result<Option<Uncommitted>> {
     let (mut draft, now_ms) = (Draft::default(), super::now_ms(query));
     for files in files.chunks(FILES_PER_LIST_MAX) {
-        let location = draft.add_file(table, "deletions", encode(files).into_bytes())?;
+        let extension = if cause == Cause::Orphan { ORPHANS_EXTENSION } else { "deletions" };
+        let location = draft.add_file(table, extension, encode(files).into_bytes())?;
         let (bytes, random) = (total_bytes(files), random_uuid()?.as_fields().0);
         draft
             .set_property(format!("{DELETION_LIST_PREFIX}{now_ms}-{bytes}-{random:08x}"), location);
@@ -113,10 +151,12 @@ pub async fn stage(
     Ok(Some(staged))
 }
 
-/// Commits lists with `files`, and updates `table`. Returns whether it has them.
+/// Commits lists with the orphans `files`, and updates `table`. Returns whether it has them.
 pub async fn register(query: &Query, table: &mut Arc<Table>, files: &[File]) -> Result<bool> {
     let mut draft = Draft::default();
-    let Some(mut staged) = stage(query, table, files, &mut draft).await? else { return Ok(false) };
+    let Some(mut staged) = stage(query, table, files, Cause::Orphan, &mut draft).await? else {
+        return Ok(false);
+    };
     staged.protect();
     *table = commit(query, table, &draft).await?;
     Ok(draft.is_applied(table))
@@ -146,7 +186,9 @@ pub async fn carry_out_some(
         let list = lists.remove(0);
         let mut files = list.read(table, &folders).await?;
         files.retain(|it| !used.contains(&it.path));
-        deleted.delete(table, files).await?;
+        let is_orphans = list.location.ends_with(ORPHANS_EXTENSION);
+        let cause = if is_orphans { Cause::Orphan } else { Cause::Expiry };
+        deleted.delete(query, table, files, cause).await?;
         finished.extend(list.own_path(table, &folders));
         draft.remove_property(list.property);
     }

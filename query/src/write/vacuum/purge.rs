@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 
 use super::folders::Folders;
-use super::lists::{Deleted, File, Files, registered};
+use super::lists::{Cause, Deleted, File, Files, registered};
 use super::reach::Reach;
 use super::require_gc;
 use super::survey::{Criteria, Survey};
@@ -25,7 +25,7 @@ pub(crate) async fn purge_table(query: &Query, name: &TableName) -> Result<()> {
     }
     let files = own_files(query, &table).boxed().await?;
     lakehouse.drop_table(caller, name).await?;
-    Deleted::default().delete(&table, files.all).await.map_err(|error| {
+    Deleted::default().delete(query, &table, files.all, Cause::Purge).await.map_err(|error| {
         let location = table.metadata.location();
         ErrorKind::Internal.error(format!(
             "{name} is dropped, but some of its files remain in {location}: {error}"

@@ -9,7 +9,7 @@ use object_store::ObjectStoreExt;
 use serde::{Deserialize, Serialize};
 
 use super::folders::maintenance_file;
-use super::lists::{self, Deleted, FILES_PER_LIST_MAX, registered};
+use super::lists::{self, Cause, Deleted, FILES_PER_LIST_MAX, registered};
 use super::survey::{Criteria, Survey};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::Table;
@@ -112,7 +112,7 @@ async fn delete(
     while !due.is_empty() && deleted.files < FILES_PER_SWEEP_MAX {
         table = lists::carry_out_some(query, &table, &mut due, &survey.used, deleted).await?;
     }
-    deleted.delete(&table, survey.old_metadata).await?;
+    deleted.delete(query, &table, survey.old_metadata, Cause::OldMetadata).await?;
     if is_fault_planted()
         && let Some(task) = current_files(&table, &[]).await?.first()
     {
