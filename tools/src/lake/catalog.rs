@@ -4,188 +4,161 @@
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, stream};
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
-use super::copier::{Copier, Outcome};
-use super::paths::Paths;
-use super::store::{Store, Stored, is_local};
+use super::copier::{Copier, Group};
+use super::inventory::{ALL_TABLES, Backup, Entry, Groups};
+use super::report::Outcome;
+use super::state::{State, Table};
+use super::store::{is_local, unless_missing};
 use super::{Result, metadata};
-use crate::exit::Exit;
 
-pub(super) const VERSION_WITH_VIEWS: u64 = 2;
-pub(super) const OBJECT: &str = "_nilas/catalog.json";
-const MARKER_OBJECT: &str = "_nilas/catalog.created";
 const TABLES_IN_FLIGHT_MAX: usize = 4;
 /// Each pass copies only what is new since the one before, so it is shorter.
 const PASSES_MAX: usize = 20;
 
-/// docs/FORMATS.md describes it.
-#[derive(Deserialize, Serialize)]
-pub(super) struct State {
-    pub(super) counter: u64,
-    #[serde(default)]
-    write_ids: Vec<String>,
-    namespaces: Vec<Value>,
-    pub(super) tables: Vec<Table>,
-    /// A view is copied like a table without snapshots.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    views: Vec<Table>,
-    #[serde(flatten)]
-    rest: Map<String, Value>,
+/// A table that is complete at the destination.
+struct Copied {
+    digest: String,
+    entries: Vec<Entry>,
 }
 
-#[derive(Clone, Deserialize, Serialize)]
-pub(super) struct Table {
-    namespace: Vec<String>,
-    name: String,
-    pub(super) location: String,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) other_folders: Vec<String>,
-    pub(super) metadata: String,
-    pub(super) digest: String,
-    #[serde(flatten)]
-    rest: Map<String, Value>,
+/// By the metadata file at the destination.
+type Copies = BTreeMap<String, Copied>;
+
+struct Problem {
+    message: String,
+    is_dropped: bool,
 }
 
-impl State {
-    pub(super) async fn read(store: &Store) -> Result<Option<Stored<State>>> {
-        store.read_json(OBJECT).await
-    }
-
-    pub(super) async fn require(store: &Store) -> Result<Stored<State>> {
-        State::read(store).await?.ok_or_else(|| {
-            Exit::NotFound.because(format!(
-                "{} is missing; name a lake that uses the built-in catalog, or a copy that was finished. If the lake has lost this file, run `nilas catalog restore`",
-                store.path(OBJECT)
-            ))
-        })
-    }
-
-    pub(super) fn tables_and_views(&self) -> impl Iterator<Item = &Table> {
-        self.tables.iter().chain(&self.views)
-    }
-
-    /// Replaces the destination's version `etag`.
-    pub(super) async fn write(&self, copier: &Copier, etag: Option<&str>) -> Result<()> {
-        let store = &copier.destination;
-        copier.identity.confirm(store).await?;
-        store.swap_json(OBJECT, self, etag).await?;
-        store.write(&store.path(MARKER_OBJECT), Default::default(), &copier.identity.id).await
-    }
-
-    /// Whether this state has all writes of `earlier`. `None` if those are too long ago to tell.
-    pub(super) fn descends_from(&self, earlier: &State) -> Option<bool> {
-        let Some(distance) = self.counter.checked_sub(earlier.counter) else { return Some(false) };
-        Some(self.write_ids.get(distance as usize)? == earlier.write_ids.first()?)
-    }
-
-    /// The name of a table's folder has a random part, so unrelated lakes share none.
-    pub(super) fn shares_a_table_with(&self, other: &State) -> bool {
-        let has_folder =
-            |name| other.tables.iter().any(|it| it.location.rsplit('/').next() == name);
-        self.tables.iter().any(|table| has_folder(table.location.rsplit('/').next()))
-    }
-}
-
-impl Table {
-    fn moved(&self, paths: &Paths) -> Table {
-        Table {
-            location: paths.moved_folder(&self.location),
-            other_folders: self.other_folders.iter().map(|it| paths.moved_folder(it)).collect(),
-            metadata: paths.moved(&self.metadata),
-            ..self.clone()
-        }
-    }
-}
-
-/// Returns the destination's new state. A table that cannot be copied stays as it is in `previous`, or is left out.
+/// Returns the destination's new state and its tables' files. A table that cannot be copied stays as it is in
+/// `previous`, or is left out.
 pub(super) async fn copy_tables(
     copier: &Copier,
-    previous: &[&Table],
+    previous: Option<&Backup>,
     outcome: &mut Outcome,
-) -> Result<State> {
-    // By the path of each metadata file whose table is complete at the destination.
-    let mut digests: BTreeMap<_, _> =
-        previous.iter().map(|it| (it.metadata.clone(), it.digest.clone())).collect();
-    let mut state = State::require(&copier.source).await?.value;
-    let mut problems = copy_pass(copier, &state, &mut digests).await?;
+) -> Result<(State, Groups)> {
+    let mut copies = previous.map(|it| unchanged_tables(copier, it)).unwrap_or_default();
+    let mut state = read_state(copier).await?;
+    let mut problems = copy_pass(copier, &state, &mut copies).await?;
     for _ in 1..PASSES_MAX {
         if problems.is_empty() {
             break;
         }
-        let newer = State::require(&copier.source).await?.value;
-        if newer.tables_and_views().filter(|it| problems.contains_key(&it.metadata)).count()
+        let newer = read_state(copier).await?;
+        if newer.entries().filter(|it| problems.contains_key(&it.metadata)).count()
             >= problems.len()
         {
             // No commit explains the failures.
             break;
         }
         state = newer;
-        problems = copy_pass(copier, &state, &mut digests).await?;
+        problems = copy_pass(copier, &state, &mut copies).await?;
     }
-    outcome.problems.extend(problems.into_values());
-    let moved = |table: &Table| {
-        let table = table.moved(&copier.paths);
-        if let Some(digest) = digests.get(&table.metadata) {
-            return Some(Table { digest: digest.clone(), ..table });
-        }
-        let earlier = previous.iter().find(|it| it.location == table.location)?;
-        Some(Table { metadata: earlier.metadata.clone(), digest: earlier.digest.clone(), ..table })
-    };
-    state.tables = state.tables.iter().filter_map(moved).collect();
-    state.views = state.views.iter().filter_map(moved).collect();
-    // Only a state with views has version 2, and the last one may have been left out.
-    if state.views.is_empty() && state.rest.get("version") == Some(&Value::from(VERSION_WITH_VIEWS))
-    {
-        state.rest.insert("version".to_owned(), Value::from(1));
-    }
-    // Their records name the original's files, which this lake must never delete.
-    if state.rest.remove("dropped").is_some() {
-        outcome
-            .notes
-            .push("dropped tables can be brought back or purged only in the original".to_owned());
-    }
-    for namespace in &mut state.namespaces {
-        if let Some(Value::String(folder)) = namespace.pointer_mut("/properties/location") {
-            *folder = copier.paths.moved_folder(folder);
+    // Some engines delete a table's files themselves, after they have dropped it.
+    let (dropped, others): (Vec<_>, Vec<_>) =
+        problems.into_values().partition(|it| it.is_dropped && copier.source.is_live());
+    outcome.note_all("dropped tables that are left out", dropped.iter().map(|it| &it.message));
+    outcome.problems.extend(others.into_iter().map(|it| it.message));
+
+    let mut groups = Groups::new();
+    for tables in [&mut state.tables, &mut state.views, &mut state.dropped] {
+        for table in std::mem::take(tables) {
+            let mut table = table.moved(&copier.paths);
+            let copied = match (copies.remove(&table.metadata), previous) {
+                (None, Some(previous)) => earlier_copy(copier, previous, &mut table).await?,
+                (copied, _) => copied,
+            };
+            if let Some(Copied { digest, entries }) = copied {
+                groups.insert(table.metadata.clone(), entries);
+                table.digest = digest;
+                tables.push(table);
+            }
         }
     }
+    state.move_namespaces_and_set_version(&copier.paths);
     outcome.tables = state.tables.len();
+    outcome.note_all(
+        "files that the source has lost or truncated, and that this copy still has",
+        copier.lost_files.take(),
+    );
+    outcome.note_all(
+        "files of tables that have changed at the source since the last backup",
+        copier.changed_files.take(),
+    );
+    Ok((state, groups))
+}
+
+async fn read_state(copier: &Copier) -> Result<State> {
+    let mut state = copier.source.state().await?;
+    state.retain_recoverable(&copier.paths, &copier.destination.store.root);
     Ok(state)
+}
+
+/// The tables of the previous backup whose files are all as they were, on both sides.
+fn unchanged_tables(copier: &Copier, previous: &Backup) -> Copies {
+    let verified = |entry: &Entry| {
+        let copy = copier.destination.objects.entry(&entry.name)?;
+        let version = copier.source.listed(&entry.name)?.version;
+        (copy.digest == entry.digest && copy.source == Some(version)).then_some(copy)
+    };
+    let unchanged = previous.inventory.catalog.entries().filter_map(|table| {
+        let entries =
+            previous.group(&table.metadata)?.iter().map(verified).collect::<Option<_>>()?;
+        Some((table.metadata.clone(), Copied { digest: table.digest.clone(), entries }))
+    });
+    unchanged.collect()
+}
+
+/// Sets `table` back to its version in the previous backup.
+async fn earlier_copy(
+    copier: &Copier,
+    previous: &Backup,
+    table: &mut Table,
+) -> Result<Option<Copied>> {
+    let earlier = previous.inventory.catalog.entries().find(|it| it.location == table.location);
+    let Some(earlier) = earlier.filter(|_| !table.is_dropped()) else { return Ok(None) };
+    let Some(entries) = previous.group(&earlier.metadata).or(previous.group(ALL_TABLES)) else {
+        return Ok(None);
+    };
+    table.metadata.clone_from(&earlier.metadata);
+    let entries = unless_missing(copier.destination.reinstate(entries).await)?;
+    Ok(entries.map(|entries| Copied { digest: earlier.digest.clone(), entries }))
 }
 
 /// Returns what is wrong with each table that failed, by its metadata file.
 async fn copy_pass(
     copier: &Copier,
     state: &State,
-    digests: &mut BTreeMap<String, String>,
-) -> Result<BTreeMap<String, String>> {
-    let is_new = |table: &&Table| !digests.contains_key(&copier.paths.moved(&table.metadata));
-    let tables: Vec<&Table> = state.tables_and_views().filter(is_new).collect();
-    let (total, mut left) = (state.tables_and_views().count(), tables.len());
-    let mut results = stream::iter(tables)
-        .map(|table| async move { (table, metadata::copy_table(copier, table).await) })
-        .buffer_unordered(TABLES_IN_FLIGHT_MAX);
+    copies: &mut Copies,
+) -> Result<BTreeMap<String, Problem>> {
+    let is_new = |table: &&Table| !copies.contains_key(&copier.paths.moved(&table.metadata));
+    let tables: Vec<&Table> = state.entries().filter(is_new).collect();
+    let (total, mut left) = (state.entries().count(), tables.len());
+    let copy = |table| async move {
+        let group = Group::new(copier);
+        let result = metadata::copy_table(&group, table).await;
+        (table, result.map(|digest| Copied { digest, entries: group.into_entries() }))
+    };
+    let mut results = stream::iter(tables).map(copy).buffer_unordered(TABLES_IN_FLIGHT_MAX);
     let mut problems = BTreeMap::new();
     loop {
-        copier.set_step(format!("{} of {total} tables", total - left));
+        copier.destination.set_step(format!("{} of {total} tables", total - left));
         let Some((table, result)) = results.next().await else { return Ok(problems) };
         left -= 1;
         match result {
-            Ok(digest) => digests.insert(copier.paths.moved(&table.metadata), digest),
+            Ok(copied) => drop(copies.insert(copier.paths.moved(&table.metadata), copied)),
             Err(failure) if is_local(&failure) => {
                 let is_view = state.views.iter().any(|it| it.metadata == table.metadata);
-                let problem = format!(
-                    "the {} {}.{}: {}",
-                    if is_view { "view" } else { "table" },
-                    table.namespace.join("."),
-                    table.name,
-                    failure.message
-                );
-                problems.insert(table.metadata.clone(), problem)
+                let kind = match (is_view, table.is_dropped()) {
+                    (true, _) => "view",
+                    (false, true) => "dropped table",
+                    (false, false) => "table",
+                };
+                let message = format!("the {kind} {}: {}", table.full_name(), failure.message);
+                let problem = Problem { message, is_dropped: table.is_dropped() };
+                problems.insert(table.metadata.clone(), problem);
             }
             Err(failure) => return Err(failure),
-        };
+        }
     }
 }

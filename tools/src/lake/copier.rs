@@ -1,207 +1,145 @@
-//! What all steps of a copy share: the two origins, the transfer of one object, progress, and the final report.
-//! A rewritten object is tagged with the destination's ID, and an unchanged one with its ETag at the source.
+//! What all steps of a copy share, and the groups in which they collect the entries of the inventory.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
-use nilas_base::MIB;
-use serde_json::json;
 use tokio::sync::Semaphore;
 
 use super::Result;
-use super::identity::Identity;
+use super::destination::Destination;
+use super::digest::Version;
+use super::inventory::Entry;
 use super::paths::{Paths, Route};
-use super::store::{Head, Store, missing};
-use crate::exit::{Exit, Report, interruption};
-use crate::object::Upload;
-use crate::output::{escape, is_ansi_terminal, json_text, size_text};
-use crate::progress::Progress;
+use super::source::{Found, Source};
+use super::transfer::TRANSFERS_MAX;
 
-/// Each holds one part in memory.
-pub(super) const TRANSFERS_MAX: usize = 8;
-const PART_BYTES: u64 = 8 * MIB;
-/// S3's limit.
-const PARTS_MAX: u64 = 10_000;
-const DRAW_INTERVAL: Duration = Duration::from_millis(200);
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
-const ABORT_TIME_MAX: Duration = Duration::from_secs(10);
+/// Each is in memory, with the list of its files.
+const MANIFESTS_MAX: usize = 4;
 
 pub(super) struct Copier {
-    pub(super) source: Store,
-    pub(super) destination: Store,
+    pub(super) source: Source,
+    pub(super) destination: Destination,
     pub(super) paths: Paths,
-    /// The destination's.
-    pub(super) identity: Identity,
-    pub(super) transfers: Semaphore,
-    /// The unfinished multipart uploads, by ID.
-    uploads: RefCell<BTreeMap<String, Upload>>,
-    files: Cell<u64>,
-    bytes: Cell<u64>,
-    step: RefCell<String>,
-}
-
-/// What a command has done.
-#[derive(Default)]
-pub(super) struct Outcome {
-    pub(super) tables: usize,
-    pub(super) databases: usize,
-    /// The tables and databases that could not be copied, each with the cause.
-    pub(super) problems: Vec<String>,
-    pub(super) notes: Vec<String>,
-}
-
-impl Outcome {
-    pub(super) fn require_complete(&self, allows_incomplete: bool) -> Result<()> {
-        if self.problems.is_empty() || allows_incomplete {
-            return Ok(());
-        }
-        Err(format!(
-            "{}\nRepair this and repeat the command, or add --allow-incomplete to finish without it",
-            self.problems.join("\n")
-        )
-        .into())
-    }
+    /// It is acquired before `transfers`, and that before the lock of a name.
+    pub(super) manifests: Semaphore,
+    transfers: Semaphore,
+    /// Files of tables that only the destination still has whole.
+    pub(super) lost_files: RefCell<BTreeSet<String>>,
+    /// Files of tables whose content has changed at the source.
+    pub(super) changed_files: RefCell<BTreeSet<String>>,
 }
 
 impl Copier {
-    pub(super) fn new(source: Store, destination: Store, identity: Identity) -> Copier {
-        let written_for = identity.source.as_ref().map_or(&source.root, |it| &it.location);
+    pub(super) fn new(source: Source, destination: Destination) -> Copier {
+        let (identity, root) = (destination.identity(), &source.store.root);
+        let written_for = identity.source.as_ref().map_or(root, |it| &it.location);
         Copier {
-            paths: Paths::new(written_for, &source.root, &destination.root, &identity.id),
+            paths: Paths::new(written_for, root, &destination.store.root, &identity.id),
             source,
             destination,
-            identity,
+            manifests: Semaphore::new(MANIFESTS_MAX),
             transfers: Semaphore::new(TRANSFERS_MAX),
-            uploads: RefCell::default(),
-            files: Cell::new(0),
-            bytes: Cell::new(0),
-            step: RefCell::default(),
+            lost_files: RefCell::default(),
+            changed_files: RefCell::default(),
         }
-    }
-
-    /// The size of the destination's file, if this or an earlier run has rewritten it.
-    pub(super) async fn rewritten_bytes(&self, route: &Route) -> Result<Option<u64>> {
-        let head = self.destination.head(&route.to).await?;
-        Ok(head.filter(|it| it.tag.as_ref() == Some(&self.identity.id)).map(|it| it.bytes))
-    }
-
-    /// Returns the size.
-    pub(super) async fn write_rewritten(&self, route: &Route, content: Vec<u8>) -> Result<u64> {
-        self.write(&route.to, content, &self.identity.id).await
-    }
-
-    pub(super) async fn write(&self, path: &str, content: Vec<u8>, tag: &str) -> Result<u64> {
-        let bytes = content.len() as u64;
-        self.destination.write(path, content.into(), tag).await?;
-        self.files.update(|files| files + 1);
-        self.bytes.update(|sum| sum + bytes);
-        Ok(bytes)
     }
 
     /// The route of an object that keeps its name within the lake.
     pub(super) fn route_of(&self, name: &str) -> Route {
-        Route { from: self.source.path(name), to: self.destination.path(name) }
+        Route { from: self.source.store.path(name), to: self.destination.store.path(name) }
     }
 
-    /// The source's object, unless the destination has that version of it, or has it rewritten.
-    pub(super) async fn changed(&self, route: &Route) -> Result<Option<Head>> {
-        let head = self.source.head(&route.from).await?.ok_or_else(|| missing(&route.from))?;
-        let is_current = self.destination.head(&route.to).await?.is_some_and(|copy| {
-            let is_tagged = |tag: &str| copy.tag.as_deref() == Some(tag);
-            copy.etag == head.etag || is_tagged(tag_of(&head.etag)) || is_tagged(&self.identity.id)
-        });
-        Ok((!is_current).then_some(head))
+    /// What the destination is known to have at the route's end.
+    pub(super) fn copied(&self, route: &Route) -> Option<Entry> {
+        self.destination.objects.entry(self.name(route))
     }
 
-    /// Copies an object as it is, if it has changed.
-    pub(super) async fn mirror(&self, route: &Route) -> Result<()> {
-        let Some(head) = self.changed(route).await? else { return Ok(()) };
-        self.transfer(route, &head).await
-    }
-
-    /// Copies the source's object, which `head` describes.
-    pub(super) async fn transfer(&self, route: &Route, head: &Head) -> Result<()> {
-        let _permit = self.transfers.acquire().await;
-        if head.bytes <= PART_BYTES {
-            let object = self.source.get(&route.from, None).await?;
-            return self.write(&route.to, object.value, tag_of(&object.etag)).await.map(drop);
-        }
-        let upload = self.destination.begin_upload(&route.to, tag_of(&head.etag)).await?;
-        self.uploads.borrow_mut().insert(upload.id.clone(), upload.clone());
-        let part_bytes = PART_BYTES.max(head.bytes.div_ceil(PARTS_MAX));
-        let mut etags = BTreeMap::new();
-        for number in 1..=head.bytes.div_ceil(part_bytes) {
-            let (start, end) = ((number - 1) * part_bytes, head.bytes.min(number * part_bytes));
-            let part = self.source.get(&route.from, Some(start..end)).await?;
-            if part.etag != head.etag || part.value.len() as u64 != end - start {
-                return Err(format!(
-                    "{} changed while it was copied; repeat the command",
-                    route.from
-                )
-                .into());
-            }
-            etags.insert(number, upload.put_part(number, part.value.into()).await?);
-            self.bytes.update(|sum| sum + end - start);
-        }
-        upload.complete(etags).await?;
-        self.uploads.borrow_mut().remove(&upload.id);
-        self.files.update(|files| files + 1);
-        Ok(())
-    }
-
-    pub(super) fn set_step(&self, step: String) {
-        self.step.replace(step);
-    }
-
-    /// Shows progress until `work` ends or is interrupted, and then aborts the uploads that it has left.
-    pub(super) async fn supervise(
-        &self,
-        work: impl Future<Output = Result<Outcome>>,
-    ) -> Result<Outcome> {
-        let result = tokio::select! {
-            result = work => result,
-            _ = interruption() => Err(Exit::Interrupted.because("interrupted; repeat the command to resume")),
-            () = self.show_progress() => unreachable!("it never ends"),
-        };
-        let uploads = self.uploads.take();
-        let aborts = futures_util::future::join_all(uploads.values().map(Upload::abort));
-        let _ = tokio::time::timeout(ABORT_TIME_MAX, aborts).await;
-        result
-    }
-
-    async fn show_progress(&self) {
-        let (mut progress, is_terminal) =
-            (Progress::on_terminal(0), is_ansi_terminal(&std::io::stderr()));
-        loop {
-            tokio::time::sleep(if is_terminal { DRAW_INTERVAL } else { LOG_INTERVAL }).await;
-            let line = format!("{}; {}", escape(&self.step.borrow()), self.written());
-            if is_terminal { progress.draw(&line) } else { progress.note(&line) }
-        }
-    }
-
-    fn written(&self) -> String {
-        format!("files written: {} ({})", self.files.get(), size_text(self.bytes.get()))
-    }
-
-    pub(super) fn report(&self, outcome: &Outcome, up_command: &str, json: bool) -> Report {
-        let Outcome { tables, databases, problems, notes } = outcome;
-        if json {
-            let report = json!({
-                "location": self.destination.root, "tables": tables, "databases": databases,
-                "files_written": self.files.get(), "bytes_written": self.bytes.get(), "incomplete": problems, "notes": notes,
-            });
-            return json_text(&report).into();
-        }
-        let mut lines =
-            vec![format!("Done. Tables: {tables}; databases: {databases}; {}", self.written())];
-        lines.extend(problems.iter().map(|it| format!("Incomplete: {}", escape(it))));
-        lines.extend(notes.iter().map(|it| format!("Note: {}", escape(it))));
-        lines.push(format!("To use it: {}", escape(up_command)));
-        lines.join("\n").into()
+    fn name<'a>(&self, route: &'a Route) -> &'a str {
+        self.destination.store.name(&route.to).expect("every route ends in the destination")
     }
 }
 
-fn tag_of(etag: &str) -> &str {
-    etag.trim_matches('"')
+/// The objects of one table or database, or all the others. Its methods return the size at the destination.
+pub(super) struct Group<'a> {
+    pub(super) copier: &'a Copier,
+    entries: RefCell<BTreeMap<Rc<str>, Entry>>,
+}
+
+impl<'a> Group<'a> {
+    pub(super) fn new(copier: &'a Copier) -> Group<'a> {
+        Group { copier, entries: RefCell::default() }
+    }
+
+    pub(super) fn into_entries(self) -> Vec<Entry> {
+        self.entries.into_inner().into_values().collect()
+    }
+
+    pub(super) fn add(&self, entry: Entry) -> u64 {
+        let bytes = entry.bytes;
+        self.entries.borrow_mut().insert(Rc::clone(&entry.name), entry);
+        bytes
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.entries.borrow().contains_key(name)
+    }
+
+    pub(super) fn remove(&self, name: &str) {
+        self.entries.borrow_mut().remove(name);
+    }
+
+    /// Takes the destination's object if it was made from this version of the source's.
+    pub(super) fn reuse(&self, route: &Route, version: Version, is_rewritten: bool) -> Option<u64> {
+        let entry = self.copier.copied(route)?;
+        let is_current = entry.source == Some(version) && entry.is_rewritten == is_rewritten;
+        is_current.then(|| self.add(entry))
+    }
+
+    /// Copies an object that is not expected to change.
+    pub(super) async fn mirror(&self, route: &Route) -> Result<u64> {
+        self.mirror_found(route, self.copier.source.find(&route.from).await?).await
+    }
+
+    pub(super) async fn mirror_found(&self, route: &Route, found: Found) -> Result<u64> {
+        let Copier { source, destination, transfers, .. } = self.copier;
+        if destination.is_adoption() && route.from == route.to {
+            return Ok(found.bytes);
+        }
+        let (_permit, name) = (transfers.acquire().await, self.copier.name(route));
+        let _lock = destination.lock(name).await?;
+        match self.reuse(route, found.version, false) {
+            Some(bytes) => Ok(bytes),
+            None => Ok(self.add(destination.mirror(source, &route.from, found, name).await?)),
+        }
+    }
+
+    /// Copies an object whose new content depends only on its old content.
+    pub(super) async fn rewrite(
+        &self,
+        route: &Route,
+        convert: impl AsyncFnOnce(Vec<u8>) -> Result<Vec<u8>>,
+    ) -> Result<u64> {
+        let Copier { source, destination, transfers, .. } = self.copier;
+        let found = source.find(&route.from).await?;
+        let (_permit, name) = (transfers.acquire().await, self.copier.name(route));
+        let _lock = destination.lock(name).await?;
+        if let Some(bytes) = self.reuse(route, found.version, true) {
+            return Ok(bytes);
+        }
+        let (content, version) = source.read(&route.from).await?;
+        Ok(self.add(destination.put(name, convert(content).await?, version, true).await?))
+    }
+
+    /// Stores content that was made from the `version` of the source's object, and from others.
+    pub(super) async fn write(
+        &self,
+        route: &Route,
+        content: Vec<u8>,
+        version: Version,
+    ) -> Result<u64> {
+        let (destination, name) = (&self.copier.destination, self.copier.name(route));
+        let _lock = destination.lock(name).await?;
+        Ok(self.add(destination.put(name, content, version, true).await?))
+    }
 }

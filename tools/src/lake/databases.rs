@@ -1,33 +1,58 @@
-//! Copies each database as its backups and WAL, from which its first connection in the copy rebuilds it.
+//! Copies each database as its ledger and its archives, from which its first connection in the copy rebuilds it.
 //! It runs after the tables, so that every database in the copied registry has its ledger.
 
 use std::time::Duration;
 
-use futures_util::TryStreamExt;
 use serde_json::{Value, json};
 
-use super::copier::{Copier, Outcome, TRANSFERS_MAX};
-use super::store::{damaged, is_local, missing, unless_missing};
-use super::{Result, archive_check};
-use crate::exit::{Exit, Failure};
+use super::Result;
+use super::archive_check::{self, Sizes};
+use super::archives::Archives;
+use super::copier::Copier;
+use super::digest::Version;
+use super::identity::{Identity, Status};
+use super::inventory::{Backup, Entry, Groups};
+use super::layout::DATABASES;
+use super::report::{Outcome, summary};
+use super::store::{damaged, is_local, missing, parse_json, unless_missing};
+use crate::exit::Exit;
 use crate::up::offline::Lake;
 use crate::up::probe::{self, Key};
 
-const FOLDER: &str = "_nilas/databases/";
 /// A backup, a recovery or pruning during the copy each cost one attempt.
 const ATTEMPTS_MAX: usize = 5;
 /// A flush may have to wake the database and wait for its crash recovery.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(600);
-/// A checksum is written just after its file.
-const CHECKSUM_PAUSES: [Duration; 3] =
-    [Duration::from_millis(100), Duration::from_secs(1), Duration::from_secs(5)];
+const LEDGER_VERSION: u64 = 1;
 
-pub(super) async fn copy_all(copier: &Copier, source: &Lake, outcome: &mut Outcome) -> Result<()> {
-    let mut folders = copier.source.list_folder(FOLDER);
-    while let Some(folder) = folders.try_next().await? {
-        match copy_database(copier, source, &folder, outcome).await {
+/// A database that cannot be copied stays as it is in `previous`, or is left out.
+pub(super) async fn copy_all(
+    copier: &Copier,
+    source: &Lake,
+    previous: Option<&Backup>,
+    outcome: &mut Outcome,
+) -> Result<Groups> {
+    let mut groups = Groups::new();
+    for folder in folders(copier).await? {
+        let entries = match copy_database(copier, source, &folder, outcome).await {
             Err(failure) if is_local(&failure) => {
-                outcome.problems.push(format!("a database: {}", failure.message))
+                outcome.problems.push(format!("a database: {}", failure.message));
+                let Some(entries) = previous.and_then(|it| it.group(&folder)) else { continue };
+                unless_missing(copier.destination.reinstate(entries).await)?
+            }
+            result => result?,
+        };
+        groups.extend(entries.map(|entries| (folder, entries)));
+    }
+    Ok(groups)
+}
+
+/// Marks the ledgers of a lake that was copied by hand.
+pub(super) async fn adopt_all(copier: &Copier, outcome: &mut Outcome) -> Result<()> {
+    for folder in folders(copier).await? {
+        match adopt_database(copier, &folder, outcome).await {
+            Err(failure) if is_local(&failure) => {
+                outcome.problems.push(format!("a database: {}", failure.message));
             }
             result => result?,
         }
@@ -35,34 +60,23 @@ pub(super) async fn copy_all(copier: &Copier, source: &Lake, outcome: &mut Outco
     Ok(())
 }
 
-/// Marks the ledgers of a lake that was copied by hand.
-pub(super) async fn adopt_all(copier: &Copier, outcome: &mut Outcome) -> Result<()> {
-    let mut folders = copier.source.list_folder(FOLDER);
-    while let Some(folder) = folders.try_next().await? {
-        match read_ledger(copier, &folder).await {
-            Ok(Some(ledger)) => {
-                if may_lack_commits(&ledger) {
-                    outcome.notes.push(format!(
-                        "the database {} was copied while awake, and may lack its last commits",
-                        name(&ledger)
-                    ));
-                }
-                match require_recoverable(copier, &folder, &ledger).await {
-                    Err(failure) if is_local(&failure) => {
-                        outcome.problems.push(format!("a database: {}", failure.message))
-                    }
-                    result => result?,
-                }
-                write_ledger(copier, &folder, ledger, outcome).await?;
-            }
-            Ok(None) => {}
-            Err(failure) if is_local(&failure) => {
-                outcome.problems.push(format!("a database: {}", failure.message))
-            }
-            Err(failure) => return Err(failure),
-        }
+async fn folders(copier: &Copier) -> Result<Vec<String>> {
+    let listing = copier.source.list_folder(DATABASES).await?;
+    Ok(listing.keys().filter(|it| it.ends_with('/')).map(|it| it.to_string()).collect())
+}
+
+async fn adopt_database(copier: &Copier, folder: &str, outcome: &mut Outcome) -> Result<()> {
+    let Some(ledger) = read_ledger(copier, folder).await? else { return Ok(()) };
+    if may_lack_commits(&ledger) {
+        outcome.notes.push(format!(
+            "the database {} was copied while awake, and may lack its last commits",
+            name(&ledger)
+        ));
     }
-    Ok(())
+    write_ledger(copier, folder, ledger.clone(), outcome).await?;
+    let listing = copier.source.list_all(folder).await?;
+    let sizes = Sizes::from_iter(listing.iter().map(|(name, found)| (&**name, found.bytes)));
+    require_recoverable(copier, folder, &ledger, &sizes).await
 }
 
 async fn copy_database(
@@ -70,12 +84,35 @@ async fn copy_database(
     source: &Lake,
     folder: &str,
     outcome: &mut Outcome,
-) -> Result<()> {
-    let Some(ledger) = read_ledger(copier, folder).await? else { return Ok(()) };
-    let name = name(&ledger);
-    copier.set_step(format!("the database {name}"));
-    require_not_older(copier, folder, &ledger).await?;
-    if may_lack_commits(&ledger) {
+) -> Result<Option<Vec<Entry>>> {
+    let Some(ledger) = read_ledger(copier, folder).await? else { return Ok(None) };
+    copier.destination.set_step(format!("the database {}", name(&ledger)));
+    if copier.source.is_live() {
+        collect_last_commits(source, &ledger, outcome).await;
+    }
+    let mut cause = damaged(&copier.source.store.path(folder), "its backups keep changing");
+    for _ in 0..ATTEMPTS_MAX {
+        let Some(ledger) = read_ledger(copier, folder).await? else { return Ok(None) };
+        match copy_archives(copier, folder, &ledger, outcome).await {
+            Err(failure) if failure.exit == Exit::NotFound => cause = failure,
+            Err(failure) => return Err(failure),
+            Ok(mut entries) => {
+                let now = read_ledger(copier, folder).await?;
+                if now.is_some_and(|now| backups(&now) == backups(&ledger)) {
+                    entries.push(write_ledger(copier, folder, ledger, outcome).await?);
+                    entries.sort_by(|left, right| left.name.cmp(&right.name));
+                    return Ok(Some(entries));
+                }
+            }
+        }
+    }
+    Err(cause)
+}
+
+/// Asks a running platform to upload them, or else says that they may be missing.
+async fn collect_last_commits(source: &Lake, ledger: &Value, outcome: &mut Outcome) {
+    let name = name(ledger);
+    if may_lack_commits(ledger) {
         let risk = format!("the database {name} may lack its last commits");
         match &source.platform {
             Some((url, key)) => outcome
@@ -95,38 +132,6 @@ async fn copy_database(
     {
         outcome.notes.push(format!("the backups of the database {name} may be damaged: {cause}"));
     }
-    let mut cause = damaged(&copier.source.path(folder), "its backups keep changing");
-    for _ in 0..ATTEMPTS_MAX {
-        let Some(ledger) = read_ledger(copier, folder).await? else { return Ok(()) };
-        copier.identity.confirm(&copier.destination).await?;
-        match copy_archives(copier, folder, &ledger).await {
-            Err(failure) if failure.exit == Exit::NotFound => cause = failure,
-            Err(failure) => return Err(failure),
-            Ok(()) => {
-                if read_ledger(copier, folder)
-                    .await?
-                    .is_some_and(|now| backups(&now) == backups(&ledger))
-                {
-                    return write_ledger(copier, folder, ledger, outcome).await;
-                }
-            }
-        }
-    }
-    Err(cause)
-}
-
-/// A source that was put back can have the same tables as its backup, and would overwrite later WAL there.
-async fn require_not_older(copier: &Copier, folder: &str, ledger: &Value) -> Result<()> {
-    match copier.destination.read_json::<Value>(&format!("{folder}state.json")).await {
-        Ok(Some(copy)) if copy.value["counter"].as_u64() > ledger["counter"].as_u64() => {
-            Err(Exit::InvalidInput.because(format!(
-                "{} is older than its previous copy; name a new destination",
-                name(ledger)
-            )))
-        }
-        Err(failure) if !is_local(&failure) => Err(failure),
-        _ => Ok(()),
-    }
 }
 
 /// Puts all acknowledged commits into the bucket. Returns the cause if that fails.
@@ -142,12 +147,23 @@ async fn flush(url: &str, key: &Key, name: &str) -> Option<String> {
 
 /// `None` while the database is being created, or if it is gone.
 async fn read_ledger(copier: &Copier, folder: &str) -> Result<Option<Value>> {
-    let (store, object) = (&copier.source, format!("{folder}state.json"));
-    let ledger = store.read_json::<Value>(&object).await?;
-    if ledger.is_none() && store.list_all(folder).try_next().await?.is_some() {
-        return Err(missing(&store.path(&object)));
-    }
-    Ok(ledger.map(|it| it.value).filter(|ledger| !archives(ledger).is_empty()))
+    let source = &copier.source;
+    let path = source.store.path(&format!("{folder}state.json"));
+    let json = match source.read(&path).await {
+        Ok((json, _)) => json,
+        Err(failure) if failure.exit == Exit::NotFound && source.is_live() => {
+            // A release without inventories wrote a ledger last, and may have been interrupted before.
+            let identity = Identity::read(&source.store).await?;
+            let is_unfinished = identity.is_some_and(|it| it.value.status == Status::Copying);
+            if is_unfinished || source.list_all(folder).await?.is_empty() {
+                return Ok(None);
+            }
+            return Err(missing(&path));
+        }
+        Err(failure) => return Err(failure),
+    };
+    let ledger: Value = parse_json(&path, &json, LEDGER_VERSION)?;
+    Ok(Some(ledger).filter(|ledger| !archives(ledger).is_empty()))
 }
 
 async fn write_ledger(
@@ -155,14 +171,13 @@ async fn write_ledger(
     folder: &str,
     mut ledger: Value,
     outcome: &mut Outcome,
-) -> Result<()> {
-    let (store, object) = (&copier.destination, format!("{folder}state.json"));
-    let etag = store.head(&store.path(&object)).await?.map(|it| it.etag);
-    copier.identity.confirm(store).await?;
+) -> Result<Entry> {
     ledger["is_copy"] = json!(true);
-    store.swap_json(&object, &ledger, etag.as_deref()).await?;
+    let (name, json) = (format!("{folder}state.json"), ledger.to_string().into_bytes());
+    let version = Version::of(&json);
+    let entry = copier.destination.put(&name, json, version, true).await?;
     outcome.databases += usize::from(ledger["removed_at"].is_null());
-    Ok(())
+    Ok(entry)
 }
 
 fn name(ledger: &Value) -> &str {
@@ -182,57 +197,41 @@ fn may_lack_commits(ledger: &Value) -> bool {
     !is_complete && ledger["is_copy"] != true && ledger["removed_at"].is_null()
 }
 
-/// A backup counts once it has a manifest, so that is copied after its parts and its WAL.
-async fn copy_archives(copier: &Copier, folder: &str, ledger: &Value) -> Result<()> {
-    let mut manifests = Vec::new();
+async fn copy_archives(
+    copier: &Copier,
+    folder: &str,
+    ledger: &Value,
+    outcome: &mut Outcome,
+) -> Result<Vec<Entry>> {
+    let (copies, mut has_backup) = (Archives::new(copier), false);
     for archive in archives(ledger) {
-        let archive = format!("{folder}{}/", archive["number"]);
-        let mut backups = copier.source.list_folder(&format!("{archive}backups/"));
-        manifests.clear();
-        while let Some(backup) = backups.try_next().await? {
-            let manifest = copier.route_of(&format!("{backup}manifest.json"));
-            if copier.source.head(&manifest.from).await?.is_none() {
-                continue;
-            }
-            let copy_part = |name: String| async move {
-                if name.ends_with(".tar.zst") {
-                    copier.mirror(&copier.route_of(&name)).await
-                } else {
-                    Ok(())
-                }
-            };
-            copier
-                .source
-                .list_all(&backup)
-                .map_ok(copy_part)
-                .try_buffer_unordered(TRANSFERS_MAX)
-                .try_collect::<()>()
-                .await?;
-            manifests.push(manifest);
-        }
-        // A segment that is completed during a listing can be missing from it under both of its names.
-        for includes_partial in [true, false] {
-            copy_wal(copier, &archive, includes_partial).await?;
-        }
-        for manifest in &manifests {
-            copier.mirror(manifest).await?;
-        }
+        has_backup = copies.copy(&format!("{folder}{}/", archive["number"])).await?;
     }
-    if manifests.is_empty() && ledger["removed_at"].is_null() {
+    if !has_backup && ledger["removed_at"].is_null() {
         return Err(Exit::NotFound
             .because(format!("{0} has no backup; run `nilas db backup {0}`", name(ledger))));
     }
-    require_recoverable(copier, folder, ledger).await
+    let (entries, lost) = copies.finish();
+    let sizes = Sizes::from_iter(entries.iter().map(|it| (&*it.name, it.bytes)));
+    require_recoverable(copier, folder, ledger, &sizes).await?;
+    let gap = format!("a part of the history of the database {}", name(ledger));
+    outcome.problems.extend(summary(&gap, lost));
+    Ok(entries)
 }
 
-/// Fails if the destination lacks an object that the database's first start there needs.
-async fn require_recoverable(copier: &Copier, folder: &str, ledger: &Value) -> Result<()> {
+/// Fails if the copied objects lack one that the database's first start there needs.
+async fn require_recoverable(
+    copier: &Copier,
+    folder: &str,
+    ledger: &Value,
+    sizes: &Sizes<'_>,
+) -> Result<()> {
     let Some(current) = archives(ledger).last().filter(|_| ledger["removed_at"].is_null()) else {
         return Ok(());
     };
     let archive = format!("{folder}{}/", current["number"]);
     let last_known = current["newest_segment"].as_str().and_then(|name| name.parse().ok());
-    match archive_check::check(&copier.destination, &archive, last_known).await {
+    match archive_check::check(&copier.destination.store, &archive, sizes, last_known).await {
         Err(failure) if is_local(&failure) => Err(Exit::NotFound.because(format!(
             "{0} cannot be rebuilt from the copy, as {1}; run `nilas db backup {0}` in the \
              original, and copy it again",
@@ -241,53 +240,4 @@ async fn require_recoverable(copier: &Copier, folder: &str, ledger: &Value) -> R
         ))),
         result => result,
     }
-}
-
-/// Copies the files in order, so that an interruption leaves no gap.
-async fn copy_wal(copier: &Copier, archive: &str, includes_partial: bool) -> Result<()> {
-    let if_new = |name: String| async move {
-        if name.ends_with('/') || name.ends_with(".checksum") {
-            return Ok::<_, Failure>(None);
-        }
-        if name.ends_with(".partial") {
-            return Ok(includes_partial.then_some(name));
-        }
-        let route = copier.route_of(&name);
-        let is_copied = copier.changed(&route).await?.is_none()
-            && copier.destination.head(&format!("{}.checksum", route.to)).await?.is_some();
-        Ok((!is_copied).then_some(name))
-    };
-    let mut names = copier.source.list_folder(archive).map_ok(if_new).try_buffered(TRANSFERS_MAX);
-    while let Some(name) = names.try_next().await? {
-        let Some(name) = name else { continue };
-        match copy_wal_file(copier, &name).await {
-            Err(failure) if failure.exit == Exit::NotFound && name.ends_with(".partial") => {}
-            result => result?,
-        }
-    }
-    Ok(())
-}
-
-/// A partial segment may be longer than its checksum says, but never shorter. So the checksum is read first and written last.
-async fn copy_wal_file(copier: &Copier, name: &str) -> Result<()> {
-    let (file, checksum) = (copier.route_of(name), copier.route_of(&format!("{name}.checksum")));
-    if name.ends_with(".json") {
-        return copier.mirror(&file).await;
-    }
-    let mut pauses = CHECKSUM_PAUSES.into_iter();
-    let content = loop {
-        match (unless_missing(copier.source.read(&checksum.from).await)?, pauses.next()) {
-            (None, Some(pause)) if copier.changed(&file).await?.is_some() => {
-                tokio::time::sleep(pause).await
-            }
-            (content, _) => break content,
-        }
-    };
-    copier.mirror(&file).await?;
-    if let Some(content) = content
-        && unless_missing(copier.destination.read(&checksum.to).await)?.as_ref() != Some(&content)
-    {
-        copier.write(&checksum.to, content, &copier.identity.id).await?;
-    }
-    Ok(())
 }

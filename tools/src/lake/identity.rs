@@ -5,23 +5,27 @@ use nilas_base::random_bytes;
 use serde::{Deserialize, Serialize};
 
 use super::Result;
-use super::catalog::State;
 use super::paths::is_within;
-use super::store::{Store, Stored, changed_by_another, damaged};
+use super::state::State;
+use super::store::{Condition, Store, Stored, changed_by_another, damaged};
 
-const OBJECT: &str = "_nilas/lake.json";
+pub(super) const OBJECT: &str = "_nilas/lake.json";
+const VERSION: u64 = 1;
 
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct Identity {
-    version: u32,
+    version: u64,
     pub(super) id: String,
     pub(super) location: String,
     pub(super) status: Status,
-    pub(super) source: Option<Source>,
+    pub(super) source: Option<Original>,
     /// Random for each command, so that one that was superseded finds another ETag.
     run: Option<String>,
     /// The counter of the catalog's state at the end of the last copy. Releases that ignore `status` still change it.
     pub(super) copied_counter: Option<u64>,
+    /// The number of the last finished copy's inventory, or 0. A release without inventories removes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) inventory: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
@@ -35,7 +39,7 @@ pub(super) enum Status {
 
 /// The lake from which another was copied.
 #[derive(Clone, Deserialize, Serialize)]
-pub(super) struct Source {
+pub(super) struct Original {
     /// `None` if no release with identities has started it.
     pub(super) id: Option<String>,
     /// The location for which its paths were written.
@@ -43,36 +47,49 @@ pub(super) struct Source {
 }
 
 impl Identity {
-    pub(super) fn new(store: &Store, status: Status, source: Source) -> Result<Identity> {
+    pub(super) fn new(store: &Store, status: Status, source: Original) -> Result<Identity> {
         let (id, location) = (random_id()?, store.root.clone());
         Ok(Identity {
-            version: 1,
+            version: VERSION,
             id,
             location,
             status,
             source: Some(source),
             run: None,
             copied_counter: None,
+            inventory: None,
         })
     }
 
     pub(super) async fn read(store: &Store) -> Result<Option<Stored<Identity>>> {
-        let stored = store.read_json::<Identity>(OBJECT).await?;
+        let stored = store.read_json::<Identity>(OBJECT, VERSION).await?;
         if stored.as_ref().is_some_and(|it| hex::decode(&it.value.id).is_err()) {
             return Err(damaged(&store.path(OBJECT), "its ID is not hexadecimal"));
         }
         Ok(stored)
     }
 
+    pub(super) fn for_new_run(self) -> Result<Identity> {
+        Ok(Identity { run: Some(random_id()?), ..self })
+    }
+
     /// Replaces the version `etag`.
     pub(super) async fn write(
-        mut self,
+        self,
         store: &Store,
-        etag: Option<&str>,
+        etag: Option<String>,
     ) -> Result<Stored<Identity>> {
-        self.run = Some(random_id()?);
-        let etag = store.swap_json(OBJECT, &self, etag).await?;
+        let etag = store.put_json(OBJECT, &self, &Condition::replacing(etag)).await?;
         Ok(Stored { value: self, etag })
+    }
+
+    /// Whether this is a copy that was never started. `state` is its catalog's.
+    pub(super) fn is_unused(&self, state: Option<&State>) -> bool {
+        match self.status {
+            Status::Copying => true,
+            Status::Copied => state.is_none_or(|it| Some(it.counter) == self.copied_counter),
+            Status::Active | Status::Adopting => false,
+        }
     }
 
     /// Fails if another command or a start has replaced this identity.
@@ -84,14 +101,19 @@ impl Identity {
     }
 }
 
-impl Source {
+impl Original {
+    /// Whether `other` is the same lake, which may have got its ID since.
+    pub(super) fn may_be(&self, other: &Original) -> bool {
+        self.location == other.location && (self.id.is_none() || self.id == other.id)
+    }
+
     pub(super) async fn of(
         store: &Store,
         identity: Option<&Identity>,
         state: &State,
-    ) -> Result<Source> {
+    ) -> Result<Original> {
         if let Some(Identity { id, location, .. }) = identity {
-            return Ok(Source { id: Some(id.clone()), location: location.clone() });
+            return Ok(Original { id: Some(id.clone()), location: location.clone() });
         }
         // Without an identity, a copy shows in tables whose paths lead elsewhere although their files are here.
         let own_folder = store.path("tables");
@@ -102,11 +124,11 @@ impl Source {
             let is_after_scheme = |(at, _): &(usize, &str)| table.metadata[..*at].contains("://");
             for (at, _) in table.metadata.match_indices(boundary).filter(is_after_scheme) {
                 if store.head(&store.path(&table.metadata[at + 1..])).await?.is_some() {
-                    return Ok(Source { id: None, location: table.metadata[..at].to_owned() });
+                    return Ok(Original { id: None, location: table.metadata[..at].to_owned() });
                 }
             }
         }
-        Ok(Source { id: None, location: store.root.clone() })
+        Ok(Original { id: None, location: store.root.clone() })
     }
 }
 

@@ -1,17 +1,23 @@
 //! Copies a snapshot: its manifest list, manifests, data files and delete files.
 //! Rewriting changes a file's size, and engines trust the recorded one, so each size is passed up to the file above.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{Seek, Write};
+use std::rc::Rc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use nilas_iceberg::fault::Fault;
 use nilas_iceberg::manifest::{FieldName, Record};
+use serde_json::Value;
 use tokio::process::Command;
+use tokio::sync::OnceCell;
 
-use super::copier::{Copier, TRANSFERS_MAX};
+use super::copier::Group;
+use super::inventory::Entry;
 use super::paths::{Paths, Route};
-use super::store::{damaged, is_local, missing};
+use super::store::{damaged, is_local};
+use super::transfer::TRANSFERS_MAX;
 use super::{Result, puffin};
 use crate::exit::{Exit, Failure};
 use crate::up::offline::query_program;
@@ -45,9 +51,9 @@ type Sizes = BTreeMap<String, u64>;
 
 /// The manifests of one table.
 pub(super) struct Manifests<'a> {
-    copier: &'a Copier,
-    /// Those of the previous snapshot, most of which the next one has too.
-    previous: Sizes,
+    group: &'a Group<'a>,
+    /// Their new sizes, by old path. Most are in many snapshots.
+    copied: RefCell<BTreeMap<String, Rc<OnceCell<u64>>>>,
 }
 
 /// A file that a manifest names.
@@ -58,59 +64,80 @@ struct File {
     is_live: bool,
 }
 
+impl File {
+    /// Whether an earlier run's copy of the same path can stand for this file.
+    fn may_be(&self, copy: &Entry) -> bool {
+        match self.deletes_format {
+            Some(_) => copy.is_rewritten,
+            None => !copy.is_rewritten && self.bytes.is_none_or(|it| it <= copy.bytes as i64),
+        }
+    }
+}
+
 impl<'a> Manifests<'a> {
-    pub(super) fn new(copier: &'a Copier) -> Manifests<'a> {
-        Manifests { copier, previous: Sizes::new() }
+    pub(super) fn new(group: &'a Group<'a>) -> Manifests<'a> {
+        Manifests { group, copied: RefCell::default() }
     }
 
-    pub(super) async fn copy_list(&mut self, path: &str) -> Result<()> {
-        let (copier, route) = (self.copier, self.copier.paths.route(path)?);
-        if copier.rewritten_bytes(&route).await?.is_some() {
-            return Ok(());
+    pub(super) async fn copy_snapshot(&self, snapshot: Value) -> Result<()> {
+        if let Some(list) = snapshot["manifest-list"].as_str() {
+            self.copy_list(list).await?;
         }
-        let (list, mut sizes) = (copier.source.read(&route.from).await?, Sizes::new());
+        // Format version 1 allows a snapshot to name its manifests itself.
+        for path in snapshot["manifests"].as_array().into_iter().flatten().filter_map(Value::as_str)
+        {
+            self.copy_manifest_once(path).await?;
+        }
+        Ok(())
+    }
+
+    async fn copy_list(&self, path: &str) -> Result<()> {
+        let (copier, route) = (self.group.copier, self.group.copier.paths.route(path)?);
+        let ((list, version), mut sizes) = (copier.source.read(&route.from).await?, Sizes::new());
         Record::read_all(&route.from, &list, &mut |entry| {
             sizes.insert(text(entry, MANIFEST_PATH), 0);
         })
         .map_err(unreadable)?;
         for (manifest, bytes) in &mut sizes {
-            *bytes = match self.previous.get(manifest) {
-                Some(known) => *known,
-                None => self.copy_manifest(manifest).await?,
-            };
+            *bytes = self.copy_manifest_once(manifest).await?;
         }
         let list = Record::rewrite_all(&route.from, &list, &mut |entry| {
             entry.set_integer(MANIFEST_LENGTH, sizes[&text(entry, MANIFEST_PATH)] as i64);
             move_field(entry, MANIFEST_PATH, &copier.paths);
         });
-        self.previous = sizes;
-        copier.write_rewritten(&route, list.map_err(unreadable)?).await.map(drop)
+        self.group.write(&route, list.map_err(unreadable)?, version).await.map(drop)
     }
 
     /// Returns its new size.
-    pub(super) async fn copy_manifest(&self, path: &str) -> Result<u64> {
-        let (copier, route) = (self.copier, self.copier.paths.route(path)?);
-        if let Some(bytes) = copier.rewritten_bytes(&route).await? {
-            return Ok(bytes);
-        }
-        let manifest = copier.source.read(&route.from).await?;
+    async fn copy_manifest_once(&self, path: &str) -> Result<u64> {
+        let size = Rc::clone(self.copied.borrow_mut().entry(path.to_owned()).or_default());
+        size.get_or_try_init(|| self.copy_manifest(path)).await.copied()
+    }
+
+    async fn copy_manifest(&self, path: &str) -> Result<u64> {
+        let (group, copier) = (self.group, self.group.copier);
+        let (route, _permit) = (copier.paths.route(path)?, copier.manifests.acquire().await);
+        let (manifest, version) = copier.source.read(&route.from).await?;
         let mut copies = stream::iter(files_of(&route.from, &manifest)?)
             .map(|(path, file)| async move {
-                match copy_file(copier, &path, &file).await {
-                    // A file that this manifest removes may have expired since.
-                    Err(failure) if !file.is_live && is_local(&failure) => Ok(None),
-                    result => result.map(|bytes| bytes.map(|bytes| (path, bytes))),
-                }
+                let bytes = copy_file(group, &path, &file).await?;
+                Ok::<_, Failure>(bytes.map(|bytes| (path, bytes)))
             })
             .buffer_unordered(TRANSFERS_MAX);
         let mut sizes = Sizes::new();
         while let Some(rewritten) = copies.try_next().await? {
             sizes.extend(rewritten);
         }
+        // A delete file that was written again may have another size than before.
+        if sizes.is_empty()
+            && let Some(bytes) = group.reuse(&route, version, true)
+        {
+            return Ok(bytes);
+        }
         let manifest = Record::rewrite_all(&route.from, &manifest, &mut |entry| {
             entry.edit_record(DATA_FILE, |file| move_file(file, &sizes, &copier.paths));
         });
-        copier.write_rewritten(&route, manifest.map_err(unreadable)?).await
+        group.write(&route, manifest.map_err(unreadable)?, version).await
     }
 }
 
@@ -132,49 +159,75 @@ fn files_of(path: &str, manifest: &[u8]) -> Result<BTreeMap<String, File>> {
 }
 
 /// Returns the new size of a file that is rewritten.
-async fn copy_file(copier: &Copier, path: &str, file: &File) -> Result<Option<u64>> {
-    let route = copier.paths.route(path)?;
-    let Some(format) = &file.deletes_format else {
-        copy_unchanged(copier, &route, file.bytes).await?;
-        return Ok(None);
+async fn copy_file(group: &Group<'_>, path: &str, file: &File) -> Result<Option<u64>> {
+    let copier = group.copier;
+    let route = match copier.paths.route(path) {
+        Err(_) if !file.is_live => return Ok(None),
+        route => route?,
     };
-    if let Some(bytes) = copier.rewritten_bytes(&route).await? {
-        return Ok(Some(bytes));
+    let earlier = copier.copied(&route).filter(|it| it.source.is_some());
+    let result = match &file.deletes_format {
+        Some(format) => {
+            let convert =
+                async |content| rewrite_deletes(&route, format, content, &copier.paths).await;
+            group.rewrite(&route, convert).await.map(Some)
+        }
+        None => copy_unchanged(group, &route, file.bytes).await.map(|()| None),
+    };
+    match (result, earlier) {
+        // A file that this manifest removes may have expired since.
+        (Err(failure), _) if is_local(&failure) && !file.is_live => Ok(None),
+        (Err(failure), Some(earlier)) if is_local(&failure) && file.may_be(&earlier) => {
+            copier.lost_files.borrow_mut().insert(route.from);
+            Ok(Some(group.add(earlier)).filter(|_| file.deletes_format.is_some()))
+        }
+        (result, earlier) => {
+            if earlier.zip(copier.copied(&route)).is_some_and(|(old, new)| old.digest != new.digest)
+            {
+                copier.changed_files.borrow_mut().insert(route.from);
+            }
+            result
+        }
     }
-    let _permit = copier.transfers.acquire().await;
-    let (content, paths) = (copier.source.read(&route.from).await?, &copier.paths);
-    let content = match format.as_str() {
-        "PARQUET" => rewrite_parquet(&route, content, paths).await?,
+}
+
+async fn rewrite_deletes(
+    route: &Route,
+    format: &str,
+    content: Vec<u8>,
+    paths: &Paths,
+) -> Result<Vec<u8>> {
+    match format {
+        "PARQUET" => rewrite_parquet(route, content, paths).await,
         "AVRO" => Record::rewrite_all(&route.from, &content, &mut |row| {
             move_field(row, DELETED_PATH, paths)
         })
-        .map_err(unreadable)?,
+        .map_err(unreadable),
         // A vector that was stored without its container has no path.
-        "PUFFIN" if !content.starts_with(puffin::MAGIC) => content,
+        "PUFFIN" if !content.starts_with(puffin::MAGIC) => Ok(content),
         "PUFFIN" => puffin::rewrite(&content, paths)
-            .ok_or_else(|| damaged(&route.from, "its footer is damaged or compressed"))?,
+            .ok_or_else(|| damaged(&route.from, "its footer is damaged or compressed")),
         _ => {
             let cause = format!(
                 "position deletes in {format} are not supported; compact the table, and expire its snapshots"
             );
-            return Err(damaged(&route.from, cause));
+            Err(damaged(&route.from, cause))
         }
-    };
-    copier.write_rewritten(&route, content).await.map(Some)
+    }
 }
 
 /// Copies a file that contains no paths, unless it is truncated.
-async fn copy_unchanged(copier: &Copier, route: &Route, recorded_bytes: Option<i64>) -> Result<()> {
-    let copy = copier.destination.head(&route.to).await?;
-    if copy.as_ref().is_some_and(|it| Some(it.bytes as i64) == recorded_bytes) {
-        return Ok(());
-    }
-    let head = copier.source.head(&route.from).await?.ok_or_else(|| missing(&route.from))?;
-    if let Some(recorded) = recorded_bytes.filter(|it| *it > head.bytes as i64) {
-        let cause = format!("it has only {} of its {recorded} bytes", head.bytes);
+async fn copy_unchanged(
+    group: &Group<'_>,
+    route: &Route,
+    recorded_bytes: Option<i64>,
+) -> Result<()> {
+    let found = group.copier.source.find(&route.from).await?;
+    if let Some(recorded) = recorded_bytes.filter(|it| *it > found.bytes as i64) {
+        let cause = format!("it has only {} of its {recorded} bytes", found.bytes);
         return Err(damaged(&route.from, cause));
     }
-    if copy.is_some() { copier.mirror(route).await } else { copier.transfer(route, &head).await }
+    group.mirror_found(route, found).await.map(drop)
 }
 
 async fn rewrite_parquet(route: &Route, content: Vec<u8>, paths: &Paths) -> Result<Vec<u8>> {

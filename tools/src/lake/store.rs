@@ -1,5 +1,4 @@
 //! The objects at a lake's origin, named by their `s3://` paths.
-//! Each object that is written carries a tag, by which a later run knows that it need not be written again.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -8,19 +7,18 @@ use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt, stream};
 use hyper::Method;
 use hyper::header::HeaderValue;
+use jiff::fmt::rfc2822::DateTimeParser;
 use nilas_engine::origin::OriginRequest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::Result;
-use super::catalog::{OBJECT as CATALOG_OBJECT, VERSION_WITH_VIEWS};
 use crate::exit::{Exit, Failure};
 use crate::object::client::{Client, request, with_body};
 use crate::object::{Location, Upload, header, list_page};
 use crate::up::offline::Lake;
 
-/// Azure allows no hyphen in the name.
-const TAG_HEADER: &str = "x-amz-meta-nilascopy";
 /// Of a file that is read whole in order to be rewritten. The largest are vector indexes.
 const FILE_BYTES_MAX: usize = 4 << 30;
 const LARGE_BYTES_MIN: usize = 1 << 20;
@@ -39,7 +37,38 @@ pub(super) struct Store {
 pub(super) struct Head {
     pub(super) bytes: u64,
     pub(super) etag: String,
-    pub(super) tag: Option<String>,
+    pub(super) modified_ms: Option<i64>,
+}
+
+/// An object in a listing, or a folder, which has no size or ETag.
+pub(super) struct Listed {
+    /// Within the lake.
+    pub(super) name: String,
+    pub(super) bytes: u64,
+    pub(super) etag: String,
+}
+
+/// What a write may replace.
+#[derive(PartialEq)]
+pub(super) enum Condition {
+    Any,
+    Absent,
+    Etag(String),
+}
+
+impl Condition {
+    pub(super) fn replacing(etag: Option<String>) -> Condition {
+        etag.map_or(Condition::Absent, Condition::Etag)
+    }
+
+    /// `current` is the ETag of the object, if there is one.
+    pub(super) fn holds(&self, current: Option<&str>) -> bool {
+        match self {
+            Condition::Any => true,
+            Condition::Absent => current.is_none(),
+            Condition::Etag(etag) => current == Some(etag),
+        }
+    }
 }
 
 /// A JSON object, and the ETag on which a change of it is conditional.
@@ -57,6 +86,11 @@ impl Store {
         format!("{}/{name}", self.root)
     }
 
+    /// The inverse of [`Store::path`].
+    pub(super) fn name<'a>(&self, path: &'a str) -> Option<&'a str> {
+        path.strip_prefix(&self.root)?.strip_prefix('/')
+    }
+
     pub(super) async fn head(&self, path: &str) -> Result<Option<Head>> {
         let object = locate(path)?;
         let response = repeated(|| self.client.send(request(Method::HEAD, &object, &[]))).await;
@@ -66,7 +100,9 @@ impl Store {
         let (Some(bytes), Some(etag)) = (bytes, value("etag")) else {
             return Err(format!("the origin reports no size or ETag for {path}").into());
         };
-        Ok(Some(Head { bytes, etag, tag: value(TAG_HEADER) }))
+        let modified =
+            value("last-modified").and_then(|it| DateTimeParser::new().parse_timestamp(it).ok());
+        Ok(Some(Head { bytes, etag, modified_ms: modified.map(|it| it.as_millisecond()) }))
     }
 
     pub(super) async fn read(&self, path: &str) -> Result<Vec<u8>> {
@@ -102,72 +138,83 @@ impl Store {
         Ok(Stored { value, etag })
     }
 
-    pub(super) async fn write(&self, path: &str, content: Bytes, tag: &str) -> Result<()> {
-        let object = locate(path)?;
-        let put = || with_header(request(Method::PUT, &object, &[]), TAG_HEADER, tag);
-        repeated(|| self.client.send(with_body(put(), content.clone()))).await.map(drop)
-    }
-
-    pub(super) async fn begin_upload(&self, path: &str, tag: &str) -> Result<Upload> {
-        let object = locate(path)?;
-        let post = with_header(request(Method::POST, &object, &[("uploads", "")]), TAG_HEADER, tag);
-        Upload::create(self.client.clone(), object, post).await
-    }
-
-    pub(super) async fn delete(&self, name: &str) -> Result<()> {
-        let delete = request(Method::DELETE, &locate(&self.path(name))?, &[]);
-        unless_missing(self.client.send(delete).await).map(drop)
-    }
-
-    /// Reads one of the lake's JSON objects. Only the catalog's state has a format version after 1.
-    pub(super) async fn read_json<T: DeserializeOwned>(
+    /// Returns the new ETag.
+    pub(super) async fn put(
         &self,
-        name: &str,
-    ) -> Result<Option<Stored<T>>> {
-        let path = self.path(name);
-        let Some(Stored { value, etag }) = unless_missing(self.get(&path, None).await)? else {
-            return Ok(None);
-        };
-        let json = value.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&value);
-        let value: serde_json::Value =
-            serde_json::from_slice(json).map_err(|it| damaged(&path, it))?;
-        let newest = if name == CATALOG_OBJECT { VERSION_WITH_VIEWS } else { 1 };
-        if let Some(version) = value["version"].as_u64().filter(|it| !(1..=newest).contains(it)) {
-            return Err(format!("{path} has the format version {version}; upgrade nilas").into());
-        }
-        Ok(Some(Stored {
-            value: serde_json::from_value(value).map_err(|it| damaged(&path, it))?,
-            etag,
-        }))
-    }
-
-    /// Replaces the version `etag` of a JSON object, or creates the object. Returns the new ETag.
-    pub(super) async fn swap_json(
-        &self,
-        name: &str,
-        value: &impl Serialize,
-        etag: Option<&str>,
+        path: &str,
+        content: Bytes,
+        condition: &Condition,
     ) -> Result<String> {
-        let path = self.path(name);
-        let json = Bytes::from(serde_json::to_vec(value).expect("all keys are strings"));
-        let (condition, operand) = etag.map_or(("if-none-match", "*"), |etag| ("if-match", etag));
-        let put = with_header(request(Method::PUT, &locate(&path)?, &[]), condition, operand);
-        match self.client.send(with_body(put, json.clone())).await {
-            Ok(response) => Ok(header(&response.headers, "etag").unwrap_or_default()),
-            Err(failure) => match self.get(&path, None).await {
+        let etag = repeated(|| self.put_once(path, &content, condition)).await;
+        etag.map_err(not_written)?.ok_or_else(|| changed_by_another(path))
+    }
+
+    /// `None` if the condition does not hold.
+    async fn put_once(
+        &self,
+        path: &str,
+        content: &Bytes,
+        condition: &Condition,
+    ) -> Result<Option<String>> {
+        let put = request(Method::PUT, &locate(path)?, &[]);
+        let put = match condition {
+            Condition::Any => put,
+            Condition::Absent => with_header(put, "if-none-match", "*"),
+            Condition::Etag(etag) => with_header(put, "if-match", etag),
+        };
+        match self.client.send(with_body(put, content.clone())).await {
+            Ok(response) => Ok(Some(header(&response.headers, "etag").unwrap_or_default())),
+            Err(failure) if *condition == Condition::Any => Err(failure),
+            Err(failure) => match self.get_once(path, None).await {
                 // Only the response was lost.
-                Ok(stored) if stored.value == json => Ok(stored.etag),
-                Ok(stored) if Some(stored.etag.as_str()) != etag => Err(changed_by_another(&path)),
+                Ok(stored) if stored.value == *content => Ok(Some(stored.etag)),
+                Ok(stored) if !condition.holds(Some(&stored.etag)) => Ok(None),
                 _ => Err(failure),
             },
         }
     }
 
-    /// The names within the lake of all objects that begin with `prefix`, in order.
+    pub(super) async fn begin_upload(&self, path: &str) -> Result<Upload> {
+        let object = locate(path)?;
+        let post = request(Method::POST, &object, &[("uploads", "")]);
+        Upload::create(self.client.clone(), object, post).await
+    }
+
+    pub(super) async fn delete(&self, name: &str) -> Result<()> {
+        let object = locate(&self.path(name))?;
+        let delete = || self.client.send(request(Method::DELETE, &object, &[]));
+        unless_missing(repeated(delete).await).map(drop)
+    }
+
+    /// Reads one of the lake's JSON objects, unless its format is newer than `version_max`.
+    pub(super) async fn read_json<T: DeserializeOwned>(
+        &self,
+        name: &str,
+        version_max: u64,
+    ) -> Result<Option<Stored<T>>> {
+        let path = self.path(name);
+        let Some(Stored { value, etag }) = unless_missing(self.get(&path, None).await)? else {
+            return Ok(None);
+        };
+        Ok(Some(Stored { value: parse_json(&path, &value, version_max)?, etag }))
+    }
+
+    /// Returns the new ETag.
+    pub(super) async fn put_json(
+        &self,
+        name: &str,
+        value: &impl Serialize,
+        condition: &Condition,
+    ) -> Result<String> {
+        let json = serde_json::to_vec(value).expect("all keys are strings");
+        self.put(&self.path(name), json.into(), condition).await
+    }
+
+    /// All objects whose names begin with `prefix`.
     pub(super) fn list_all(
         &self,
         prefix: &str,
-    ) -> impl Stream<Item = Result<String>> + Unpin + use<> {
+    ) -> impl Stream<Item = Result<Listed>> + Unpin + use<> {
         self.list(prefix, &[])
     }
 
@@ -175,7 +222,7 @@ impl Store {
     pub(super) fn list_folder(
         &self,
         prefix: &str,
-    ) -> impl Stream<Item = Result<String>> + Unpin + use<> {
+    ) -> impl Stream<Item = Result<Listed>> + Unpin + use<> {
         self.list(prefix, &[("delimiter", "/")])
     }
 
@@ -183,19 +230,28 @@ impl Store {
         &self,
         prefix: &str,
         options: &'static [(&'static str, &'static str)],
-    ) -> impl Stream<Item = Result<String>> + Unpin + use<> {
+    ) -> impl Stream<Item = Result<Listed>> + Unpin + use<> {
         let first = Some((self.clone(), self.path(prefix), None::<String>));
         let pages = stream::try_unfold(first, move |next| async move {
             let Some((store, path, token)) = next else { return Ok::<_, Failure>(None) };
-            let (root, mut names) = (locate(&store.path(""))?.key, Vec::<Result<String>>::new());
-            let token = list_page(&store.client, &locate(&path)?, options, token, |kind, entry| {
-                let is_folder_marker = kind == "object" && entry.name.ends_with('/');
-                let name = entry.name.strip_prefix(&root).filter(|_| !is_folder_marker);
-                names.extend(name.map(|it| Ok(it.to_owned())));
-                Ok(())
-            })
-            .await?;
-            Ok(Some((stream::iter(names), token.map(|token| (store, path, Some(token))))))
+            let (root, at) = (locate(&store.path(""))?.key, locate(&path)?);
+            let list = || async {
+                let mut page = Vec::new();
+                let next = list_page(&store.client, &at, options, token.clone(), |kind, entry| {
+                    let is_folder_marker = kind == "object" && entry.name.ends_with('/');
+                    if let Some(name) = entry.name.strip_prefix(&root).filter(|_| !is_folder_marker)
+                    {
+                        let (bytes, etag) =
+                            (entry.size.unwrap_or(0), entry.e_tag.unwrap_or_default());
+                        page.push(Ok::<_, Failure>(Listed { name: name.to_owned(), bytes, etag }));
+                    }
+                    Ok(())
+                })
+                .await?;
+                Ok((page, next))
+            };
+            let (page, next) = repeated(list).await?;
+            Ok(Some((stream::iter(page), next.map(|next| (store, path, Some(next))))))
         });
         Box::pin(pages.try_flatten())
     }
@@ -210,6 +266,26 @@ async fn repeated<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> 
         }
     }
     attempt().await
+}
+
+pub(super) fn parse_json<T: DeserializeOwned>(
+    path: &str,
+    json: &[u8],
+    version_max: u64,
+) -> Result<T> {
+    let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+    let value: Value = serde_json::from_slice(json).map_err(|it| damaged(path, it))?;
+    check_version(path, &value, version_max)?;
+    serde_json::from_value(value).map_err(|it| damaged(path, it))
+}
+
+pub(super) fn check_version(path: &str, json: &Value, version_max: u64) -> Result<()> {
+    match json["version"].as_u64().filter(|it| !(1..=version_max).contains(it)) {
+        Some(version) => {
+            Err(format!("{path} has the format version {version}; upgrade nilas").into())
+        }
+        None => Ok(()),
+    }
 }
 
 fn locate(path: &str) -> Result<Location> {
@@ -228,6 +304,23 @@ pub(super) fn unless_missing<T>(result: Result<T>) -> Result<Option<T>> {
         Err(failure) if failure.exit == Exit::NotFound => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// `None` if the object is missing or cannot be used.
+pub(super) fn unless_damaged<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(failure) if is_damage(&failure) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+pub(super) fn is_damage(failure: &Failure) -> bool {
+    matches!(failure.exit, Exit::NotFound | Exit::InvalidInput)
+}
+
+/// A write that finds no bucket or upload must not pass for a source's object that was deleted.
+pub(super) fn not_written(failure: Failure) -> Failure {
+    if failure.exit == Exit::NotFound { failure.message.into() } else { failure }
 }
 
 pub(super) fn missing(path: &str) -> Failure {

@@ -10,8 +10,9 @@ use nilas_base::{Clock, human_duration};
 use nilas_engine::config::Config;
 use nilas_engine::origin::rules::{self, Encryption};
 use nilas_engine::origin::{
-    Addressing, BODY_PART_BYTES_MAX, CredentialSource, Origin, OriginAnswer, OriginError,
-    OriginRequest, OriginResult, RequestBody, S3Relay, S3Settings, Signer, VendedKeys,
+    Addressing, BODY_PART_BYTES_MAX, CredentialSource, LocalDirectory, Origin, OriginAnswer,
+    OriginError, OriginRequest, OriginResult, OriginSettings, RequestBody, S3Relay, S3Settings,
+    Signer, VendedKeys,
 };
 use nilas_net::percent;
 use serde::Deserialize;
@@ -65,6 +66,18 @@ impl Client {
         let origin = nilas_engine::origin::build(config, &Clock::system(), &VendedKeys::default());
         let origin = origin.map_err(|error| Exit::InvalidInput.because(error.to_string()))?;
         Ok(Client { origin, repeats: true })
+    }
+
+    /// The same for a caller that only reads, for which a local origin need not be writable.
+    pub(crate) fn for_reading(config: &Config) -> Result<Client, Failure> {
+        match &config.origin.settings {
+            OriginSettings::LocalDirectory(local) if config.bucket_groups.is_empty() => {
+                let origin = LocalDirectory::open_for_reading(&local.path, Clock::system());
+                let origin = origin.map_err(|error| Exit::InvalidInput.because(error))?;
+                Ok(Client { origin: Arc::new(origin), repeats: true })
+            }
+            _ => Client::of_origins(config),
+        }
     }
 
     /// Equal for two clients of the same directory or endpoint.

@@ -59,7 +59,7 @@ pub(crate) struct Entry {
     #[serde(alias = "CreationDate")]
     pub(crate) last_modified: Option<String>,
     pub(crate) size: Option<u64>,
-    e_tag: Option<String>,
+    pub(crate) e_tag: Option<String>,
 }
 
 impl ListArguments {

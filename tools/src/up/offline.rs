@@ -49,7 +49,7 @@ impl Lake {
             )));
         }
         if name.contains("://") {
-            return Lake::open_bucket(name).await;
+            return Lake::open_bucket(name, access).await;
         }
         let path = Path::new(name);
         if access != Access::Create && !path.join(CONFIG_FILE).exists() {
@@ -74,7 +74,8 @@ impl Lake {
             _ => load(CONFIG_FILE, name, &|_| false)?,
         };
         variables::restart_if_misleading(&config, &started_in)?;
-        let mut lake = Lake::new(&config, format!("nilas up {}", variables::quoted(name))).await?;
+        let mut lake =
+            Lake::new(&config, access, format!("nilas up {}", variables::quoted(name))).await?;
         lake.is_directory = true;
         lake.secrets_path =
             config.platform().secrets_path.and_then(|it| std::path::absolute(it).ok());
@@ -83,7 +84,7 @@ impl Lake {
         Ok(Lake { _lock: lock, ..lake })
     }
 
-    async fn open_bucket(name: &str) -> Result<Lake, Failure> {
+    async fn open_bucket(name: &str, access: Access) -> Result<Lake, Failure> {
         let location = bucket::parse(name)
             .map_err(|it| Exit::InvalidInput.because(format!("{name}: {it}")))?;
         let text = template::render(
@@ -96,14 +97,21 @@ impl Lake {
         std::fs::write(&file, text).map_err(failed)?;
         let config =
             load(&file.path().to_string_lossy(), name, &|it| it == "NILAS_PLATFORM_LOCATION")?;
-        Lake::new(&config, format!("nilas up NEW_DIRECTORY --bucket {}", variables::quoted(name)))
-            .await
+        Lake::new(
+            &config,
+            access,
+            format!("nilas up NEW_DIRECTORY --bucket {}", variables::quoted(name)),
+        )
+        .await
     }
 
-    async fn new(config: &Config, up_command: String) -> Result<Lake, Failure> {
+    async fn new(config: &Config, access: Access, up_command: String) -> Result<Lake, Failure> {
         bucket::check_access(config).await?;
         Ok(Lake {
-            client: Client::of_origins(config)?,
+            client: match access {
+                Access::Read => Client::for_reading(config)?,
+                Access::Change | Access::Create => Client::of_origins(config)?,
+            },
             location: config.platform().location.trim_end_matches('/').to_owned(),
             is_directory: false,
             data_path: match &config.origin.settings {
