@@ -9,7 +9,7 @@
 //!
 //! 1. An inventory names each object's content by its digest, and is written after all of them.
 //! 2. Content that leaves its name is first saved under its digest (`destination`).
-//! 3. Only a run that has written its inventory deletes, and only what no remaining inventory names (`retention`).
+//! 3. Only what no inventory names is deleted, and a whole backup besides the latest always stays (`retention`).
 //!
 //! An adoption is the same walk with the lake as its own destination, and without an inventory.
 

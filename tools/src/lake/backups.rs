@@ -14,7 +14,7 @@ use super::state::State;
 use super::store::{Store, is_damage, unless_damaged};
 use super::survey::Survey;
 use crate::exit::{Exit, Failure, Report};
-use crate::output::{escape, json_text, size_text, table};
+use crate::output::{escape, json_text, size_text, table, warn};
 use crate::up::offline::{Access, Lake};
 
 #[derive(Args)]
@@ -38,7 +38,11 @@ impl BackupsArguments {
         let store = Store::of(&Lake::open(&self.lake, Access::Read).await?);
         let mut numbers = Inventory::numbers(&store).await?;
         let identity = unless_damaged(Identity::read(&store).await)?.flatten();
-        let recorded = identity.and_then(|it| it.value.inventory);
+        let is_started = identity.as_ref().is_some_and(|it| it.value.status == Status::Active);
+        if is_started && !numbers.is_empty() {
+            warn("this lake has been started, and may delete files that its backups need");
+        }
+        let recorded = identity.and_then(|it| it.value.inventory).filter(|_| !is_started);
         numbers.extend(recorded.filter(|it| it > numbers.last().unwrap_or(&0)));
         let objects = Objects::default();
         objects.load(&store).await?;

@@ -1,15 +1,18 @@
 //! Copies the tables of one version of the catalog's state, so that a transaction is in the copy whole or not at all.
 //! The source may delete that version's files meanwhile. The copy then continues with a newer version.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::copier::{Copier, Group};
+use super::digest::Version;
 use super::inventory::{ALL_TABLES, Backup, Entry, Groups};
+use super::layout::ARCHIVE;
 use super::report::Outcome;
 use super::state::{State, Table};
-use super::store::{is_local, unless_missing};
+use super::store::{is_local, parse_json, unless_damaged, unless_missing};
+use super::transfer::TRANSFERS_MAX;
 use super::{Result, metadata};
 
 const TABLES_IN_FLIGHT_MAX: usize = 4;
@@ -38,30 +41,9 @@ pub(super) async fn copy_tables(
     outcome: &mut Outcome,
 ) -> Result<(State, Groups)> {
     let mut copies = previous.map(|it| unchanged_tables(copier, it)).unwrap_or_default();
-    let mut state = read_state(copier).await?;
-    let mut problems = copy_pass(copier, &state, &mut copies).await?;
-    for _ in 1..PASSES_MAX {
-        if problems.is_empty() {
-            break;
-        }
-        let newer = read_state(copier).await?;
-        if newer.entries().filter(|it| problems.contains_key(&it.metadata)).count()
-            >= problems.len()
-        {
-            // No commit explains the failures.
-            break;
-        }
-        state = newer;
-        problems = copy_pass(copier, &state, &mut copies).await?;
-    }
-    // Some engines delete a table's files themselves, after they have dropped it.
-    let (dropped, others): (Vec<_>, Vec<_>) =
-        problems.into_values().partition(|it| it.is_dropped && copier.source.is_live());
-    outcome.note_all("dropped tables that are left out", dropped.iter().map(|it| &it.message));
-    outcome.problems.extend(others.into_iter().map(|it| it.message));
-
+    let mut state = copy_one_version(copier, &mut copies, outcome).await?;
     let mut groups = Groups::new();
-    for tables in [&mut state.tables, &mut state.views, &mut state.dropped] {
+    for tables in [&mut state.tables, &mut state.views, &mut state.dropped, &mut state.archived] {
         for table in std::mem::take(tables) {
             let mut table = table.moved(&copier.paths);
             let copied = match (copies.remove(&table.metadata), previous) {
@@ -75,6 +57,7 @@ pub(super) async fn copy_tables(
             }
         }
     }
+    groups.insert(ARCHIVE.to_owned(), write_archive(copier, &state).await?);
     state.move_namespaces_and_set_version(&copier.paths);
     outcome.tables = state.tables.len();
     outcome.note_all(
@@ -88,10 +71,72 @@ pub(super) async fn copy_tables(
     Ok((state, groups))
 }
 
-async fn read_state(copier: &Copier) -> Result<State> {
+/// Returns the version of the source's state that was copied.
+async fn copy_one_version(
+    copier: &Copier,
+    copies: &mut Copies,
+    outcome: &mut Outcome,
+) -> Result<State> {
+    let mut unreadable = BTreeSet::new();
+    let mut state = read_state(copier, &mut unreadable).await?;
+    let mut problems = copy_pass(copier, &state, copies).await?;
+    for _ in 1..PASSES_MAX {
+        if problems.is_empty() {
+            break;
+        }
+        let newer = read_state(copier, &mut unreadable).await?;
+        if newer.entries().filter(|it| problems.contains_key(&it.metadata)).count()
+            >= problems.len()
+        {
+            // No commit explains the failures.
+            break;
+        }
+        state = newer;
+        problems = copy_pass(copier, &state, copies).await?;
+    }
+    let (dropped, others): (Vec<_>, Vec<_>) = problems.into_values().partition(|it| it.is_dropped);
+    outcome.problems.extend(others.into_iter().map(|it| it.message));
+    let unreadable = unreadable.into_iter().map(|path| format!("the dropped table in {path}"));
+    let dropped = dropped.into_iter().map(|it| it.message).chain(unreadable);
+    if copier.source.is_live() {
+        // Some engines delete a table's files themselves, after they have dropped it.
+        outcome.note_all("dropped tables that cannot be read are left out", dropped);
+    } else {
+        outcome.problems.extend(dropped);
+    }
+    Ok(state)
+}
+
+/// Adds the archived records that it cannot read to `unreadable`.
+async fn read_state(copier: &Copier, unreadable: &mut BTreeSet<String>) -> Result<State> {
     let mut state = copier.source.state().await?;
+    let (source, listing) = (&copier.source, copier.source.list_all(ARCHIVE).await?);
+    let read = async |name: &str| {
+        let path = source.store.path(name);
+        let record = source.read(&path).await.and_then(|it| parse_json(&path, &it.0, 1));
+        // The catalog skips a damaged record too.
+        unless_damaged::<Table>(record).map(|record| record.ok_or(path))
+    };
+    let mut records = stream::iter(listing.keys()).map(|name| read(name)).buffered(TRANSFERS_MAX);
+    while let Some(record) = records.try_next().await? {
+        match record {
+            Ok(record) => state.archived.push(record),
+            Err(path) => drop(unreadable.insert(path)),
+        }
+    }
     state.retain_recoverable(&copier.paths, &copier.destination.store.root);
     Ok(state)
+}
+
+async fn write_archive(copier: &Copier, state: &State) -> Result<Vec<Entry>> {
+    let mut entries = Vec::new();
+    let by_id = BTreeMap::from_iter(state.archived.iter().filter_map(|it| Some((it.id()?, it))));
+    for (id, record) in by_id {
+        let json = serde_json::to_vec(record).expect("all keys are strings");
+        let (name, version) = (format!("{ARCHIVE}{id}.json"), Version::of(&json));
+        entries.push(copier.destination.put(&name, json, version, true).await?);
+    }
+    Ok(entries)
 }
 
 /// The tables of the previous backup whose files are all as they were, on both sides.

@@ -85,7 +85,8 @@ impl CopyArguments {
         let mut series = Series::read(destination).await?;
         series.describe_existing(destination, &mut outcome).await?;
         if let Some(keep) = self.keep {
-            series.keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
+            let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
+            series.set_retention(destination, keep_ms, &mut outcome).await?;
         }
         destination.set_step("listing the source");
         copier.source.load().await?;

@@ -202,6 +202,8 @@ impl Destination {
             }
         }
         self.confirm().await?;
+        // A write that is abandoned may still take effect.
+        self.objects.forget_content(name);
         Ok(Condition::Etag(etag))
     }
 

@@ -2,13 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use super::state::State;
+use super::state::{State, Table};
 use super::store::Store;
 
 pub(super) const DATABASES: &str = "_nilas/databases/";
-/// The containers' claims keep a stateful container from starting on an empty volume.
-pub(super) const PLATFORM_FOLDERS: [&str; 4] =
-    ["_nilas/code/", "_nilas/containers/", "_nilas/positions/", "_nilas/state/"];
+/// The records of dropped views and tables that are not in the catalog's state.
+pub(super) const ARCHIVE: &str = "_nilas/journal/dropped/";
+/// They are copied as they are. The containers' claims keep a stateful container from starting on an empty volume.
+pub(super) const PLATFORM_FOLDERS: [&str; 5] = [
+    "_nilas/code/",
+    "_nilas/containers/",
+    "_nilas/journal/events/",
+    "_nilas/positions/",
+    "_nilas/state/",
+];
 /// Only Nilas and the tables' writers put objects there.
 pub(super) const MANAGED_FOLDERS: [&str; 3] = [INTERNAL, TABLES, EXTERNAL];
 const INTERNAL: &str = "_nilas/";
@@ -35,18 +42,16 @@ pub(super) struct Layout {
 impl Layout {
     /// The state must have the paths of the store's location.
     pub(super) fn of(state: &State, store: &Store) -> Layout {
-        let default = store.path("tables");
-        let folders = state.entries().flat_map(|table| table.folders_outside(&default));
-        let names = folders.filter_map(|it| store.name(it.trim_end_matches('/')));
-        let defaults = [TABLES, EXTERNAL].map(str::to_owned);
-        Layout { table_folders: names.map(|it| format!("{it}/")).chain(defaults).collect() }
+        let folders = state.tables.iter().chain(&state.views).flat_map(Table::own_folders);
+        let names = folders.filter_map(|it| store.name(&it).map(str::to_owned));
+        Layout { table_folders: names.chain([TABLES, EXTERNAL].map(str::to_owned)).collect() }
     }
 
     pub(super) fn part<'a>(&self, name: &'a str) -> Part<'a> {
         let mut folders = name.match_indices('/').map(|(at, _)| &name[..=at]);
         if name.starts_with(DATABASES) {
             folders.nth(2).map_or(Part::NotCopied, Part::Database)
-        } else if PLATFORM_FOLDERS.iter().any(|folder| name.starts_with(folder)) {
+        } else if PLATFORM_FOLDERS.iter().chain([&ARCHIVE]).any(|folder| name.starts_with(folder)) {
             Part::Other
         } else if name.starts_with(INTERNAL) {
             Part::NotCopied

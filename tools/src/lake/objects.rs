@@ -81,6 +81,12 @@ impl Objects {
         self.0.borrow_mut().insert(name, object);
     }
 
+    pub(super) fn forget_content(&self, name: &str) {
+        if let Some(object) = self.0.borrow_mut().get_mut(name) {
+            object.entry = None;
+        }
+    }
+
     pub(super) fn remove(&self, name: &str) {
         self.0.borrow_mut().remove(name);
     }

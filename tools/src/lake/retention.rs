@@ -64,10 +64,11 @@ struct Needs {
     is_unknown: bool,
 }
 
-/// `latest` must have all its objects at their names.
+/// Afterwards, only the objects of `latest` and the tables' files of earlier backups are at their own names.
 pub(super) async fn clean_up(
     destination: &Destination,
     latest: &Backup,
+    keep_ms: u64,
     outcome: &mut Outcome,
 ) -> Result<()> {
     let Destination { store, objects, .. } = destination;
@@ -81,7 +82,7 @@ pub(super) async fn clean_up(
         }
     }
     let survey = Survey::read(store, objects, &unused).await?;
-    let needs = expire(destination, &latest.inventory, &survey, outcome).await?;
+    let needs = expire(destination, keep_ms, &survey, outcome).await?;
 
     let (mut moved, mut deleted, mut pages, mut foreign) = (vec![], vec![], vec![], vec![]);
     for name in unused {
@@ -100,24 +101,24 @@ pub(super) async fn clean_up(
             Part::Database(_) | Part::Other => moved.push(name),
         }
     }
+    delete(destination, &deleted).await?;
     let saves = stream::iter(&moved).map(|name| destination.preserve(name));
     saves.buffer_unordered(TRANSFERS_MAX).map_ok(drop).try_collect::<()>().await?;
     delete(destination, &moved).await?;
-    delete(destination, &deleted).await?;
     delete(destination, &pages).await?;
-    outcome.files_deleted = deleted.len();
+    outcome.files_deleted += deleted.len();
     outcome.note_all("objects that no copy has written are left alone", foreign);
     Ok(())
 }
 
 async fn expire(
     destination: &Destination,
-    latest: &Inventory,
+    keep_ms: u64,
     survey: &Survey,
     outcome: &mut Outcome,
 ) -> Result<Needs> {
     let store = &destination.store;
-    let (mut expiry, mut needs) = (Expiry::new(latest.keep_ms), Needs::default());
+    let (mut expiry, mut needs) = (Expiry::new(keep_ms), Needs::default());
     let (mut expired, mut damaged) = (Vec::<Rc<str>>::new(), Vec::new());
     let numbers = Inventory::numbers(store).await?;
     let mut inventories = stream::iter(numbers.into_iter().rev())
@@ -162,6 +163,7 @@ async fn delete(destination: &Destination, names: &[Rc<str>]) -> Result<()> {
         destination.confirm().await?;
         let deletes = stream::iter(batch).map(|name| destination.store.delete(name));
         deletes.buffer_unordered(TRANSFERS_MAX).try_collect::<()>().await?;
+        batch.iter().for_each(|name| destination.objects.remove(name));
     }
     Ok(())
 }

@@ -25,7 +25,7 @@ use crate::exit::Exit;
 pub(super) struct Series {
     /// The number of the latest inventory, even if that is lost. 0 if there was none.
     last_number: u64,
-    pub(super) keep_ms: u64,
+    keep_ms: u64,
     /// `None` if there is none, or if it cannot be read.
     pub(super) latest: Option<Backup>,
 }
@@ -85,6 +85,25 @@ impl Series {
         }
         identity.inventory = Some(self.last_number);
         destination.set_identity(identity).await
+    }
+
+    /// A shorter retention takes effect before the run, which may need the space.
+    pub(super) async fn set_retention(
+        &mut self,
+        destination: &Destination,
+        keep_ms: u64,
+        outcome: &mut Outcome,
+    ) -> Result<()> {
+        let is_shorter = keep_ms < std::mem::replace(&mut self.keep_ms, keep_ms);
+        if let Some(latest) = self.latest.as_ref().filter(|_| is_shorter) {
+            // The end of the run repeats the notes, also that of a refusal.
+            let mut early = Outcome::default();
+            match retention::clean_up(destination, latest, keep_ms, &mut early).await {
+                Err(failure) if failure.exit != Exit::Denied => return Err(failure),
+                _ => outcome.files_deleted += early.files_deleted,
+            }
+        }
+        Ok(())
     }
 
     /// Writes the run's inventory, and makes the destination that backup.
@@ -233,7 +252,7 @@ async fn activate(destination: &Destination, backup: &Backup, outcome: &mut Outc
     let etag = store.head(&store.path(state::OBJECT)).await?.map(|it| it.etag);
     destination.confirm().await?;
     inventory.catalog.write(store, &Condition::replacing(etag)).await?;
-    match retention::clean_up(destination, backup, outcome).await {
+    match retention::clean_up(destination, backup, inventory.keep_ms, outcome).await {
         // A key may be allowed only to add.
         Err(failure) if failure.exit == Exit::Denied => outcome.notes.push(format!(
             "objects that are no longer needed stay, and this copy has them if it is started: {}",

@@ -60,7 +60,12 @@ impl Source {
     /// One listing replaces a request for each of the tables' files.
     pub(super) async fn load(&self) -> Result<()> {
         if self.is_live() {
-            self.objects.replace(self.list_all("").await?);
+            match self.list_all("").await {
+                Ok(listing) => drop(self.objects.replace(listing)),
+                // One unreadable file fails a directory's listing, but concerns at most one table.
+                Err(failure) if failure.exit == Exit::Denied => {}
+                Err(failure) => return Err(failure),
+            }
         }
         Ok(())
     }

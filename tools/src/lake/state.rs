@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::Result;
-use super::paths::{Paths, is_within};
+use super::paths::Paths;
 use super::store::{Condition, Store, Stored};
 use crate::exit::Exit;
 
@@ -24,6 +24,9 @@ pub(super) struct State {
     pub(super) views: Vec<Table>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) dropped: Vec<Table>,
+    /// Dropped views and tables whose records are objects of their own.
+    #[serde(skip)]
+    pub(super) archived: Vec<Table>,
     #[serde(flatten)]
     rest: Map<String, Value>,
 }
@@ -63,18 +66,20 @@ impl State {
         store.put(&store.path(MARKER_OBJECT), Default::default(), &Condition::Any).await.map(drop)
     }
 
-    /// The tables, the views and the dropped tables.
+    /// The tables and the views, also those that were dropped.
     pub(super) fn entries(&self) -> impl Iterator<Item = &Table> {
-        self.tables.iter().chain(&self.views).chain(&self.dropped)
+        self.tables.iter().chain(&self.views).chain(&self.dropped).chain(&self.archived)
     }
 
     /// Forgets the dropped tables that cannot come back, and those of other lakes.
     pub(super) fn retain_recoverable(&mut self, paths: &Paths, destination: &str) {
-        self.dropped.retain(|record| {
+        let is_recoverable = |record: &Table| {
             let lake = record.lake.as_deref().unwrap_or_default().trim_end_matches('/');
             paths.moved_folder(lake) == destination
                 && record.rest.get("status").is_none_or(|it| it != "purging")
-        });
+        };
+        self.dropped.retain(is_recoverable);
+        self.archived.retain(|record| is_recoverable(record) && record.id().is_some());
     }
 
     /// Completes a state whose entries have been moved or left out.
@@ -110,7 +115,19 @@ impl Table {
         format!("{}.{}", self.namespace.join("."), self.name)
     }
 
-    pub(super) fn folders_outside(&self, folder: &str) -> impl Iterator<Item = &String> {
-        self.other_folders.iter().chain([&self.location]).filter(move |it| !is_within(it, folder))
+    /// Of a dropped table.
+    pub(super) fn id(&self) -> Option<&str> {
+        self.rest.get("id")?.as_str().filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit()))
+    }
+
+    /// The folders whose files matter only if the table names them. One that had files before the table is not among
+    /// them, except for its metadata.
+    pub(super) fn own_folders(&self) -> impl Iterator<Item = String> {
+        let folders = [&self.location].into_iter().chain(&self.other_folders).enumerate();
+        folders.map(|(position, folder)| {
+            let content = self.rest.get("prior_content").and_then(|it| it.get(position));
+            let suffix = if content.is_some_and(|it| it != "empty") { "metadata/" } else { "" };
+            format!("{}/{suffix}", folder.trim_end_matches('/'))
+        })
     }
 }

@@ -116,9 +116,12 @@ fn unusable(path: &Path, error: &io::Error) -> Failure {
 }
 
 fn already_running(path: &Path) -> Failure {
-    let running = Running::read(path).ok().flatten();
-    let process = running.map(|it| format!(" as process {}", it.pid)).unwrap_or_default();
-    let path = path.display();
-    format!("`nilas up` is already running in {path}{process}; use it with `nilas env`, or stop it")
-        .into()
+    let name = path.display();
+    match Running::read(path).ok().flatten() {
+        Some(Running { pid, .. }) => format!(
+            "`nilas up` is already running in {name} as process {pid}; use it with `nilas env`, or stop it"
+        ),
+        None => format!("`nilas lake` or `nilas up` is already running in {name}; wait for it, or stop it"),
+    }
+    .into()
 }
