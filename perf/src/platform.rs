@@ -44,6 +44,13 @@ pub enum PlatformCommand {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
+    /// Measures what a repeated backup of 100,000 files transfers, and the memory of a backup and a restore.
+    #[command(disable_help_flag = true)]
+    Backup {
+        /// Passed on to `python -m lakehouse.backup_speed`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
 }
 
 impl PlatformCommand {
@@ -59,6 +66,7 @@ impl PlatformCommand {
             Self::Maintenance { arguments } => {
                 run_module("lakehouse.maintenance_speed", &arguments, &[NODE, QUERY, PLATFORM, CLI])
             }
+            Self::Backup { arguments } => run_module("lakehouse.backup_speed", &arguments, &[CLI]),
             Self::Services { arguments } => {
                 run_module("lakehouse.services_speed", &arguments, &[NODE, QUERY, PLATFORM, CLI])
             }

@@ -241,7 +241,14 @@ def test_a_backup_has_the_whole_lake_and_its_subscriber_catches_up(release, use,
 @pytest.mark.parametrize("release", WITH_PIPELINE, ids=lambda folder: folder.name)
 def test_a_backup_is_updated_without_transferring_its_files_again(release, tmp_path):
     with pipeline.unpack(CURRENT, release, tmp_path) as unpacked:
-        assert unpacked.lake_command("copy", "lake", pipeline.BACKUP)["files_written"] == 0
+        files = (tmp_path / "origin" / BUCKET / "backup/tables").glob
+        before, written = set(files("**/*.*")), unpacked.lake_command("copy", "lake", pipeline.BACKUP)["files_written"]
+        # The release left out dropped tables.
+        added = set(files("**/*.*")) - before
+        assert written == len(added) and all("/shop/dropped-" in str(it) for it in added)
+        assert [(it["number"], it["damage"]) for it in unpacked.lake_command("backups", pipeline.BACKUP)["backups"]] == [(1, None), (2, None)]
+        restored = unpacked.lake_command("copy", pipeline.BACKUP, "earlier", "--backup=1")
+        assert restored["tables"] > 0 and restored["incomplete"] == []
         assert names.missing(set(read_json(release / "pipeline.json")["backup_names"]), set(pipeline.lake_names(unpacked))) == []
 
 

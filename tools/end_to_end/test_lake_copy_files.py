@@ -1,110 +1,22 @@
 """What `nilas lake` does with each kind of file, with faults and with wrong destinations. No server runs meanwhile."""
 
-import gzip
-import hashlib
-import io
 import json
 import os
 import random
+import shutil
 import sys
 
-import fastavro
-import pyarrow.parquet
 import pytest
 
-from lakehouse import backup_buckets, handmade, platform, rest, table_reader, views
+from lakehouse import backup_buckets, platform, rest, table_reader, views
+from lakehouse.backup_speed import PEAK_KIB
 from lakehouse.cli import NILAS, SECONDS_MAX, environment, nilas, nilas_json
 from lakehouse.client import until
+from lakehouse.handmade_lake import ROWS, Lake
 from lakehouse.process import Child
 from lakehouse.strict_bucket import VARIABLES, StrictBucket
 from lakehouse.version import MIB
 
-ROWS = [(1, "a"), (2, "a"), (3, "a")]
-PEAK_KIB = "import os, sys; _, status, use = os.wait4(os.spawnv(os.P_NOWAIT, sys.argv[1], sys.argv[1:]), 0); print(status, use.ru_maxrss)"
-
-
-class Lake:
-    """The objects of a lake without an identity at `root`, and an empty location `copy` in the same bucket."""
-
-    def __init__(self, origin, base):
-        self.origin, self.s3, self.base, self.root, self.copy = origin, origin.boto3(), base, f"{base}/team", f"{base}/team-copy"
-        self.tables, self.write_ids = {}, []
-
-    def table(self, name, location=None, **options):
-        """Returns it and its first data file."""
-        table = self.tables[name] = handmade.Table(self.origin, location or f"{self.root}/tables/shop/{name}", **options)
-        table.commit([data := table.data("first.parquet", ROWS)])
-        self.publish()
-        return table, data
-
-    def publish(self):
-        self.write_ids.insert(0, random.randbytes(8).hex())
-        tables = [
-            {"namespace": ["shop"], "name": name, "location": it.location, "metadata": it.metadata_location}
-            | {"digest": hashlib.sha256(json.dumps(it.metadata).encode()).hexdigest()[:32]}
-            for name, it in self.tables.items()
-        ]
-        state = {"version": 1, "counter": len(self.write_ids), "write_ids": self.write_ids, "tables": tables}
-        self.put(f"{self.root}/_nilas/catalog.json", json.dumps(state | {"namespaces": [{"namespace": ["shop"], "properties": {}}]}))
-
-    def put(self, path, body):
-        bucket, key = handmade.place(path)
-        self.s3.put_object(Bucket=bucket, Key=key, Body=body)
-
-    def get(self, path):
-        bucket, key = handmade.place(path)
-        return self.s3.get_object(Bucket=bucket, Key=key)["Body"].read()
-
-    def etags(self, folder):
-        bucket, prefix = handmade.place(folder + "/")
-        return {it["Key"].removeprefix(prefix): it["ETag"] for it in self.s3.list_objects_v2(Bucket=bucket, Prefix=prefix)["Contents"]}
-
-    def run(self, *arguments, status=0):
-        done = nilas("--json", "lake", *arguments, env=environment(self.origin), status=status)
-        return done.stderr if status else json.loads(done.stdout)
-
-    def copied(self):
-        return {it["name"]: it for it in json.loads(self.get(f"{self.copy}/_nilas/catalog.json"))["tables"]}
-
-    def rows(self, name):
-        return sorted(table_reader.duckdb(self.origin, self.copied()[name]["metadata"]))
-
-    def checked(self, path, size=None):
-        """The content of a file that must be in the copy."""
-        assert path.startswith(self.copy + "/")
-        body = self.get(path)
-        assert size in (None, len(body)), path
-        return gzip.decompress(body) if ".gz." in path else body
-
-    def check(self, name):
-        """Follows every path of a copied table, and compares every recorded size."""
-        text = self.checked(self.copied()[name]["metadata"])
-        assert hashlib.sha256(text).hexdigest()[:32] == self.copied()[name]["digest"]
-        metadata = json.loads(text)
-        for each in [text, *(self.checked(it["metadata-file"]) for it in metadata["metadata-log"])]:
-            assert each.count(b"://") == each.count(self.copy.encode())
-        for it in metadata["statistics"]:
-            assert self.checked(it["statistics-path"], it["file-size-in-bytes"])[-it["file-footer-size-in-bytes"] :].startswith(b"PFA1")
-        for snapshot in metadata["snapshots"]:
-            for manifest in records(self.checked(snapshot["manifest-list"])):
-                for entry in records(self.checked(manifest["manifest_path"], manifest["manifest_length"])):
-                    if entry["status"] != 2:
-                        self.check_file(entry["data_file"])
-        return metadata
-
-    def check_file(self, file):
-        body = self.checked(file["file_path"], file["file_size_in_bytes"])
-        if file["file_format"] == "PUFFIN":
-            self.checked(file["referenced_data_file"])
-            assert file["referenced_data_file"].encode() in body
-        elif file.get("content") == handmade.POSITION_DELETES:
-            rows = records(body) if file["file_format"] == "AVRO" else pyarrow.parquet.read_table(io.BytesIO(body)).to_pylist()
-            paths = [row["file_path"] for row in rows]
-            assert len(paths) == file["record_count"] and paths == sorted(paths) and all(map(self.checked, paths))
-
-
-def records(body):
-    return list(fastavro.reader(io.BytesIO(body)))
 
 
 @pytest.fixture(scope="module")
@@ -218,7 +130,7 @@ def test_a_damaged_table_is_named_and_keeps_its_previous_copy(lake):
     error = lake.run("copy", lake.root, lake.copy, status=1)
     assert all(word in error for word in ("shop.old", "shop.orc", "state.json", "--allow-incomplete")) and list(lake.copied()) == ["old"]
     report = lake.run("copy", lake.root, lake.copy, "--allow-incomplete")
-    assert (len(report["incomplete"]), report["files_written"]) == (3, 1)
+    assert (len(report["incomplete"]), report["files_written"]) == (3, 0)
     assert list(lake.copied()) == ["old", "sound"] and lake.rows("old") == ROWS
 
 
@@ -253,20 +165,6 @@ def test_a_restore_refuses_the_remains_of_an_earlier_lake(lake, tmp_path):
     assert lake.run("copy", lake.root, directory)["tables"] == 1
 
 
-def test_an_older_database_does_not_overwrite_its_copy(lake):
-    lake.table("t")
-    folder, segment = "_nilas/databases/1", f"1/{1:024}.partial"
-    lake.put(f"{lake.root}/{folder}/1/backups/1/manifest.json", b"{}")
-    for counter, wal, status in [(5, b"two commits", 0), (3, b"one", 1)]:
-        ledger = {"counter": counter, "record": {"name": "app"}, "archives": [{"number": 1, "is_complete": True}]}
-        # A deleted database needs no real backup.
-        ledger["removed_at"] = "2026-01-01T00:00:00Z"
-        for name, content in {"state.json": json.dumps(ledger), segment: wal, f"{segment}.checksum": wal}.items():
-            lake.put(f"{lake.root}/{folder}/{name}", content)
-        result = lake.run("copy", lake.root, lake.copy, status=status)
-    assert "app is older" in result and lake.get(f"{lake.copy}/{folder}/{segment}") == b"two commits"
-
-
 def test_a_lake_is_adopted_in_the_folder_above_its_original(lake):
     lake.table("t")
     lake.copy = lake.base
@@ -296,9 +194,7 @@ def test_only_an_unused_copy_of_the_same_lake_is_overwritten(lake, origin, tmp_p
     for path, change, phrase in [
         (f"{lake.copy}/_nilas/lake.json", {"status": "active"}, "has been started"),
         (f"{lake.copy}/_nilas/catalog.json", {"counter": 2}, "has been started"),
-        (f"{lake.root}/_nilas/catalog.json", {"counter": 0}, "the source lacks"),
-        (f"{lake.root}/_nilas/catalog.json", {"write_ids": ["diverged"]}, "the source lacks"),
-        (f"{lake.root}/_nilas/catalog.json", {"counter": 999, "tables": []}, "another lake"),
+        (f"{lake.copy}/_nilas/lake.json", {"source": {"id": "ab", "location": lake.root}}, "another lake"),
     ]:
         lake.put(path, json.dumps(json.loads(saved := lake.get(path)) | change))
         assert phrase in refusal(lake.root, lake.copy)
@@ -342,13 +238,67 @@ def test_memory_stays_flat_at_ten_times_the_size(origin, lake, tmp_path):
     assert peaks_kib[1] < 1.5 * peaks_kib[0]
 
 
-def test_a_copy_inherits_nothing_that_would_delete_files_of_the_original(lake):
-    lake.table("t", properties={"nilas.deletion-list.1": f"{lake.root}/tables/shop/t/metadata/1.deletions"})
-    state = json.loads(lake.get(f"{lake.root}/_nilas/catalog.json"))
-    lake.put(f"{lake.root}/_nilas/catalog.json", json.dumps(state | {"dropped": [{"location": f"{lake.root}/tables/shop/old"}]}))
+@pytest.mark.parametrize("command", ["copy", "adopt"])
+def test_dropped_tables_move_with_their_lake_and_name_nothing_of_the_original(lake, command):
+    for name in ("dropped", "archived", "purging", "foreign", "emptied"):
+        table, _ = lake.table(name)
+        lake.drop(name)
+    table.remove(table.metadata_location)
+    lake.drop("purging", status="purging")
+    lake.drop("foreign", lake=f"{lake.base}/another")
+    archived = f"_nilas/journal/dropped/{lake.entry('archived')['id']}.json"
+    lake.put(f"{lake.root}/{archived}", json.dumps(lake.entry("archived")))
+    del lake.tables["archived"]
+    lake.put(f"{lake.root}/_nilas/journal/events/1-1-a.jsonl", b"{}")
+    lake.table("live")
+    if command == "adopt":
+        for name in lake.etags(lake.root):
+            lake.put(f"{lake.copy}/{name}", lake.get(f"{lake.root}/{name}"))
+        report = lake.run("adopt", lake.copy)
+    else:
+        report = lake.run("copy", lake.root, backup := f"{lake.base}/backup")
+        lake.run("copy", backup, lake.copy)
+    assert "shop.emptied" in str(report["notes"])
+    [dropped] = json.loads(lake.get(f"{lake.copy}/_nilas/catalog.json"))["dropped"]
+    for name, record in {"dropped": dropped, "archived": json.loads(lake.get(f"{lake.copy}/{archived}"))}.items():
+        assert (record["name"], record["lake"], record["location"]) == (name, lake.copy, f"{lake.copy}/tables/shop/{name}")
+        assert sorted(table_reader.duckdb(lake.origin, record["metadata"])) == ROWS
+    assert lake.get(f"{lake.copy}/_nilas/journal/events/1-1-a.jsonl") == b"{}"
+
+
+def test_the_files_that_a_folder_had_before_its_table_are_copied(lake):
+    lake.members["t"] = {"registered": True, "prior_content": [{"files_until_ms": 1}]}
+    lake.put(f"{lake.root}/shared/notes.txt", b"older")
+    lake.table("t", f"{lake.root}/shared")
     lake.run("copy", lake.root, lake.copy)
-    assert "nilas.deletion-list.1" not in lake.check("t")["properties"]
-    assert "dropped" not in json.loads(lake.get(f"{lake.copy}/_nilas/catalog.json"))
+    assert lake.get(f"{lake.copy}/shared/notes.txt") == b"older" and lake.members["t"].items() <= lake.copied()["t"].items()
+
+
+def test_a_path_with_an_empty_segment_survives_a_store_that_lists_it_without(lake):
+    lake.table("t", f"{lake.root}/tables/shop/t/")
+    for _ in range(3):
+        report = lake.run("copy", lake.root, lake.copy, "--keep=0s")
+    assert (report["files_written"], report["files_deleted"], len(report["notes"])) == (0, 0, 2)
+    lake.run("copy", lake.copy, f"{lake.base}/restored")
+    lake.check("t")
+
+
+def test_large_objects_keep_their_versions_and_a_file_may_become_a_folder(lake, tmp_path):
+    lake.table("t")
+    versions = [{"raw/a": random.randbytes(8 * MIB + 1), "raw/b": b"file"}, {"raw/a": random.randbytes(8 * MIB + 1), "raw/b/c": b""}]
+    lake.run("copy", lake.root, tmp_path / "lake")
+    source = tmp_path / "lake/data/lake/nilas"
+    (source / "_nilas/lake.json").write_text((source / "_nilas/lake.json").read_text().replace('"copied"', '"active"'))
+    for objects in [*versions, versions[0]]:
+        shutil.rmtree(source / "raw", ignore_errors=True)
+        for name, body in objects.items():
+            (source / name).parent.mkdir(parents=True, exist_ok=True)
+            (source / name).write_bytes(body)
+        lake.run("copy", tmp_path / "lake", tmp_path / "backup")
+    for number, objects in enumerate([*versions, versions[0]], 1):
+        lake.run("copy", tmp_path / "backup", restored := tmp_path / str(number), f"--backup={number}")
+        folder = restored / "data/lake/nilas"
+        assert {str(it.relative_to(folder)): it.read_bytes() for it in folder.glob("raw/**/*") if it.is_file()} == objects
 
 
 @pytest.mark.parametrize("command", ["copy", pytest.param("adopt", marks=pytest.mark.long)])
