@@ -324,7 +324,15 @@ def test_a_shorter_retention_frees_a_full_destination(lake):
 
     lake.bucket.intercept = refuse_when_full
     assert "QuotaExceeded" in lake.run("copy", lake.root, lake.copy, status=1)
-    moment = lake.back_up("--keep=0s")
+    lake.back_up("--keep=0s")
+
+    # Objects that the source has deleted move among the earlier versions without needing twice their space.
+    count += 1000
+    lake.objects.update({f"{lake.root}/many/{number}": b"%d" % number for number in range(100)})
+    lake.back_up()
+    lake.remove(f"{lake.root}/many/")
+    count = len(lake.objects) + 20
+    moment = lake.back_up()
     lake.bucket.intercept = lambda _: None
     assert lake.restore() == moment
 

@@ -294,9 +294,9 @@ def test_large_objects_keep_their_versions_and_a_file_may_become_a_folder(lake, 
         for name, body in objects.items():
             (source / name).parent.mkdir(parents=True, exist_ok=True)
             (source / name).write_bytes(body)
-        lake.run("copy", tmp_path / "lake", tmp_path / "backup")
+        lake.run("copy", tmp_path / "lake", lake.copy)
     for number, objects in enumerate([*versions, versions[0]], 1):
-        lake.run("copy", tmp_path / "backup", restored := tmp_path / str(number), f"--backup={number}")
+        lake.run("copy", lake.copy, restored := tmp_path / str(number), f"--backup={number}")
         folder = restored / "data/lake/nilas"
         assert {str(it.relative_to(folder)): it.read_bytes() for it in folder.glob("raw/**/*") if it.is_file()} == objects
 

@@ -66,7 +66,7 @@ impl BackupsArguments {
             json_text(&json!({"location": store.root, "backups": backups}))
         } else if backups.is_empty() {
             format!(
-                "{} has no backups; each `nilas lake copy` into it adds one",
+                "{} has no inventories, so a restore takes its objects as they are; each `nilas lake copy` into it adds one",
                 escape(&self.lake)
             )
         } else {

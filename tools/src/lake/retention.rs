@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::Result;
@@ -102,9 +103,11 @@ pub(super) async fn clean_up(
         }
     }
     delete(destination, &deleted).await?;
-    let saves = stream::iter(&moved).map(|name| destination.preserve(name));
-    saves.buffer_unordered(TRANSFERS_MAX).map_ok(drop).try_collect::<()>().await?;
-    delete(destination, &moved).await?;
+    // In small batches, so that a nearly full destination has room for them.
+    for batch in moved.chunks(TRANSFERS_MAX) {
+        try_join_all(batch.iter().map(|name| destination.preserve(name))).await?;
+        delete(destination, batch).await?;
+    }
     delete(destination, &pages).await?;
     outcome.files_deleted += deleted.len();
     outcome.note_all("objects that no copy has written are left alone", foreign);

@@ -169,6 +169,14 @@ impl Store {
                 // Only the response was lost.
                 Ok(stored) if stored.value == *content => Ok(Some(stored.etag)),
                 Ok(stored) if !condition.holds(Some(&stored.etag)) => Ok(None),
+                // SeaweedFS counts a folder of this name as an object, even an empty one.
+                Err(absence)
+                    if absence.exit == Exit::NotFound
+                        && *condition == Condition::Absent
+                        && failure.message.contains(": 412 PreconditionFailed") =>
+                {
+                    Box::pin(self.put_once(path, content, &Condition::Any)).await
+                }
                 _ => Err(failure),
             },
         }
@@ -320,7 +328,8 @@ pub(super) fn is_damage(failure: &Failure) -> bool {
 
 /// A write that finds no bucket or upload must not pass for a source's object that was deleted.
 pub(super) fn not_written(failure: Failure) -> Failure {
-    if failure.exit == Exit::NotFound { failure.message.into() } else { failure }
+    let exit = if failure.exit == Exit::NotFound { Exit::Failed } else { failure.exit };
+    exit.because(format!("cannot write to the destination: {}", failure.message))
 }
 
 pub(super) fn missing(path: &str) -> Failure {
