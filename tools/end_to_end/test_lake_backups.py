@@ -135,6 +135,17 @@ def test_each_backup_restores_its_moment_from_a_bucket_that_only_allows_reading(
     assert nilas("lake", "backups", lake.copy, env=environment(lake.origin)).stdout.count(" complete") == 3
 
 
+def test_backups_that_were_moved_by_hand_restore_into_one_destination_in_turn(lake):
+    moments = nights(lake, 2)
+    lake.objects.update({f"s3://lake/moved/{name}": body for name, body in lake.bucket.under(lake.copy).items()})
+    lake.remove("s3://lake/team")
+    for number in (2, 1, 2):
+        lake.run("copy", "s3://lake/moved", lake.root, f"--backup={number}")
+        assert lake.content(lake.root, is_started=True)[:2] == moments[number][:2]
+        lake.run("copy", lake.root, f"s3://lake/{number}", "--keep=0s")
+        assert lake.content(f"s3://lake/{number}") == moments[number]
+
+
 @pytest.mark.parametrize("share", range(SHARES))
 @pytest.mark.sample("1")
 def test_a_run_that_is_killed_at_any_write_leaves_every_backup_whole(lake, share):

@@ -90,6 +90,19 @@ def test_a_lake_that_is_being_written_moves_from_a_directory_to_a_bucket(origin,
         assert len(notes) >= acknowledged and notes == written[: len(notes)]
 
 
+def test_a_restored_lake_can_bring_back_what_the_original_had_dropped(tmp_path):
+    with Up(tmp_path / "lake") as up:
+        up.nilas("sql", input="CREATE SCHEMA shop; CREATE TABLE shop.t AS SELECT 7 AS n; CREATE VIEW shop.v AS SELECT n FROM shop.t;")
+        up.nilas("sql", input="DROP VIEW shop.v; DROP TABLE shop.t;")
+        nilas("lake", "copy", "lake", "backup", cwd=tmp_path)
+    shutil.rmtree(tmp_path / "lake")
+    nilas("lake", "copy", "backup", "restored", cwd=tmp_path)
+    with Up(tmp_path / "restored") as up:
+        assert "shop.v" in up.nilas("catalog", "journal").stdout
+        up.nilas("catalog", "undrop", "--since=1h")
+        assert up.sql("SELECT n FROM shop.v") == [[7]]
+
+
 @pytest.mark.long
 def test_a_sleeping_database_whose_backup_has_lost_a_part_is_whole_in_the_copy(tmp_path):
     postgres.binaries()

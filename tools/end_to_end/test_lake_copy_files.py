@@ -18,7 +18,6 @@ from lakehouse.strict_bucket import VARIABLES, StrictBucket
 from lakehouse.version import MIB
 
 
-
 @pytest.fixture(scope="module")
 def bucket(origin):
     return backup_buckets.create(origin)

@@ -223,7 +223,7 @@ impl Destination {
             let (_, etag) = self.writer.transfer(reader, &self.store, &path, &condition).await?;
             Ok(self.record(Entry { etag: Version::of_etag(&etag), ..entry.clone() }, true))
         };
-        stream::iter(entries).map(|it| reinstate(it)).buffered(TRANSFERS_MAX).try_collect().await
+        stream::iter(entries).map(reinstate).buffered(TRANSFERS_MAX).try_collect().await
     }
 
     fn record(&self, entry: Entry, is_written: bool) -> Entry {

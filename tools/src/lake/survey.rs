@@ -56,7 +56,7 @@ impl Survey {
         };
         let names = objects.names();
         let ids = names.iter().filter_map(|name| inventory::page_id(PAGES, name));
-        let pages = stream::iter(ids).map(|id| read(id)).buffer_unordered(TRANSFERS_MAX);
+        let pages = stream::iter(ids).map(read).buffer_unordered(TRANSFERS_MAX);
         Ok(Survey(pages.try_collect().await?))
     }
 
