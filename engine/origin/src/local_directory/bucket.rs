@@ -95,10 +95,16 @@ pub(super) struct Temporary {
 
 impl Temporary {
     /// Takes the place of whatever is at `path`, durably.
-    pub(super) fn place(mut self, path: &Path) -> io::Result<()> {
+    pub(super) fn place(self, path: &Path) -> io::Result<()> {
+        self.rename(path)?;
+        sync_name(path)
+    }
+
+    /// The same, but it is durable only once the folder has been synced.
+    pub(super) fn rename(mut self, path: &Path) -> io::Result<()> {
         fs::rename(&self.path, path)?;
         self.placed = true;
-        sync_name(path)
+        Ok(())
     }
 }
 

@@ -1,8 +1,10 @@
 //! Where a key changes: under the bucket's lock, by one rename. Conditions are checked under the
 //! same lock, so that of writers who race for `If-None-Match: *` exactly one wins.
+//! A write waits for the disk before it takes the lock and after it has released it, so that writes overlap.
 
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use nilas_net::{Code, S3Error};
 
@@ -28,26 +30,49 @@ pub(super) fn commit(
     conditions: &Conditions,
     under_lock: impl FnOnce() -> Outcome<()>,
 ) -> Outcome<()> {
-    let _lock = bucket.lock()?;
-    let old = StoredObject::open(bucket, key)?;
-    conditions.allow_write(old.as_ref().map(StoredObject::head))?;
-    under_lock()?;
-    let path = free_path(bucket, key)?;
     let identity = FileIdentity::of(&content.file.file.metadata()?);
     content.sidecar.write(bucket, identity)?;
-    content.file.place(&path)?;
-    if let Some(old) = old {
-        forget(bucket, &old, &path)?;
+    let renamed = rename(bucket, key, content.file, conditions, under_lock);
+    let Renamed { folder, old, path, lock } =
+        renamed.inspect_err(|_| Sidecar::remove(bucket, identity))?;
+    let beside = old.as_ref().map(|old| &old.path).filter(|old| **old != path);
+    // An old file at another path must be gone before the next write looks for the key.
+    let _lock = beside.is_some().then_some(lock);
+    folder.sync_all()?;
+    if let Some(beside) = beside {
+        fs::remove_file(beside)?;
+    }
+    // Only now, since a power loss could have brought the old file back.
+    if let Some(old) = &old {
+        Sidecar::remove(bucket, old.identity);
     }
     Ok(())
 }
 
-fn forget(bucket: &Bucket, old: &StoredObject, new_path: &Path) -> io::Result<()> {
-    if old.path != new_path {
-        fs::remove_file(&old.path)?;
-    }
-    Sidecar::remove(bucket, old.identity);
-    Ok(())
+/// A file that has taken its key's place, but perhaps not durably.
+struct Renamed {
+    /// It is open, because a deletion may remove it once the lock is released.
+    folder: File,
+    path: PathBuf,
+    old: Option<StoredObject>,
+    lock: File,
+}
+
+fn rename(
+    bucket: &Bucket,
+    key: &str,
+    file: Temporary,
+    conditions: &Conditions,
+    under_lock: impl FnOnce() -> Outcome<()>,
+) -> Outcome<Renamed> {
+    let lock = bucket.lock()?;
+    let old = StoredObject::open(bucket, key)?;
+    conditions.allow_write(old.as_ref().map(StoredObject::head))?;
+    under_lock()?;
+    let path = free_path(bucket, key)?;
+    let folder = File::open(path.parent().expect("a key's path is in its bucket"))?;
+    file.rename(&path)?;
+    Ok(Renamed { folder, path, old, lock })
 }
 
 /// Removes `key`, where `conditions` allow it. A key that is not there is removed already.
