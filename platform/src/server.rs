@@ -113,6 +113,9 @@ async fn serve(
                 "requests were still running after server.drain_timeout and are aborted"
             );
         }
+        if let Some(catalog) = &platform.catalog {
+            catalog.stop().await;
+        }
     };
     // This stays on the main thread, because a managed Postgres ends with the thread that starts it.
     match products.clone() {

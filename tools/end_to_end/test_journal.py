@@ -256,6 +256,8 @@ def test_a_wrong_clock_destroys_nothing_and_stops_no_writer(tmp_path, monkeypatc
         clock.set(days * DAY_SECONDS)
         lake.platform.start()
         sql(lake, f"INSERT INTO {name} VALUES (2)")
+        succeeded(space.create("meanwhile"))
+        sql(lake, f"DROP TABLE {space.name}.meanwhile")
         year = time.gmtime(time.time() + days * DAY_SECONDS).tm_year
         until("a pass has ended", lambda: str(status(lake.platform, name)["maintained_at"]).startswith(str(year)))
         until("the jump is noticed", lambda: probation_seconds(lake.data) > 3)
@@ -264,6 +266,7 @@ def test_a_wrong_clock_destroys_nothing_and_stops_no_writer(tmp_path, monkeypatc
         metadata = space.load("t")["metadata"]
         times = [metadata["last-updated-ms"], *(it["timestamp-ms"] for log in ("snapshot-log", "metadata-log") for it in metadata[log])]
         assert all(true_ms - DAY_MS < it <= time.time() * 1000 for it in times + [it["timestamp-ms"] for it in metadata["snapshots"]])
+        until("the drop's grace starts now", lambda: true_ms - DAY_MS < dropped(lake, space)[-1]["dropped-at-ms"] <= time.time() * 1000)
         sql(lake, f"INSERT INTO {name} VALUES (3)")
         assert sql(lake, f"SELECT id FROM {name} ORDER BY id") == [[2], [3]] and can_undo() == [True, True]
 

@@ -118,7 +118,7 @@ impl Journal {
         }
     }
 
-    async fn flush(&self) -> Result<()> {
+    pub(crate) async fn flush(&self) -> Result<()> {
         let _flushing = self.flushing.lock().await;
         let mut left = self.waiting().events.len();
         while left > 0 {

@@ -39,6 +39,7 @@ mod vending;
 mod views;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use nilas_base::Clock;
@@ -61,6 +62,7 @@ use crate::vending::Vendor;
 
 /// A subscriber that falls further behind gets `RecvError::Lagged`.
 const CHANGES_QUEUED_MAX: usize = 1024;
+const STOP_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// One process's view of the catalog.
 pub struct Catalog {
@@ -112,6 +114,13 @@ impl Catalog {
             tokio::join!(catalog.lake_clock.run(), catalog.journal.run(&catalog.lake_clock))
         });
         self.routes()
+    }
+
+    /// Stores the journal's entries that wait in memory. It gives up soon, since the node may have stopped first.
+    pub async fn stop(&self) {
+        if !matches!(tokio::time::timeout(STOP_TIME_MAX, self.journal.flush()).await, Ok(Ok(()))) {
+            tracing::warn!("the journal's last entries could not be stored, and are lost");
+        }
     }
 
     /// The clock that [`Self::start`] keeps running.

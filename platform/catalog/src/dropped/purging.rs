@@ -18,6 +18,8 @@ use crate::storage::Storage;
 
 /// A purge that takes longer fails, and the next one resumes it.
 const CREDENTIALS_LIFETIME_MS: u64 = 3_600_000;
+/// How far the clock of another process may be ahead.
+const CLOCK_LEAD_MAX_MS: u64 = 3_600_000;
 
 impl Catalog {
     /// Deletes a dropped table's files because its owner asks. Returns their number.
@@ -64,6 +66,7 @@ impl Catalog {
     ) -> Result<usize, String> {
         let state = self.state.recent(age_max).await.map_err(|error| error.message)?;
         let UnixMillis(now_ms) = self.lake_clock.earliest().await?;
+        self.correct_drop_times(&state).await.map_err(|error| error.message)?;
         let mut outcome = Ok(0);
         for record in state.dropped(&self.storage.root) {
             let age = Duration::from_millis(now_ms.saturating_sub(record.dropped_at_ms));
@@ -86,6 +89,20 @@ impl Catalog {
             }
         }
         outcome
+    }
+
+    /// A drop under a clock that was ahead would keep its files until then. Its grace starts now instead.
+    async fn correct_drop_times(&self, state: &State) -> Result<()> {
+        let now_ms = self.lake_clock.latest_ms().cast_unsigned();
+        let records = state.dropped(&self.storage.root);
+        if records.iter().all(|it| it.dropped_at_ms <= now_ms + CLOCK_LEAD_MAX_MS) {
+            return Ok(());
+        }
+        let correct = move |state: &mut State| {
+            state.move_drops_back(now_ms);
+            Ok(())
+        };
+        self.state.change(correct).await
     }
 
     /// Returns false if it leaves the decision to the owner.

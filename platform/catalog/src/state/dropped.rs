@@ -110,6 +110,12 @@ impl State {
         Ok(())
     }
 
+    pub(crate) fn move_drops_back(&mut self, now_ms: u64) {
+        for record in self.dropped.iter_mut().filter(|it| it.dropped_at_ms > now_ms) {
+            Arc::make_mut(record).dropped_at_ms = now_ms;
+        }
+    }
+
     /// A purge that has begun cannot be taken back.
     pub(crate) fn set_drop_status(&mut self, id: &str, status: DropStatus) -> Result<()> {
         let record =
