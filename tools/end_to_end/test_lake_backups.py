@@ -125,6 +125,7 @@ def nights(lake, count, *options):
 
 def test_each_backup_restores_its_moment_from_a_bucket_that_only_allows_reading(lake):
     moments = nights(lake, 3)
+    lake.check("orders")
     lake.bucket.intercept = lambda it: refusal(403, "AccessDenied") if it.method not in ("GET", "HEAD") and "team" in it.path else None
     listed = lake.listed()
     assert list(listed) == [1, 2, 3] and lake.restore() == moments[3]

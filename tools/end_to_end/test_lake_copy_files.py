@@ -28,6 +28,14 @@ def lake(origin, bucket):
     return Lake(origin, f"s3://{bucket}/{random.randbytes(6).hex()}")
 
 
+def as_directory(lake, directory):
+    """Copies it, and marks the copy as started, so that its objects can be changed. Returns their folder."""
+    lake.run("copy", lake.root, directory)
+    identity = directory / "data/lake/nilas/_nilas/lake.json"
+    identity.write_text(identity.read_text().replace('"copied"', '"active"'))
+    return identity.parents[1]
+
+
 @pytest.mark.parametrize("command", ["copy", "adopt"])
 def test_every_path_and_size_is_rewritten_and_the_original_is_untouched(lake, command):
     _, outside = lake.table("outside", f"{lake.base}/warehouse".replace("s3:", "s3a:"), version=1, is_gzip=True)
@@ -225,9 +233,9 @@ def test_memory_stays_flat_at_ten_times_the_size(origin, lake, tmp_path):
             table, _ = source.table(f"t{number}")
             table.commit([table.data(f"{file}.parquet", ROWS) for file in range(30)])
         source.publish()
-        source.run("copy", source.root, tmp_path / str(scale))
+        objects = as_directory(source, tmp_path / str(scale))
         for file in range(10, 18):
-            os.truncate(tmp_path / f"{scale}/data/lake/nilas/tables/shop/t0/data/{file}.parquet", 9 * MIB * scale)
+            os.truncate(objects / f"tables/shop/t0/data/{file}.parquet", 9 * MIB * scale)
         command = (sys.executable, "-c", PEAK_KIB, NILAS)
         done = nilas("lake", "copy", tmp_path / str(scale), source.copy, command=command, env=environment(origin))
         status, peak_kib = map(int, done.stdout.split()[-2:])
@@ -285,9 +293,7 @@ def test_a_path_with_an_empty_segment_survives_a_store_that_lists_it_without(lak
 def test_large_objects_keep_their_versions_and_a_file_may_become_a_folder(lake, tmp_path):
     lake.table("t")
     versions = [{"raw/a": random.randbytes(8 * MIB + 1), "raw/b": b"file"}, {"raw/a": random.randbytes(8 * MIB + 1), "raw/b/c": b""}]
-    lake.run("copy", lake.root, tmp_path / "lake")
-    source = tmp_path / "lake/data/lake/nilas"
-    (source / "_nilas/lake.json").write_text((source / "_nilas/lake.json").read_text().replace('"copied"', '"active"'))
+    source = as_directory(lake, tmp_path / "lake")
     for objects in [*versions, versions[0]]:
         shutil.rmtree(source / "raw", ignore_errors=True)
         for name, body in objects.items():
