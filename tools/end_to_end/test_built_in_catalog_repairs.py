@@ -1,5 +1,6 @@
 """The ways out of a lost state, a lost table and a full disk."""
 
+import concurrent.futures
 import contextlib
 import json
 import random
@@ -8,6 +9,7 @@ import shutil
 import pytest
 
 from lakehouse.cli import NILAS, environment, nilas, nilas_json
+from lakehouse.client import until
 from lakehouse.mount import tmpfs
 from lakehouse.platform import Lake
 from lakehouse.process import Child
@@ -47,6 +49,15 @@ def test_a_lost_state_is_restored_with_its_last_commit(lake):
     assert "intact" in catalog_command(lake, "restore").stdout
     s3.put_object(**STATE, Body=b'{"version": 3}')
     assert "upgrade" in catalog_command(lake, "restore", status=1).stderr
+
+
+def test_a_burst_of_commits_is_copied_at_its_end(lake):
+    space = Namespace(lake.platform)
+    with concurrent.futures.ThreadPoolExecutor(8) as pool:
+        list(pool.map(lambda number: succeeded(space.create(f"t{number}")), range(40)))
+    counter = json.loads((lake.data / "lake" / STATE_KEY).read_text())["counter"]
+    copy = lake.data / f"lake/nilas/_nilas/catalog.history/{counter % 8}.json"
+    until("the last state has a copy", lambda: copy.exists() and json.loads(copy.read_text())["counter"] == counter, 60)
 
 
 def test_a_restoration_names_the_commits_that_it_may_lack(lake):

@@ -10,11 +10,13 @@ import pytest
 
 from lakehouse import cli, programs, views
 from lakehouse.maintenance import SETTINGS, status, until
+from lakehouse.node import Node
 from lakehouse.platform import ADMIN, Lake
 from lakehouse.query import QueryFailed
+from lakehouse.recorder import Recorder
 from lakehouse.rest import STATE_KEY, Namespace, set_properties, succeeded
 from lakehouse.up import Up
-from lakehouse.wrong_clock import DAY_SECONDS, WrongClock, probation_seconds
+from lakehouse.wrong_clock import CLOCK_KEY, DAY_SECONDS, WrongClock, probation_seconds
 
 SECRET = "a secret of sufficient length"
 CLIENTS = [
@@ -55,6 +57,15 @@ def files(lake, location):
 
 def put(lake, key, content):
     lake.endpoint.boto3().put_object(Bucket="lake", Key=key.removeprefix("s3://lake/"), Body=content)
+
+
+@contextlib.contextmanager
+def recorder_before(endpoint, folder):
+    recorder = Recorder(endpoint, folder)
+    try:
+        yield recorder
+    finally:
+        recorder.stop()
 
 
 def snapshots(space, table="t"):
@@ -229,15 +240,20 @@ def test_grace_starts_when_a_tag_is_set_or_dropped_and_ignores_the_writers_clock
     assert [it for it in space.load("t")["metadata"]["properties"] if it.startswith("nilas.re")] == ["nilas.referenced-ms.fresh"]
 
 
-@contextlib.contextmanager
-def lake_with_clock(folder, monkeypatch):
-    """With a dropped table and an emptied one. Yields a function that tells which of them can still be undone."""
+def use_clock(folder, monkeypatch):
     try:
         clock = WrongClock(folder)
     except programs.Missing as missing:
         pytest.skip(str(missing))
     for name, value in clock.variables.items():
         monkeypatch.setenv(name, value)
+    return clock
+
+
+@contextlib.contextmanager
+def lake_with_clock(folder, monkeypatch):
+    """With a dropped table and an emptied one. Yields a function that tells which of them can still be undone."""
+    clock = use_clock(folder, monkeypatch)
     with Lake(folder, SETTINGS) as lake:
         space = Namespace(lake.platform)
         for table in ("dropped", "t"):
@@ -255,7 +271,8 @@ def test_a_wrong_clock_destroys_nothing_and_stops_no_writer(tmp_path, monkeypatc
         lake.platform.kill()
         clock.set(days * DAY_SECONDS)
         lake.platform.start()
-        sql(lake, f"INSERT INTO {name} VALUES (2)")
+        for value in (1, 2):
+            sql(lake, f"INSERT OVERWRITE {name} VALUES ({value})")
         succeeded(space.create("meanwhile"))
         sql(lake, f"DROP TABLE {space.name}.meanwhile")
         year = time.gmtime(time.time() + days * DAY_SECONDS).tm_year
@@ -265,7 +282,10 @@ def test_a_wrong_clock_destroys_nothing_and_stops_no_writer(tmp_path, monkeypatc
         clock.set(0)
         metadata = space.load("t")["metadata"]
         times = [metadata["last-updated-ms"], *(it["timestamp-ms"] for log in ("snapshot-log", "metadata-log") for it in metadata[log])]
-        assert all(true_ms - DAY_MS < it <= time.time() * 1000 for it in times + [it["timestamp-ms"] for it in metadata["snapshots"]])
+        written = [it["timestamp-ms"] for it in metadata["snapshots"]]
+        assert all(true_ms - DAY_MS < it < (time.time() + 1) * 1000 for it in times + written)
+        # apache/iceberg#17360
+        assert written == sorted(set(written))
         until("the drop's grace starts now", lambda: true_ms - DAY_MS < dropped(lake, space)[-1]["dropped-at-ms"] <= time.time() * 1000)
         sql(lake, f"INSERT INTO {name} VALUES (3)")
         assert sql(lake, f"SELECT id FROM {name} ORDER BY id") == [[2], [3]] and can_undo() == [True, True]
@@ -273,7 +293,7 @@ def test_a_wrong_clock_destroys_nothing_and_stops_no_writer(tmp_path, monkeypatc
 
 @pytest.mark.long
 def test_a_lake_that_was_stopped_for_a_week_gets_its_space_back(tmp_path, monkeypatch):
-    with lake_with_clock(tmp_path, monkeypatch) as (lake, space, clock, can_undo):
+    with lake_with_clock(tmp_path, monkeypatch) as (lake, _, clock, can_undo):
         clock.set(8 * DAY_SECONDS)
         until("half of the probation is over", lambda: probation_seconds(lake.data) > 15)
         lake.platform.kill()
@@ -282,6 +302,39 @@ def test_a_lake_that_was_stopped_for_a_week_gets_its_space_back(tmp_path, monkey
         until("both are gone", lambda: can_undo() == [False, False])
         steps = sql(lake, "SELECT DISTINCT action FROM nilas_sys.journal WHERE access_key = 'maintenance' ORDER BY 1")
         assert ["expire_snapshot"] in steps and ["purge_table"] in steps
+
+
+@pytest.mark.parametrize("is_wrong", [False, True])
+def test_a_jump_that_has_lasted_counts_only_if_the_origins_clock_agrees(tmp_path, monkeypatch, is_wrong):
+    stored, offset_ms = tmp_path / "origin/lake" / CLOCK_KEY, 2 * DAY_MS if is_wrong else 0
+    stored.parent.mkdir(parents=True)
+    jump = {"offset_ms": 2 * DAY_MS, "seen_ms": DAY_MS}
+    stored.write_text(json.dumps({"trusted_ms": int(time.time() * 1000) + offset_ms - 2 * DAY_MS, "jump": jump}))
+    use_clock(tmp_path, monkeypatch).set(offset_ms // 1000)
+    # This origin accepts the signatures of the wrong clock, but its objects have true times.
+    origin = Node(None, tmp_path, {"origin.kind": "local", "origin.path": str(tmp_path / "origin")}, shards=1)
+    with contextlib.ExitStack() as stack:
+        stack.callback(origin.stop)
+        lake = stack.enter_context(Lake(tmp_path / "lake", SETTINGS, origin=origin.endpoint))
+        if is_wrong:
+            until("the log says why", lambda: "differs from the origin's" in lake.platform.child.text())
+        else:
+            until("the jump is followed", lambda: not json.loads(stored.read_text())["jump"])
+    assert abs(json.loads(stored.read_text())["trusted_ms"] - time.time() * 1000) < DAY_MS
+
+
+def test_a_step_goes_ahead_while_the_journal_cannot_be_written_and_its_entry_follows(lake):
+    with recorder_before(lake.endpoint, lake.folder) as recorder:
+        other = lake.start_platform({"query.node": recorder.endpoint.url})
+        space = Namespace(other)
+        succeeded(space.create("t"))
+        recorder.play({"fault": "status", "status": 403, "code": "AccessDenied", "method": "PUT", "prefix": "/lake/nilas/_nilas/journal/"})
+        succeeded(space.request("DELETE", "tables/t?purgeRequested=true"))
+        assert len(succeeded(other.request("GET", f"/catalog/v1/nilas/journal?table={space.name}.t"))["entries"]) == 2
+        assert journal(lake, "--table", f"{space.name}.t") == []
+        recorder.lift()
+        other.stop()
+    assert {it["action"] for it in journal(lake, "--table", f"{space.name}.t")} == {"drop_table", "purge_table"}
 
 
 def test_connect_offers_a_key_that_cannot_drop_and_doctor_reports_the_space_of_drops(tmp_path):

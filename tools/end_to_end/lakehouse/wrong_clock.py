@@ -7,7 +7,6 @@ while it is wrong, a test uses SQL and the catalog's routes, and no S3 client of
 import json
 import pathlib
 import subprocess
-import time
 
 from . import programs
 
@@ -38,8 +37,3 @@ class WrongClock:
 def probation_seconds(data: pathlib.Path) -> float:
     """For how long the lake in this local origin has seen its clock's jump last."""
     return float((json.loads((data / "lake" / CLOCK_KEY).read_text())["jump"] or {}).get("seen_ms", 0)) / 1000
-
-
-def trusted_offset_seconds(data: pathlib.Path) -> float:
-    """How far its stored trusted time is ahead of the true one."""
-    return float(json.loads((data / "lake" / CLOCK_KEY).read_text())["trusted_ms"]) / 1000 - time.time()

@@ -70,15 +70,21 @@ impl Metadata {
         self.last_updated_ms > now_ms.saturating_add(CLOCK_SKEW_MAX_MS)
     }
 
-    /// Moves all later times back to `now_ms`.
+    /// Moves all later times back to `now_ms`. Those of snapshots stay a millisecond apart, because Java's time travel
+    /// takes the first of several with the same time.
     pub(crate) fn correct_times(&mut self, now_ms: i64) {
-        self.last_updated_ms = self.last_updated_ms.min(now_ms);
+        let written = self.snapshots.iter().map(|it| it.numbers.timestamp_ms);
+        let all = written.chain(self.snapshot_log.iter().map(|it| it.timestamp_ms));
+        let later = Vec::from_iter(BTreeSet::from_iter(all.filter(|time_ms| *time_ms > now_ms)));
+        let corrected =
+            |time_ms: i64| time_ms.min(now_ms + later.partition_point(|it| *it <= time_ms) as i64);
+        self.last_updated_ms = corrected(self.last_updated_ms);
         let logged_snapshots = self.snapshot_log.iter_mut().map(|it| &mut it.timestamp_ms);
         let logged_files = self.metadata_log.iter_mut().map(|it| &mut it.timestamp_ms);
-        logged_snapshots.chain(logged_files).for_each(|time_ms| *time_ms = now_ms.min(*time_ms));
+        logged_snapshots.chain(logged_files).for_each(|time_ms| *time_ms = corrected(*time_ms));
         for snapshot in self.snapshots.iter_mut().filter(|it| it.numbers.timestamp_ms > now_ms) {
-            if let Some(corrected) = snapshot.with_time(now_ms) {
-                *snapshot = corrected;
+            if let Some(moved) = snapshot.with_time(corrected(snapshot.numbers.timestamp_ms)) {
+                *snapshot = moved;
             }
         }
         let is_later = |text: &str| text.parse::<i64>().is_ok_and(|time_ms| time_ms > now_ms);
