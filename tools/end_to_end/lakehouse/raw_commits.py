@@ -21,7 +21,7 @@ from pyiceberg.manifest import (
 )
 from pyiceberg.schema import Schema
 from pyiceberg.table.snapshots import Operation, Snapshot, Summary
-from pyiceberg.table.update import AddSnapshotUpdate, SetSnapshotRefUpdate
+from pyiceberg.table.update import AddSnapshotUpdate, AssertRefSnapshotId, SetSnapshotRefUpdate
 from pyiceberg.typedef import Record
 from pyiceberg.types import LongType, NestedField, StringType
 
@@ -85,7 +85,7 @@ def equality_deletes(table: Any, keys: Sequence[str], rows: Rows, partition: Seq
     return parquet_file(table, arrow(table.schema().select(*keys), rows), partition, entry)
 
 
-def commit(table: Any, *files: Any, spec_id: int | None = None, files_per_manifest: int | None = None) -> int:
+def commit(table: Any, *files: Any, spec_id: int | None = None, files_per_manifest: int | None = None, asserts_parent: bool = False) -> int:
     """Adds the files in one snapshot, and returns its ID. They belong to the current partition spec, or to `spec_id`."""
     snapshot_id, parent = secrets.randbits(62), table.current_snapshot()
     spec = table.spec() if spec_id is None else table.specs()[spec_id]
@@ -113,6 +113,7 @@ def commit(table: Any, *files: Any, spec_id: int | None = None, files_per_manife
     }
     reference = {"ref-name": "main", "type": "branch", "snapshot-id": snapshot_id}
     updates = (AddSnapshotUpdate(snapshot=Snapshot.model_validate(fields)), SetSnapshotRefUpdate.model_validate(reference))
-    table.catalog.commit_table(table, (), updates)
+    requirements = (AssertRefSnapshotId.model_validate({"ref": "main", "snapshot-id": parent_id}),) if asserts_parent else ()
+    table.catalog.commit_table(table, requirements, updates)
     table.refresh()
     return snapshot_id

@@ -49,7 +49,7 @@ class History:
             self.append(engine.append)
         elif kind == "delete":
             row = self._pick(self.rows)
-            _retry(lambda: engine.delete(row))
+            retry(lambda: engine.delete(row))
             self._observe([it for it in self.rows if it != row])
         else:
             self._move_ref(engine, self._chance.choice(["one", "two"]) if kind == "tag" else None)
@@ -66,10 +66,10 @@ class History:
         snapshot, rows = self._pick(self._observe(self.rows)), self.rows
         with self._unless_expired(snapshot):
             if tag:
-                _retry(functools.partial(engine.tag, tag, snapshot))
+                retry(functools.partial(engine.tag, tag, snapshot))
                 self._tags[tag] = snapshot
             else:
-                _retry(lambda: engine.roll_back(snapshot))
+                retry(lambda: engine.roll_back(snapshot))
                 rows = self.rows_of[snapshot]
         self._observe(rows)
 
@@ -136,7 +136,7 @@ class History:
             return list(fastavro.reader(file))
 
 
-def _retry(change: Callable[[], None]) -> None:
+def retry(change: Callable[[], None]) -> None:
     """Changes other than appends may lose against a compaction."""
     for remaining in reversed(range(ATTEMPTS_MAX)):
         try:
