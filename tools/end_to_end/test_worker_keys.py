@@ -47,6 +47,7 @@ def make_older(workers: Workers, table: str, days: int) -> None:
     (workers.data / location.removeprefix("s3://")).write_text(json.dumps(metadata))
     workers.call("DELETE", f"{route}/tables/{name}")
     workers.call("POST", f"{route}/register", {"name": name, "metadata-location": location})
+    workers.call("POST", f"{route}/tables/{name}/nilas-adopt")
 
 
 def maintain(workers: Workers) -> None:
@@ -78,7 +79,8 @@ def test_maintenance_keeps_the_keys_of_a_job_that_waits_for_days(workers: Worker
     workers.sql("CREATE TABLE nilas_check_0.abandoned (id bigint)")
     workers.postgres(f"INSERT INTO scratch_tables VALUES ('nilas_check_0.abandoned', {week_ago})")
     maintain(workers)
-    assert counts("ours") == [2, 1, 1]
+    # The last append was current until the compaction, so its five days have only begun.
+    assert counts("ours") == [2, 1, 2]
     assert {entry["attempt"] for entry in runs.entries(workers, first)} == {2}
     assert workers.sql(f"SELECT count(DISTINCT attempt) FROM nilas_sys.logs WHERE run = {first}") == [[2]]
     assert "nilas_check" not in str(workers.call("GET", "/catalog/v1/namespaces"))
@@ -88,7 +90,7 @@ def test_maintenance_keeps_the_parent_of_a_commit_whose_job_waits(workers: Worke
     deploy(workers, "weekly")
     workers.sql("INSERT INTO keys.weekly (id) VALUES (1)")
     next(sdk.connect(workers).follow("keys.weekly", after=0))
-    make_older(workers, "keys.weekly", 7)
+    workers.sql("ALTER TABLE keys.weekly SET TBLPROPERTIES ('history.expire.max-snapshot-age-ms' = 1)")
     settings = """trigger = [{event = "org.apache.iceberg.snapshot.committed", subject = "keys.weekly"}]
         grants.read = ["keys.weekly"]"""
     reader = runs.deploy(workers, python("print([row['id'] for row in ctx.changes()])"), settings)
@@ -98,7 +100,7 @@ def test_maintenance_keeps_the_parent_of_a_commit_whose_job_waits(workers: Worke
     maintain(workers)
     assert resume(workers, reader, workers.runs(reader)[0]["id"]).printed() == ["[2]"]
     maintain(workers)
-    assert workers.sql('SELECT count(*) FROM keys."weekly$snapshots"') == [[2]]
+    assert workers.sql('SELECT count(*) FROM keys."weekly$snapshots"') == [[1]]
 
 
 def test_an_automatic_retry_stops_if_another_vacuum_has_expired_its_keys(workers: Workers) -> None:
