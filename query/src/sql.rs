@@ -4,112 +4,30 @@
 //! `planner` (to a logical plan), then `decorrelate`, `conversions`, `duplicates`, `comparisons`,
 //! `overflow`, `frames`, `optimize` and `run` (to rows).
 
-mod aliases;
-mod alter;
-mod ambiguity;
-mod buckets;
-mod calendar;
-mod call_clauses;
-mod calls;
-mod catalog;
-mod change;
-mod checked_calls;
-mod checked_windows;
-mod collisions;
-mod columns;
-mod comparisons;
-mod conversions;
-mod copy;
-mod create;
-mod create_as;
-mod day_counts;
-mod decimals;
-mod decorrelate;
-mod duplicates;
-mod expressions;
-mod files;
-mod filter;
-mod format;
-mod frames;
-mod functions;
-mod graph;
-mod group_keys;
-mod grouping_sets;
-mod index;
-mod information_schema;
-mod insert;
-mod intervals;
-mod isolation;
-mod joins;
-mod json;
-mod json_building;
-mod kernel;
-mod labels;
-mod large_values;
-mod laterals;
-mod materialized;
-mod names;
-mod nans;
-mod nested;
-mod optimize;
-mod ordered_sets;
-mod outer_wildcards;
-mod overflow;
-mod overwrite;
-mod parse;
-mod percentile;
-mod planner;
-mod refusals;
-mod relations;
-mod restate;
-mod rewrite;
-mod row_counts;
-mod run;
-mod select_items;
-mod select_marks;
-mod selects;
-mod sharing;
-mod shorthands;
-mod show_create;
-mod spelling;
-mod subqueries;
-mod sum;
-mod templates;
-mod temporal;
-mod tokens;
-mod typed_aliases;
-mod unnest_names;
-mod using;
-mod uuid_columns;
-mod uuid_texts;
-mod vacuum;
-mod vector_search;
-mod views;
-mod walk;
-mod with_queries;
-mod words;
-mod write_grammar;
-mod writes;
+mod builtins;
+mod passes;
+mod planning;
+mod rewrites;
+mod statements;
+mod syntax;
 
 use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use datafusion::common::tree_node::TreeNode;
-use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::common::ScalarValue;
 use datafusion::execution::SendableRecordBatchStream;
-use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Volatility};
-use datafusion::optimizer::analyzer::type_coercion::TypeCoercionRewriter;
-use datafusion::sql::sqlparser::ast::{self, Spanned};
-use datafusion::sql::sqlparser::tokenizer::Span;
+use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use futures::FutureExt;
 
-pub use self::filter::{column_named, parse_condition, row_filter};
-pub use self::graph::{TraversalKind, graph_request};
-use self::parse::{Command, Select};
-use self::planner::{Changed, Parameters, Planner};
-use self::spelling::Spellings;
-use crate::error::{ErrorKind, QueryError, Result};
+use self::passes::run;
+pub use self::planning::filter::parse_condition;
+pub use self::planning::graph::{TraversalKind, graph_request};
+use self::planning::planner::{Parameters, Planner, plan_select};
+use self::rewrites::rewrite::Select;
+use self::statements::parse::{self, Command};
+use self::statements::{catalog, copy, index, vacuum, writes};
+use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, TableName};
 use crate::service::Query;
 pub use crate::type_names::type_name;
@@ -175,18 +93,6 @@ async fn start(query: &Arc<Query>, sql: &str, values: Vec<ScalarValue>) -> Resul
         }
     };
     Ok(Output { rows: run::single(batch), snapshots: Vec::new(), rows_changed })
-}
-
-async fn plan_select(
-    query: &Arc<Query>,
-    mut select: Box<ast::Query>,
-    parameters: &Parameters,
-) -> Result<(Planner, LogicalPlan)> {
-    let planner = Planner::with_tables(query, parameters, &mut select, Changed::Nothing).await?;
-    let plan = planner.query(select)?;
-    planner.bare_names.check(&plan)?;
-    query.uuids.set_traced(uuid_columns::trace(&plan)?);
-    Ok((planner, plan))
 }
 
 /// [`start_select`], which is repeated if its first rows show that a cached table has expired.
@@ -296,42 +202,4 @@ async fn describe_statement(query: &Arc<Query>, sql: &str) -> Result<Description
     });
     let parameters = Arc::new(Schema::new(parameters.collect::<Vec<_>>()));
     Ok(Description { columns, parameters, is_query })
-}
-
-/// One expression on the columns of `schema`, with its types coerced. It must give the same result whenever it
-/// is evaluated, so subqueries and functions such as `random` and `now` are refused.
-fn parse_filter(query: &Query, schema: &DFSchema, text: &str) -> Result<Expr> {
-    let (mut filter, _) = parse::whole(text, |parser| Ok(parser.parse_expr()?))?;
-    walk::expressions(&filter, |expr| match expr {
-        ast::Expr::Subquery(_) | ast::Expr::InSubquery { .. } | ast::Expr::Exists { .. } => {
-            let error = ErrorKind::InvalidSql.error("a filter cannot contain a subquery");
-            Err(located(error, expr.span()))
-        }
-        _ => Ok(()),
-    })?;
-    let planner = Planner::new(query, &Some(Arc::from([])));
-    rewrite::apply(&mut filter)?;
-    refusals::aggregate_clauses(&filter, planner.functions)?;
-    Spellings::apply(&[schema.fields().clone()], &mut filter);
-    let filter = planner.expression(filter, schema)?;
-    let varies = |expr: &Expr| {
-        Ok(matches!(expr, Expr::ScalarFunction(call)
-            if call.func.signature().volatility != Volatility::Immutable))
-    };
-    if filter.exists(varies)? {
-        let message = "a filter cannot call a function whose result varies, such as random or now";
-        return Err(ErrorKind::InvalidSql.error(message));
-    }
-    let filter = filter.transform_up(|expr| conversions::rewrite(expr, schema))?.data;
-    let filter = filter.rewrite(&mut TypeCoercionRewriter::new(schema))?.data;
-    let filter = filter.transform_up(|expr| comparisons::rewrite(expr, schema))?.data;
-    Ok(checked_calls::check_expression(overflow::check_expression(filter, schema)?, schema)?)
-}
-
-/// `error` at the start of `span`, unless it has a position or the span is unknown.
-fn located(error: QueryError, span: Span) -> QueryError {
-    match error.position {
-        None if span.start.line > 0 => error.at(span.start.line, span.start.column),
-        _ => error,
-    }
 }

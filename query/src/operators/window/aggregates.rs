@@ -24,7 +24,7 @@ use crate::operators::grouping::{selected, selection};
 
 enum Kind {
     Count,
-    /// `sql::overflow` has turned integers into decimals, and widened those whose sum might not fit.
+    /// `sql::passes::overflow` has turned integers into decimals, and widened those whose sum might not fit.
     DecimalSum,
     FloatSum,
     Average,

@@ -1,0 +1,106 @@
+//! The outer rows are read twice: for the domain, and for the join with the subquery's results. Both must see the same
+//! values. A plan that guarantees this is copied, so that each copy reads only what it needs. Any other is stored.
+
+use datafusion::common::ScalarValue;
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::datasource::source_as_provider;
+use datafusion::error::Result;
+use datafusion::logical_expr::{Expr, LogicalPlan, lit};
+use nilas_base::HashSet;
+
+use super::{Rewriter, build};
+use crate::scan::TableScan;
+use crate::sql::passes::materialized::Materialized;
+use crate::sql::passes::subqueries::has_node;
+
+/// Stored results, each of which may read earlier ones.
+#[derive(Default)]
+pub struct Storage(Vec<Materialized>);
+
+impl Storage {
+    /// A plan that reads the stored rows of `plan`.
+    pub fn store(&mut self, name: &str, plan: LogicalPlan) -> LogicalPlan {
+        let stored = Materialized::new(name.to_owned(), plan);
+        let scan = stored.scan();
+        self.0.push(stored);
+        scan
+    }
+
+    /// A form of `plan` whose copies all have the same rows.
+    pub fn repeatable(&mut self, rewriter: &Rewriter, plan: LogicalPlan) -> Result<LogicalPlan> {
+        if !has_node(&plan, &may_vary)? && !is_volatile(&plan)? {
+            return Ok(plan);
+        }
+        // The optimiser removes no columns from a stored result. Nulls stand in for those that nothing reads.
+        let (mut kept, mut results) = (Vec::new(), Vec::new());
+        for (column, field) in build::columns(plan.schema()).into_iter().zip(plan.schema().fields())
+        {
+            let is_used =
+                field.name().starts_with('$') || rewriter.used_names.contains(field.name());
+            match ScalarValue::try_from(field.data_type()) {
+                Ok(null) if !is_used => results.push(lit(null)),
+                _ => {
+                    kept.push(column.clone());
+                    results.push(column);
+                }
+            }
+        }
+        let results = build::named(results, plan.schema());
+        build::project(self.store("outer rows", build::project(plan, kept)?), results)
+    }
+
+    /// Provides the results to `plan`.
+    pub fn around(self, plan: LogicalPlan) -> LogicalPlan {
+        self.0.into_iter().rev().fold(plan, |plan, stored| stored.around(plan))
+    }
+}
+
+/// Limits, windows and even sums of floats depend on the order in which rows arrive. Only a snapshot cannot change.
+fn may_vary(node: &LogicalPlan) -> bool {
+    match node {
+        LogicalPlan::TableScan(scan) => !source_as_provider(&scan.source)
+            .is_ok_and(|provider| provider.downcast_ref::<TableScan>().is_some()),
+        LogicalPlan::Projection(_)
+        | LogicalPlan::Filter(_)
+        | LogicalPlan::Join(_)
+        | LogicalPlan::Union(_)
+        | LogicalPlan::Unnest(_)
+        | LogicalPlan::Values(_)
+        | LogicalPlan::EmptyRelation(_)
+        | LogicalPlan::SubqueryAlias(_) => false,
+        _ => true,
+    }
+}
+
+pub fn is_volatile(plan: &LogicalPlan) -> Result<bool> {
+    has_node(plan, &|node| node.expressions().iter().any(Expr::is_volatile))
+}
+
+/// The names of the columns that a statement returns, or reads by name or by position.
+pub fn used_names(plan: &LogicalPlan) -> Result<HashSet<String>> {
+    let names_of = |plan: &LogicalPlan| plan.schema().columns().into_iter().map(|it| it.name);
+    let mut names: HashSet<String> = names_of(plan).collect();
+    plan.apply_with_subqueries(|node| {
+        let reads_by_name = matches!(
+            node,
+            LogicalPlan::Projection(_)
+                | LogicalPlan::Filter(_)
+                | LogicalPlan::Join(_)
+                | LogicalPlan::Aggregate(_)
+                | LogicalPlan::Window(_)
+                | LogicalPlan::SubqueryAlias(_)
+        );
+        if !reads_by_name {
+            names.extend(node.inputs().into_iter().flat_map(names_of));
+        }
+        node.apply_expressions(|expr| {
+            expr.apply(|expr| {
+                if let Expr::Column(column) | Expr::OuterReferenceColumn(_, column) = expr {
+                    names.insert(column.name.clone());
+                }
+                Ok(TreeNodeRecursion::Continue)
+            })
+        })
+    })?;
+    Ok(names)
+}

@@ -1,0 +1,294 @@
+//! Finds the tables that a statement reads, with their time travel clauses, and tells them from `WITH` queries.
+//! DataFusion ignores `AS OF`, so each clause is taken out and replaced by the number of its reference.
+
+use std::ops::ControlFlow;
+
+use datafusion::sql::sqlparser::ast::{
+    Expr, Ident, ObjectName, Query as SqlQuery, Select, Spanned, TableFactor, TableFunctionArgs,
+    TableVersion, Value, ValueWithSpan, VisitMut, VisitorMut,
+};
+use datafusion::sql::sqlparser::tokenizer::Span;
+
+use super::calls::{self, Constants};
+use super::information_schema::{self, Listing};
+use crate::error::{ErrorKind, QueryError, Result};
+use crate::lakehouse::{NameDefaults, TableName};
+use crate::search::{Call, parse_name};
+use crate::service::Query;
+use crate::sql::rewrites::repeats::KeySubqueries;
+use crate::sql::syntax::located;
+use crate::sql::syntax::walk::{self, flow};
+
+/// Tables and subqueries in `FROM`, with `WITH` queries expanded. Planning cannot be cancelled, and takes time for each.
+const RELATIONS_MAX: usize = 1000;
+const METADATA_TABLES: [&str; 4] = ["snapshots", "files", "refs", "history"];
+
+/// One use of a table.
+pub struct Reference {
+    pub name: TableName,
+    pub view: View,
+    pub span: Span,
+    /// The table function that reads the table, if one does.
+    pub call: Option<Call>,
+}
+
+/// What is read of a table.
+#[derive(PartialEq)]
+pub enum View {
+    Current,
+    /// `"table@name"`.
+    Named(String),
+    /// `"table$snapshots"` and the like.
+    Metadata(&'static str),
+    /// A table of `information_schema`.
+    Listing(Listing),
+    /// `nilas_sys.journal`.
+    Journal,
+    Version(Box<Expr>),
+    Time(Box<Expr>),
+}
+
+/// An identifier as the catalog spells it: in lower case unless quoted.
+pub fn catalog_spelling(ident: &Ident) -> String {
+    if ident.quote_style.is_some() { ident.value.clone() } else { ident.value.to_lowercase() }
+}
+
+fn parts(name: &ObjectName) -> Vec<String> {
+    name.0.iter().filter_map(|part| part.as_ident()).map(catalog_spelling).collect()
+}
+
+/// The catalog and namespace that `name` refers to, or the default ones.
+pub fn namespace(query: &Query, name: Option<&ObjectName>) -> Result<(String, Vec<String>)> {
+    let parts = name.map(parts).unwrap_or_default();
+    let found = query.service.lakehouse.namespace_name(&parts, &query.options.defaults);
+    found.map_err(|error| located(error, name.map_or(Span::empty(), Spanned::span)))
+}
+
+/// The table that `name` refers to, and what its suffix selects.
+pub fn reference(query: &Query, name: &ObjectName) -> Result<Reference> {
+    resolve(query, name, &query.options.defaults)
+}
+
+fn resolve(query: &Query, name: &ObjectName, defaults: &NameDefaults) -> Result<Reference> {
+    let (mut parts, mut view, span) = (parts(name), View::Current, name.span());
+    if matches!(&parts[..], [only] if only.contains("://")) {
+        let message = "a file is not a table; use read_parquet('...'), read_csv or read_json";
+        return Err(located(ErrorKind::InvalidSql.error(message), span));
+    }
+    let found =
+        information_schema::find(query, &parts, defaults).map_err(|error| located(error, span))?;
+    if let Some((name, listing)) = found {
+        return Ok(Reference { name, view: View::Listing(listing), span, call: None });
+    }
+    if let Some(last) = parts.last_mut() {
+        let suffix = last.rsplit_once('$').map(|(_, suffix)| suffix);
+        if let Some(kind) = METADATA_TABLES.into_iter().find(|kind| suffix == Some(kind)) {
+            last.truncate(last.len() - kind.len() - 1);
+            view = View::Metadata(kind);
+        } else if let Some(at) = last.find('@') {
+            view = View::Named(last[at + 1..].to_owned());
+            last.truncate(at);
+        }
+    }
+    let name = query.service.lakehouse.table_name(&parts, defaults);
+    let name = name.map_err(|error| located(error, span))?;
+    if view == View::Current && name.is_journal() {
+        view = View::Journal;
+    }
+    Ok(Reference { name, view, span, call: None })
+}
+
+/// The table that a statement changes.
+pub fn target(query: &Query, name: &ObjectName) -> Result<TableName> {
+    let Reference { name, view, span, .. } = reference(query, name)?;
+    if view != View::Current {
+        let message = "a branch, tag or metadata table cannot be changed by this statement; name the table itself";
+        return Err(located(ErrorKind::Unsupported.error(message), span));
+    }
+    Ok(name)
+}
+
+/// The table whose rows a statement changes, and the branch if `name` has one.
+pub fn branch_target(query: &Query, name: &ObjectName) -> Result<(TableName, Option<String>)> {
+    match reference(query, name)? {
+        Reference { name, view: View::Named(branch), .. } => Ok((name, Some(branch))),
+        _ => Ok((target(query, name)?, None)),
+    }
+}
+
+/// The references in `node`, in the order of the text. Each gets its full name and its number.
+pub fn take_references(
+    query: &Query,
+    node: &mut impl VisitMut,
+    constants: Constants<'_>,
+    defaults: &NameDefaults,
+) -> Result<Vec<Reference>> {
+    let mut finder = Finder {
+        query,
+        constants,
+        defaults,
+        scopes: Vec::new(),
+        references: Vec::new(),
+        relations: 0,
+    };
+    walk::edit(node, &mut finder)?;
+    Ok(finder.references)
+}
+
+/// The number that [`take_references`] left in place of a time travel clause.
+pub fn reference_number(version: &TableVersion) -> Option<usize> {
+    match version {
+        TableVersion::VersionAsOf(Expr::Value(ValueWithSpan {
+            value: Value::Number(digits, _),
+            ..
+        })) => digits.parse().ok(),
+        _ => None,
+    }
+}
+
+/// The `WITH` clause of a query that is being visited. Its definitions are the first queries visited within it.
+struct Scope {
+    names: Vec<String>,
+    is_recursive: bool,
+    /// The number of relations in each definition visited so far.
+    sizes: Vec<usize>,
+    relations_before: usize,
+    keys: KeySubqueries,
+}
+
+struct Finder<'a> {
+    query: &'a Query,
+    constants: Constants<'a>,
+    defaults: &'a NameDefaults,
+    scopes: Vec<Scope>,
+    references: Vec<Reference>,
+    relations: usize,
+}
+
+impl Finder<'_> {
+    /// The size of the `WITH` query that `name` refers to, if any.
+    fn definition(&self, name: &ObjectName) -> Option<usize> {
+        let [part] = name.0.as_slice() else { return None };
+        let name = part.as_ident()?.value.to_lowercase();
+        self.scopes.iter().rev().find_map(|scope| {
+            let index = scope.names.iter().position(|defined| *defined == name)?;
+            let is_itself = scope.is_recursive && index == scope.sizes.len();
+            scope.sizes.get(index).copied().or(is_itself.then_some(0))
+        })
+    }
+
+    fn add(&mut self, name: &mut ObjectName, version: &mut Option<TableVersion>) -> Result<()> {
+        let span = name.span();
+        let invalid = |message: &str| Err(located(ErrorKind::InvalidSql.error(message), span));
+        if let Some(size) = self.definition(name) {
+            self.relations += size;
+            return version.as_ref().map_or(Ok(()), |_| invalid("AS OF applies only to tables"));
+        }
+        let mut reference = resolve(self.query, name, self.defaults)?;
+        if let Some(version) = version.take() {
+            reference.view = match version {
+                _ if reference.view != View::Current => {
+                    return invalid("AS OF cannot be combined with @ or $ in the table's name");
+                }
+                TableVersion::VersionAsOf(expr) => View::Version(Box::new(expr)),
+                TableVersion::TimestampAsOf(expr) | TableVersion::ForSystemTimeAsOf(expr) => {
+                    View::Time(Box::new(expr))
+                }
+                _ => return invalid("use VERSION AS OF or TIMESTAMP AS OF"),
+            };
+        }
+        let TableName { catalog, namespace, .. } = &reference.name;
+        let written = parts(name).pop().unwrap_or_default();
+        let full = [catalog.clone(), namespace.join("."), written];
+        *name = ObjectName::from(Vec::from(full.map(|part| Ident::with_span(span, part))));
+        *version = Some(self.number(reference));
+        Ok(())
+    }
+
+    fn add_call(
+        &mut self,
+        function: &'static str,
+        arguments: TableFunctionArgs,
+        span: Span,
+    ) -> Result<TableVersion> {
+        let (table, call) = calls::evaluate(function, arguments, &self.constants)?;
+        let (name, version) = parse_name(self.query, &table, self.defaults)?;
+        let view = version.map_or(View::Current, View::Named);
+        Ok(self.number(Reference { name, view, span, call: Some(call) }))
+    }
+
+    fn number(&mut self, reference: Reference) -> TableVersion {
+        let number = Value::Number(self.references.len().to_string(), false);
+        self.references.push(reference);
+        TableVersion::VersionAsOf(Expr::value(number))
+    }
+}
+
+impl VisitorMut for Finder<'_> {
+    type Break = QueryError;
+
+    fn pre_visit_query(&mut self, query: &mut SqlQuery) -> ControlFlow<QueryError> {
+        let definitions = query.with.iter().flat_map(|with| &with.cte_tables);
+        self.scopes.push(Scope {
+            names: definitions.map(|cte| cte.alias.name.value.to_lowercase()).collect(),
+            is_recursive: query.with.as_ref().is_some_and(|with| with.recursive),
+            sizes: Vec::new(),
+            relations_before: self.relations,
+            keys: KeySubqueries::default(),
+        });
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<QueryError> {
+        if let Some(scope) = self.scopes.last_mut() {
+            scope.keys = KeySubqueries::of(select);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
+        if let Some(scope) = self.scopes.last_mut() {
+            scope.keys.before_numbering(expr);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
+        if let Some(scope) = self.scopes.last_mut() {
+            scope.keys.after_numbering(expr);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _: &mut SqlQuery) -> ControlFlow<QueryError> {
+        if let (Some(ended), Some(outer)) = (self.scopes.pop(), self.scopes.last_mut())
+            && outer.sizes.len() < outer.names.len()
+        {
+            // A definition counts in full only where it is used.
+            outer.sizes.push(self.relations - ended.relations_before);
+            self.relations = ended.relations_before + 1;
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<QueryError> {
+        self.relations += 1;
+        if let TableFactor::Table { name, version, args: None, .. } = table {
+            flow(self.add(name, version))?;
+        } else if let TableFactor::Table { name, version, args, .. } = table
+            && let Some(function) = calls::function(name)
+            && let Some(arguments) = args.take()
+        {
+            let span = name.span();
+            let added = self.add_call(function, arguments, span).map(|it| *version = Some(it));
+            flow(added.map_err(|error| located(error, span)))?;
+        }
+        if self.relations > RELATIONS_MAX {
+            let message = format!(
+                "the statement reads more than {RELATIONS_MAX} tables and subqueries; split it"
+            );
+            return ControlFlow::Break(located(ErrorKind::InvalidSql.error(message), table.span()));
+        }
+        ControlFlow::Continue(())
+    }
+}

@@ -1,0 +1,251 @@
+//! Restates the uses of outer columns that DataFusion's planner does not resolve: members of structs, elements of
+//! `[...]`, arguments of `generate_series` in `FROM`, and aggregates, which `outer_aggregates` completes.
+//! It also restates `ARRAY(subquery)`, which DataFusion lacks, and `= ANY`, which is faster as `IN`.
+
+use std::ops::ControlFlow;
+
+use datafusion::sql::sqlparser::ast::{
+    AccessExpr, BinaryOperator, Expr, Function, FunctionArguments, Ident, Query, Select,
+    SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor, TableFunctionArgs,
+    TableWithJoins, Value, VisitMut, VisitorMut,
+};
+
+use super::{collisions, unnest_names};
+use crate::error::{QueryError, Result};
+use crate::sql::passes::decorrelate::{OUTER_AGGREGATE, rows};
+use crate::sql::syntax::function_calls::{call, unnamed};
+use crate::sql::syntax::grammar::whole;
+use crate::sql::syntax::walk;
+
+/// Rewrites a statement or a part of one.
+pub fn prepare(node: &mut impl VisitMut) -> Result<()> {
+    walk::edit(node, &mut Levels { outer: Vec::new(), own: Level::default() })
+}
+
+/// The statement and the queries that are being visited.
+struct Levels {
+    outer: Vec<Level>,
+    own: Level,
+}
+
+#[derive(Default)]
+struct Level {
+    /// In lower case.
+    tables: Vec<String>,
+    /// How many expressions with a subquery are being visited.
+    open_subqueries: usize,
+    /// The aggregates in those that belong to this level.
+    aggregates: Vec<Expr>,
+}
+
+impl Level {
+    fn add_tables(&mut self, from: &TableWithJoins) {
+        self.add_table(&from.relation);
+        from.joins.iter().for_each(|join| self.add_table(&join.relation));
+    }
+
+    fn add_table(&mut self, table: &TableFactor) {
+        let name = match table {
+            TableFactor::NestedJoin { table_with_joins, alias: None } => {
+                return self.add_tables(table_with_joins);
+            }
+            other => unnest_names::name_of(other),
+        };
+        self.tables.push(name.map(|name| name.value.to_lowercase()).unwrap_or_default());
+    }
+}
+
+fn text(text: String) -> Expr {
+    Expr::value(Value::SingleQuotedString(text))
+}
+
+pub fn has_query(expr: &Expr) -> bool {
+    match expr {
+        Expr::AnyOp { right, .. } | Expr::AllOp { right, .. } => has_query(right),
+        _ => matches!(expr, Expr::Subquery(_) | Expr::InSubquery { .. } | Expr::Exists { .. }),
+    }
+}
+
+fn restate_subquery(expr: &mut Expr) -> Result<()> {
+    const LIST: &str =
+        r#"SELECT coalesce(array_agg("$item"), []) FROM (SELECT 1) AS "$items" ("$item")"#;
+    let negated = matches!(expr, Expr::AllOp { .. });
+    match &*expr {
+        Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. }
+        | Expr::AllOp { left, compare_op: BinaryOperator::NotEq, right } => {
+            if let Expr::Subquery(subquery) = &**right {
+                *expr =
+                    Expr::InSubquery { expr: left.clone(), subquery: subquery.clone(), negated };
+            }
+        }
+        Expr::Function(Function { name, args: FunctionArguments::Subquery(items), .. })
+            if name.to_string().eq_ignore_ascii_case("array") =>
+        {
+            let (mut query, _) = whole(LIST, |parser| Ok(parser.parse_query()?))?;
+            if let SetExpr::Select(select) = &mut *query.body
+                && let TableFactor::Derived { subquery, .. } = &mut select.from[0].relation
+            {
+                subquery.clone_from(items);
+            }
+            *expr = Expr::Subquery(query);
+        }
+        _ => {}
+    }
+    if let Some(comparison) = rows::restate(expr) {
+        *expr = comparison;
+    }
+    Ok(())
+}
+
+impl Levels {
+    /// The level that a column belongs to, as far as the syntax tells. The current level follows the outer ones.
+    fn level_of(&self, expr: &Expr) -> Option<usize> {
+        let table = match expr {
+            Expr::CompoundIdentifier(parts) => Some(parts.first()?.value.to_lowercase()),
+            Expr::Identifier(_) => None,
+            _ => return has_query(expr).then_some(self.outer.len()),
+        };
+        let has_it = |level: &Level| match &table {
+            Some(table) => level.tables.contains(table),
+            None => !level.tables.is_empty(),
+        };
+        let outer = self.outer.iter().rposition(has_it).filter(|_| !has_it(&self.own));
+        Some(outer.unwrap_or(self.outer.len()))
+    }
+
+    fn nearest_level(&self, expr: &Expr) -> Option<usize> {
+        let mut nearest = None;
+        let _ = walk::expressions(expr, |expr| {
+            nearest = self.level_of(expr).max(nearest);
+            Ok(())
+        });
+        nearest
+    }
+
+    fn move_aggregate(&mut self, aggregate: &mut Expr) -> Result<()> {
+        let level = self.nearest_level(aggregate).and_then(|level| self.outer.get_mut(level));
+        let Some(level) = level.filter(|level| level.open_subqueries > 0) else { return Ok(()) };
+        level.aggregates.push(aggregate.clone());
+        let (mut query, _) = whole("SELECT 1", |parser| Ok(parser.parse_query()?))?;
+        if let SetExpr::Select(select) = &mut *query.body {
+            select.projection = vec![SelectItem::UnnamedExpr(aggregate.clone())];
+        }
+        *aggregate =
+            call(OUTER_AGGREGATE.name, vec![Expr::Subquery(query), text(aggregate.to_string())]);
+        Ok(())
+    }
+
+    /// A table function takes only constants, but these two also exist as functions that return a list.
+    fn series_as_list(&self, table: &TableFactor) -> Option<TableFactor> {
+        let (TableFactor::Function { name, args, alias, with_ordinality, .. }
+        | TableFactor::Table {
+            name,
+            args: Some(TableFunctionArgs { args, .. }),
+            alias,
+            with_ordinality,
+            version: None,
+            sample: None,
+            ..
+        }) = table
+        else {
+            return None;
+        };
+        let name = name.to_string().to_lowercase();
+        if name != "generate_series" && name != "range" {
+            return None;
+        }
+        let list = call(&name, args.iter().map(unnamed).collect::<Option<_>>()?);
+        self.nearest_level(&list)?;
+        let default =
+            TableAlias { explicit: true, name: Ident::new(name), columns: Vec::new(), at: None };
+        let mut alias = alias.clone().unwrap_or(default);
+        if alias.columns.is_empty() && !*with_ordinality {
+            alias.columns.push(TableAliasColumnDef { name: Ident::new("value"), data_type: None });
+        }
+        Some(TableFactor::UNNEST {
+            alias: Some(alias),
+            array_exprs: vec![list],
+            with_offset: false,
+            with_offset_alias: None,
+            with_ordinality: *with_ordinality,
+        })
+    }
+}
+
+impl VisitorMut for Levels {
+    type Break = QueryError;
+
+    fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<QueryError> {
+        self.outer.push(std::mem::take(&mut self.own));
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<QueryError> {
+        self.own = self.outer.pop().unwrap_or_default();
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<QueryError> {
+        self.own.tables.clear();
+        select.from.iter().for_each(|from| self.own.add_tables(from));
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<QueryError> {
+        // The tables of a write.
+        if self.outer.is_empty() {
+            self.own.add_table(table);
+        }
+        if let Some(list) = self.series_as_list(table) {
+            *table = list;
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
+        walk::flow(restate_subquery(expr))?;
+        self.own.open_subqueries += usize::from(has_query(expr));
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
+        if has_query(expr) {
+            self.own.open_subqueries -= 1;
+            while self.own.open_subqueries == 0
+                && let Some(aggregate) = self.own.aggregates.pop()
+            {
+                let args = vec![expr.clone(), text(aggregate.to_string()), aggregate];
+                *expr = call(OUTER_AGGREGATE.name, args);
+            }
+        }
+        if self.outer.iter().all(|level| level.tables.is_empty()) {
+            return ControlFlow::Continue(());
+        }
+        match &*expr {
+            // In `schema.table.column`, the schema can have the name of an outer table.
+            Expr::CompoundIdentifier(parts)
+                if parts.len() > 2
+                    && self.level_of(expr) < Some(self.outer.len())
+                    && !self.own.tables.contains(&parts[parts.len() - 2].value.to_lowercase()) =>
+            {
+                let column = Box::new(Expr::CompoundIdentifier(parts[..2].to_vec()));
+                let members = parts[2..].iter().cloned().map(Expr::Identifier);
+                let access_chain = members.map(AccessExpr::Dot).collect();
+                *expr = Expr::CompoundFieldAccess {
+                    root: Box::new(Expr::Nested(column)),
+                    access_chain,
+                };
+            }
+            Expr::Array(list) if self.nearest_level(expr).is_some() => {
+                *expr = call("make_array", list.elem.clone());
+            }
+            Expr::Function(it)
+                if it.over.is_none() && collisions::is_aggregate(&it.name.to_string()) =>
+            {
+                return walk::flow(self.move_aggregate(expr));
+            }
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    }
+}

@@ -1,0 +1,324 @@
+//! One pass over a parsed statement. It applies the `refusals`, and restates what DataFusion would reject
+//! or misread: `FETCH FIRST`, repeated select items, numbers with an exponent, and parameters.
+
+use std::ops::ControlFlow;
+
+use datafusion::sql::sqlparser::ast::{
+    self, CastKind, DataType, Distinct, ExactNumberInfo, Expr, Ident, LimitClause, ObjectName,
+    OrderBy, OrderByKind, Query, SelectItem, SetExpr, Spanned, Statement, TableFactor,
+    UnaryOperator, Value, ValueWithSpan, Values, VisitMut, VisitorMut,
+};
+use datafusion::sql::sqlparser::parser::Parser;
+use datafusion::sql::sqlparser::tokenizer::Span;
+use nilas_base::HashSet;
+
+use super::labels::Labels;
+use super::{
+    collisions, group_keys, outer_columns, refusals, restate, row_counts, typed_aliases,
+    unnest_names, using,
+};
+use crate::error::{ErrorKind, QueryError, Result};
+use crate::sql::builtins::{ordered_sets, shorthands};
+use crate::sql::syntax::function_calls::{CASE, call};
+use crate::sql::syntax::grammar::Parsed;
+use crate::sql::syntax::located;
+use crate::sql::syntax::tokens::STRING_MARK;
+use crate::sql::syntax::walk::{self, flow};
+
+/// The function that stands for a parameter, until planning replaces it with the value.
+pub const PARAMETER: &str = "$parameter";
+
+/// A query, with the names that its columns get in the result.
+#[derive(Clone)]
+pub struct Select {
+    pub query: Box<Query>,
+    pub labels: Labels,
+}
+
+pub fn select(parser: &mut Parser) -> Parsed<Select> {
+    let mut query = parser.parse_query()?;
+    let labels = Labels::of(&query);
+    apply(&mut query)?;
+    Ok(Select { query, labels })
+}
+
+/// Checks and rewrites a statement or a part of one.
+pub fn apply(node: &mut impl VisitMut) -> Result<()> {
+    outer_columns::prepare(node)?;
+    walk::edit(node, &mut Rewriter)
+}
+
+struct Rewriter;
+
+impl VisitorMut for Rewriter {
+    type Break = QueryError;
+
+    fn pre_visit_statement(&mut self, statement: &mut Statement) -> ControlFlow<QueryError> {
+        flow(refusals::statement(statement))
+    }
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
+        flow(refusals::query(query))?;
+        flow(typed_aliases::cast_definitions(query))?;
+        sort_distinct_by_alias(query);
+        let mut bodies = vec![(&mut *query.body, query.order_by.as_mut())];
+        while let Some((body, mut order_by)) = bodies.pop() {
+            match body {
+                SetExpr::Select(select) => {
+                    flow(using::check_conditions(select))?;
+                    row_counts::restate(select, order_by.as_deref_mut());
+                    if !group_keys::needs_columns(select) {
+                        flow(group_keys::restate(select))?;
+                    }
+                    collisions::separate(select, order_by);
+                }
+                SetExpr::SetOperation { left, right, .. } => {
+                    bodies.extend([(&mut **left, None), (&mut **right, None)]);
+                }
+                _ => {}
+            }
+        }
+        flow(fetch_to_limit(query))
+    }
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
+        if let SetExpr::Values(values) = &mut *query.body {
+            widen_to_doubles(values);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<QueryError> {
+        name_repeated_items(&mut select.projection);
+        flow(refusals::select(select))
+    }
+
+    fn post_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<QueryError> {
+        unnest_names::mark(select);
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<QueryError> {
+        if let TableFactor::NestedJoin { alias: Some(_), .. } = table {
+            using::mark_nested(table);
+        }
+        restate::table(table);
+        typed_aliases::cast_lists(table);
+        flow(refusals::table(table))
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
+        flow(refusals::expression(expr))?;
+        flow(restate::expression(expr).and_then(|()| prepare(expr)))
+    }
+}
+
+fn prepare(expr: &mut Expr) -> Result<()> {
+    match expr {
+        Expr::Value(ValueWithSpan { value: Value::Number(digits, _), span })
+            if digits.contains(['e', 'E']) =>
+        {
+            if !digits.replace('_', "").parse().is_ok_and(f64::is_finite) {
+                let error = ErrorKind::InvalidSql.error(format!("{digits} is not a valid DOUBLE"));
+                return Err(located(error, *span));
+            }
+            *expr = double(digits, *span);
+        }
+        Expr::Value(ValueWithSpan { value: Value::Placeholder(name), span }) => {
+            if let Some(text) = name.strip_prefix(STRING_MARK) {
+                *expr = Expr::Value(Value::SingleQuotedString(text.to_owned()).with_span(*span));
+            } else if let Some(number) = name.strip_prefix('$') {
+                let number = Value::Number(number.to_owned(), false).with_span(*span);
+                *expr = call(PARAMETER, vec![Expr::Value(number)]);
+            } else {
+                let message = format!("invalid parameter {name}: use $1, $2... or ?");
+                return Err(located(ErrorKind::InvalidSql.error(message), *span));
+            }
+        }
+        // A window frame takes the length of an interval only as a string.
+        Expr::Interval(interval) if interval.leading_field.is_some() => {
+            if let Expr::Value(ValueWithSpan { value, .. }) = &mut *interval.value
+                && let Value::Number(digits, _) = value
+            {
+                *value = Value::SingleQuotedString(std::mem::take(digits));
+            }
+        }
+        // As in SQLite and MySQL, a plus sign leaves a value of any type as it is.
+        Expr::UnaryOp { op: UnaryOperator::Plus, expr: operand } if !matches!(&**operand, Expr::Value(it) if it.value != Value::Null) =>
+        {
+            *expr =
+                Expr::Nested(Box::new(std::mem::replace(&mut **operand, Expr::value(Value::Null))));
+        }
+        Expr::Case { .. } => {
+            *expr = call(CASE, vec![std::mem::replace(expr, Expr::value(Value::Null))])
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+fn double(digits: &str, span: Span) -> Expr {
+    let text = Value::SingleQuotedString(digits.replace('_', "")).with_span(span);
+    Expr::Cast {
+        kind: CastKind::Cast,
+        expr: Box::new(Expr::Value(text)),
+        data_type: DataType::Double(ExactNumberInfo::None),
+        format: None,
+    }
+}
+
+fn fetch_to_limit(query: &mut Query) -> Result<()> {
+    let Some(fetch) = query.fetch.take() else { return Ok(()) };
+    let offset = match query.limit_clause.take() {
+        None => None,
+        Some(LimitClause::LimitOffset { limit: None, offset, .. }) => offset,
+        Some(_) => {
+            let error = ErrorKind::InvalidSql.error("use either LIMIT or FETCH");
+            return Err(located(error, query.span()));
+        }
+    };
+    let limit = fetch.quantity.or_else(|| Some(Expr::value(Value::Number("1".into(), false))));
+    query.limit_clause = Some(LimitClause::LimitOffset { limit, offset, limit_by: Vec::new() });
+    Ok(())
+}
+
+/// DataFusion needs distinct names. It derives an item's name from its expression, but leaves out casts, brackets
+/// and subqueries, and shows parameters by value.
+fn name_repeated_items(items: &mut [SelectItem]) {
+    let mut seen = HashSet::default();
+    for (index, item) in items.iter_mut().enumerate() {
+        let SelectItem::UnnamedExpr(expr) = item else { continue };
+        // A column in brackets keeps its name.
+        if let Expr::Nested(inner) = expr
+            && matches!(**inner, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
+        {
+            *expr = Expr::clone(inner);
+        }
+        // `select_items` names these.
+        if matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_)) {
+            continue;
+        }
+        let mut may_clash = false;
+        let _ = walk::expressions(&*expr, |expr| {
+            may_clash |= matches!(
+                expr,
+                Expr::Cast { .. }
+                    | Expr::Nested(_)
+                    | Expr::UnaryOp { op: UnaryOperator::Plus, .. }
+                    | Expr::TypedString(_)
+                    | Expr::Subquery(_)
+                    | Expr::InSubquery { .. }
+                    | Expr::Exists { .. }
+                    | Expr::Value(ValueWithSpan { value: Value::Placeholder(_), .. })
+            );
+            may_clash |= matches!(expr, Expr::Function(call) if is_planned_as_another(&call.name));
+            Ok(())
+        });
+        if !seen.insert(plain_text(expr)) || may_clash {
+            give_alias(item, index);
+        }
+    }
+}
+
+/// The text of `expr` without what may be left out: the tables of columns, and `ALL` in calls.
+fn plain_text(expr: &Expr) -> String {
+    let mut plain = expr.clone();
+    walk::edit_expressions(&mut plain, &mut |expr| {
+        if let Expr::CompoundIdentifier(parts) = expr {
+            parts.drain(..parts.len().saturating_sub(1));
+        }
+    });
+    plain.to_string().to_lowercase().replace("(all ", "(").replace('"', "")
+}
+
+/// Whether a call can get the name of another function's call, or of its argument.
+fn is_planned_as_another(function: &ObjectName) -> bool {
+    let name = function.to_string().to_lowercase();
+    shorthands::contains(&name)
+        || restate::synonym(&name).is_some()
+        || ordered_sets::AGGREGATES.contains(&name.as_str())
+        || matches!(name.as_str(), "any_value" | "to_timestamp" | "array_length" | "element_at")
+}
+
+fn give_alias(item: &mut SelectItem, index: usize) {
+    if let SelectItem::UnnamedExpr(expr) = item {
+        let alias = Ident::with_quote('"', format!("{expr}:{}", index + 1));
+        *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
+    }
+}
+
+/// `expr` with its unquoted names in lower case.
+fn folded(expr: &Expr) -> Expr {
+    let fold = |name: &mut Ident| {
+        if name.quote_style.is_none() {
+            name.value = name.value.to_lowercase();
+        }
+    };
+    let mut folded = expr.clone();
+    walk::edit_expressions(&mut folded, &mut |expr| match expr {
+        Expr::Identifier(name) => fold(name),
+        Expr::CompoundIdentifier(names) => names.iter_mut().for_each(fold),
+        Expr::Function(call) => {
+            call.name = ObjectName::from(Ident::new(call.name.to_string().to_lowercase()));
+        }
+        _ => {}
+    });
+    folded
+}
+
+/// With `DISTINCT`, DataFusion does not find a computed sort key among the select items.
+fn sort_distinct_by_alias(query: &mut Query) {
+    if let SetExpr::Select(select) = &mut *query.body
+        && select.distinct == Some(Distinct::Distinct)
+        && let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = &mut query.order_by
+    {
+        name_repeated_items(&mut select.projection);
+        // A number or a name already stands for a select item.
+        for key in
+            keys.iter_mut().filter(|key| !matches!(key.expr, Expr::Value(_) | Expr::Identifier(_)))
+        {
+            let wanted = folded(&key.expr);
+            let position = select.projection.iter().position(|item| match item {
+                SelectItem::UnnamedExpr(Expr::CompoundIdentifier(_)) => false,
+                SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => {
+                    folded(expr) == wanted
+                }
+                _ => false,
+            });
+            let Some(position) = position else { continue };
+            give_alias(&mut select.projection[position], position);
+            if let SelectItem::ExprWithAlias { alias, .. } = &select.projection[position] {
+                key.expr = Expr::Identifier(alias.clone());
+            }
+        }
+    }
+}
+
+/// DataFusion would give a column with `1e-20` and `0.5` a decimal type, and lose the former.
+fn widen_to_doubles(values: &mut Values) {
+    fn unsigned(expr: &mut Expr) -> &mut Expr {
+        match expr {
+            Expr::UnaryOp { expr, .. } => expr,
+            other => other,
+        }
+    }
+    let mut doubles = HashSet::default();
+    for (column, cell) in values.rows.iter_mut().flat_map(|row| row.content.iter_mut().enumerate())
+    {
+        if let Expr::Cast { data_type: DataType::Double(_) | DataType::DoublePrecision, .. } =
+            unsigned(cell)
+        {
+            doubles.insert(column);
+        }
+    }
+    for (column, cell) in values.rows.iter_mut().flat_map(|row| row.content.iter_mut().enumerate())
+    {
+        let cell = unsigned(cell);
+        if let Expr::Value(ValueWithSpan { value: Value::Number(digits, _), span }) = cell
+            && doubles.contains(&column)
+            && digits.contains('.')
+        {
+            *cell = double(digits, *span);
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Finds each `SELECT` that `selects` must plan in two steps, and prepares the names of the others.
+//!
+//! DataFusion names a selected outer column `outer_ref(t.a)`, which `decorrelate::plan_table` corrects for a subquery
+//! in `FROM`. So where there is an outer query, `WITH` queries and the operands of set operations become such subqueries.
+
+use std::ops::ControlFlow;
+
+use datafusion::sql::sqlparser::ast::{
+    Expr, Ident, OrderBy, Query, Select, SelectItem, SetExpr, SetOperator, SetQuantifier,
+    TableAlias, TableFactor, VisitMut, VisitorMut,
+};
+use nilas_base::HashSet;
+
+use super::selects::{MARK, query_of, select_all, subquery, wrap};
+use super::{aliases, group_keys, laterals, outer_wildcards, select_items, using};
+use crate::error::{QueryError, Result};
+use crate::sql::syntax::walk::{self, flow};
+
+/// Rewrites a statement whose names have been resolved.
+pub fn apply(node: &mut impl VisitMut) -> Result<()> {
+    walk::edit(node, &mut Marker { depth: 0, has_outer_wildcards: false })
+}
+
+struct Marker {
+    /// The expressions and lateral subqueries that are being visited. Only within one can a query have outer columns.
+    depth: usize,
+    /// Whether one has been seen so far, which saves most statements the search for them.
+    has_outer_wildcards: bool,
+}
+
+impl VisitorMut for Marker {
+    type Break = QueryError;
+
+    fn pre_visit_expr(&mut self, _: &mut Expr) -> ControlFlow<QueryError> {
+        self.depth += 1;
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, _: &mut Expr) -> ControlFlow<QueryError> {
+        self.depth -= 1;
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<QueryError> {
+        self.depth += usize::from(matches!(table, TableFactor::Derived { lateral: true, .. }));
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<QueryError> {
+        self.depth -= usize::from(matches!(table, TableFactor::Derived { lateral: true, .. }));
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<QueryError> {
+        if self.depth == 0 {
+            laterals::add_keywords(select);
+        } else if select.projection.iter().any(|item| outer_wildcards::table_of(item).is_some()) {
+            self.has_outer_wildcards |= outer_wildcards::are_in(&*select);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<QueryError> {
+        select.from.iter_mut().for_each(laterals::restate);
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
+        for definition in query.with.iter_mut().flat_map(|with| &mut with.cte_tables) {
+            if self.may_select_outer(&definition.query.body) {
+                *definition.query = select_all(subquery(Query::clone(&definition.query), None));
+            }
+        }
+        let SetExpr::Select(select) = &mut *query.body else {
+            return flow(self.mark_operands(&mut query.body));
+        };
+        if !self.needs_columns(select, query.order_by.as_ref()) {
+            let named = select_items::separate(&mut select.projection, query.order_by.as_mut());
+            return flow(named.map_err(QueryError::from));
+        }
+        let with = query.with.take();
+        wrap(query, MARK);
+        query.with = with;
+        ControlFlow::Continue(())
+    }
+}
+
+impl Marker {
+    fn mark_operands(&self, body: &mut SetExpr) -> Result<()> {
+        use SetQuantifier::{AllByName, ByName, DistinctByName};
+        let mut bodies = vec![body];
+        while let Some(body) = bodies.pop() {
+            if let SetExpr::SetOperation { left, right, set_quantifier, op } = body {
+                if !matches!(set_quantifier, ByName | AllByName | DistinctByName) {
+                    name_values(right);
+                }
+                for operand in [&mut **left, &mut **right] {
+                    // DataFusion joins the sides of `INTERSECT` and `EXCEPT` by name. An alias numbers the repeats.
+                    let needs_alias = *op != SetOperator::Union && repeats_name(operand);
+                    self.mark_operand(operand)?;
+                    if needs_alias {
+                        give_alias(operand);
+                    }
+                    bodies.push(operand);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn mark_operand(&self, operand: &mut SetExpr) -> Result<()> {
+        let mut mark = None;
+        if let SetExpr::Select(select) = operand {
+            if self.needs_columns(select, None) {
+                mark = Some(MARK);
+            } else {
+                select_items::separate(&mut select.projection, None)?;
+            }
+        }
+        if mark.is_some() || self.may_select_outer(operand) {
+            *operand = *select_all(subquery(query_of(operand.clone()), mark)).body;
+        }
+        Ok(())
+    }
+
+    /// Whether a column of the result may be an outer one without an alias.
+    fn may_select_outer(&self, body: &SetExpr) -> bool {
+        let is_column = |item: &SelectItem| {
+            matches!(
+                item,
+                SelectItem::UnnamedExpr(Expr::Identifier(_) | Expr::CompoundIdentifier(_))
+            )
+        };
+        match body {
+            SetExpr::Select(select) => self.depth > 0 && select.projection.iter().any(is_column),
+            SetExpr::Query(query) => self.may_select_outer(&query.body),
+            _ => false,
+        }
+    }
+
+    fn needs_columns(&self, select: &Select, order_by: Option<&OrderBy>) -> bool {
+        let is_expanded_here = |item: &SelectItem| match item {
+            SelectItem::Wildcard(options) => {
+                select.projection.len() > 1 || *options != Default::default()
+            }
+            other => matches!(other, SelectItem::QualifiedWildcard(..)),
+        };
+        if self.has_outer_wildcards
+            && (outer_wildcards::are_in(select) || order_by.is_some_and(outer_wildcards::are_in))
+        {
+            return true;
+        }
+        !select.from.is_empty()
+            && (using::has_merges(&select.from)
+                || self.depth > 0 && select.from.iter().any(laterals::has_subquery)
+                || group_keys::needs_columns(select)
+                || !aliases::contested(select, order_by).is_empty()
+                || select.projection.iter().any(is_expanded_here))
+    }
+}
+
+fn repeats_name(operand: &SetExpr) -> bool {
+    let SetExpr::Select(select) = operand else { return false };
+    let mut seen = HashSet::default();
+    select
+        .projection
+        .iter()
+        .filter_map(select_items::name_of)
+        .any(|(_, name)| !seen.insert(&name.value))
+}
+
+fn give_alias(operand: &mut SetExpr) {
+    let name = Ident::with_quote('"', "$operand");
+    let alias = Some(TableAlias { explicit: true, name, columns: Vec::new(), at: None });
+    let subquery = Box::new(query_of(operand.clone()));
+    *operand =
+        *select_all(TableFactor::Derived { lateral: false, subquery, alias, sample: None }).body;
+}
+
+/// DataFusion would name the computed items of a right operand after the left one's columns, whose names can repeat.
+fn name_values(operand: &mut SetExpr) {
+    let SetExpr::Select(select) = operand else { return };
+    for (index, item) in select.projection.iter_mut().enumerate() {
+        if let SelectItem::UnnamedExpr(expr) = item
+            && !matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
+        {
+            let alias = Ident::with_quote('"', format!("$operand_{index}"));
+            *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
+        }
+    }
+}

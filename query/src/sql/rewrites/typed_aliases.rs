@@ -1,0 +1,102 @@
+//! DataFusion ignores the types in an alias such as `w (id BIGINT)`.
+//! They become casts for `WITH` queries, `UNNEST`, lateral functions and joins; `refusals` rejects those that are left.
+
+use datafusion::logical_expr::LogicalPlanBuilder;
+use datafusion::logical_expr::planner::{PlannedRelation, RelationPlannerContext};
+use datafusion::sql::sqlparser::ast::{
+    ArrayElemTypeDef, CastKind, DataType, Expr, Ident, Query, SelectItem, SetExpr, TableAlias,
+    TableFactor,
+};
+
+use super::selects;
+use crate::error::Result;
+use crate::sql::syntax::grammar::whole;
+
+fn cast(value: Expr, data_type: DataType) -> Expr {
+    Expr::Cast { kind: CastKind::Cast, expr: Box::new(value), data_type, format: None }
+}
+
+/// Casts the lists of an `UNNEST` that has one column for each.
+pub fn cast_lists(table: &mut TableFactor) {
+    if let TableFactor::UNNEST { array_exprs, alias: Some(alias), .. } = table
+        && array_exprs.len() == alias.columns.len()
+    {
+        for (list, column) in array_exprs.iter_mut().zip(&mut alias.columns) {
+            if let Some(item) = column.data_type.take() {
+                let items = ArrayElemTypeDef::SquareBracket(Box::new(item), None);
+                *list = cast(list.clone(), DataType::Array(items));
+            }
+        }
+    }
+}
+
+/// Removes the types from the alias of `table`, if it has any, and returns the alias as it was.
+pub fn take_types(table: &mut TableFactor) -> Option<TableAlias> {
+    let (TableFactor::Function { alias: Some(alias), .. }
+    | TableFactor::NestedJoin { alias: Some(alias), .. }
+    | TableFactor::UNNEST { alias: Some(alias), .. }) = table
+    else {
+        return None;
+    };
+    let typed = alias.columns.iter().any(|it| it.data_type.is_some()).then(|| alias.clone());
+    for column in &mut alias.columns {
+        column.data_type = None;
+    }
+    typed
+}
+
+/// Plans `table` with casts to the types that [`take_types`] removed.
+pub fn plan(
+    table: TableFactor,
+    alias: TableAlias,
+    context: &mut dyn RelationPlannerContext,
+) -> datafusion::error::Result<PlannedRelation> {
+    let rows = context.plan(table)?;
+    let mut items = Vec::new();
+    for (index, column) in alias.columns.iter().enumerate() {
+        let value = Expr::Identifier(column.name.clone());
+        let value = column.data_type.iter().cloned().fold(value, cast);
+        items.push(context.sql_to_expr(value, rows.schema())?.alias(format!("$typed{index}")));
+    }
+    Ok(PlannedRelation::new(LogicalPlanBuilder::from(rows).project(items)?.build()?, Some(alias)))
+}
+
+/// Casts the columns of the definitions in the query's `WITH`.
+pub fn cast_definitions(query: &mut Query) -> Result<()> {
+    let Some(with) = &mut query.with else { return Ok(()) };
+    for cte in &mut with.cte_tables {
+        if cte.alias.columns.iter().all(|column| column.data_type.is_none()) {
+            continue;
+        }
+        let mut items = Vec::new();
+        for column in &mut cte.alias.columns {
+            let value = Expr::Identifier(column.name.clone());
+            let expr = column.data_type.take().into_iter().fold(value, cast);
+            items.push(SelectItem::ExprWithAlias { expr, alias: column.name.clone() });
+        }
+        // The body of a recursive query has to remain a `UNION`.
+        if with.recursive
+            && let SetExpr::SetOperation { left, right, .. } = &mut *cte.query.body
+        {
+            for side in [&mut **left, &mut **right] {
+                let rows = selects::query_of(side.clone());
+                *side = SetExpr::Query(select_from(&items, rows, &cte.alias)?);
+            }
+        } else {
+            cte.query = select_from(&items, (*cte.query).clone(), &cte.alias)?;
+        }
+    }
+    Ok(())
+}
+
+/// `SELECT items FROM (rows)`, whose columns have the names in `alias`.
+fn select_from(items: &[SelectItem], rows: Query, alias: &TableAlias) -> Result<Box<Query>> {
+    let (mut query, _) = whole("SELECT 1 FROM t", |parser| Ok(parser.parse_query()?))?;
+    if let SetExpr::Select(select) = &mut *query.body {
+        let alias = Some(TableAlias { name: Ident::with_quote('"', "$untyped"), ..alias.clone() });
+        select.projection = items.to_vec();
+        select.from[0].relation =
+            TableFactor::Derived { lateral: false, subquery: Box::new(rows), alias, sample: None };
+    }
+    Ok(query)
+}

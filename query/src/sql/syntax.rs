@@ -1,0 +1,20 @@
+//! Tokens, identifiers and walks of syntax trees.
+
+pub mod function_calls;
+pub mod grammar;
+pub mod spelling;
+pub mod tokens;
+pub mod walk;
+pub mod words;
+
+use datafusion::sql::sqlparser::tokenizer::Span;
+
+use crate::error::QueryError;
+
+/// `error` at the start of `span`, unless it has a position or the span is unknown.
+pub fn located(error: QueryError, span: Span) -> QueryError {
+    match error.position {
+        None if span.start.line > 0 => error.at(span.start.line, span.start.column),
+        _ => error,
+    }
+}

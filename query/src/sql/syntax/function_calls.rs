@@ -1,0 +1,50 @@
+//! Builds calls of functions in a syntax tree, and takes them apart.
+
+use datafusion::sql::sqlparser::ast::{
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident,
+    ObjectName, Spanned,
+};
+
+/// The function around each `CASE`, through which planning can settle the type of its result.
+pub const CASE: &str = "$case";
+
+pub fn call(name: &str, arguments: Vec<Expr>) -> Expr {
+    let args = arguments.into_iter().map(|it| FunctionArg::Unnamed(FunctionArgExpr::Expr(it)));
+    Expr::Function(Function {
+        name: ObjectName::from(Ident::new(name)),
+        uses_odbc_syntax: false,
+        parameters: FunctionArguments::None,
+        args: FunctionArguments::List(FunctionArgumentList {
+            duplicate_treatment: None,
+            args: args.collect(),
+            clauses: Vec::new(),
+        }),
+        within_group: Vec::new(),
+        filter: None,
+        null_treatment: None,
+        over: None,
+    })
+}
+
+/// `array_agg(value)` with the clauses of another aggregate.
+pub fn as_array_agg(mut function: Function, value: Expr) -> Expr {
+    function.name = ObjectName::from(Ident::with_span(function.name.span(), "array_agg"));
+    if let FunctionArguments::List(list) = &mut function.args {
+        list.args = vec![FunctionArg::Unnamed(FunctionArgExpr::Expr(value))];
+    }
+    Expr::Function(function)
+}
+
+/// The arguments of a call, if all are expressions without names.
+pub fn arguments(function: &Function) -> Option<Vec<Expr>> {
+    let FunctionArguments::List(list) = &function.args else { return None };
+    list.args.iter().map(unnamed).collect()
+}
+
+/// The value of an argument that has no name.
+pub fn unnamed(argument: &FunctionArg) -> Option<Expr> {
+    match argument {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr.clone()),
+        _ => None,
+    }
+}
