@@ -5,7 +5,7 @@ use super::source::{Source, words};
 use super::{Finding, TextFile};
 
 /// Each source folder with its layers, from the top.
-const PROGRAMS: [(&str, &[&str]); 2] = [
+const FOLDERS: [(&str, &[&str]); 3] = [
     (
         "platform/src",
         &[
@@ -37,13 +37,17 @@ const PROGRAMS: [(&str, &[&str]); 2] = [
             "error type_names",
         ],
     ),
+    ("query/src/sql", &["statements", "planning", "rewrites", "passes", "builtins", "syntax"]),
 ];
 
 pub(super) fn check(file: &TextFile) -> Vec<Finding> {
-    let program = PROGRAMS
-        .iter()
-        .find_map(|(root, layers)| Some((file.path.strip_prefix(root).ok()?.to_str()?, layers)));
-    let Some((path, layers)) = program else { return Vec::new() };
+    FOLDERS.iter().flat_map(|(folder, layers)| check_within(file, folder, layers)).collect()
+}
+
+fn check_within(file: &TextFile, folder: &str, layers: &[&str]) -> Vec<Finding> {
+    let Some(path) = file.path.strip_prefix(folder).ok().and_then(|path| path.to_str()) else {
+        return Vec::new();
+    };
     let layer_of = |name: &str| layers.iter().position(|it| it.split(' ').any(|it| it == name));
     let module = path.split(['/', '.']).next().unwrap_or_default();
     let Some(layer) = layer_of(module) else {
@@ -52,10 +56,12 @@ pub(super) fn check(file: &TextFile) -> Vec<Finding> {
     };
     let source = Source::new(&file.text);
     let to_root = "super::".repeat(path.split('/').count());
+    let inner = folder.split_once("/src").map_or("", |(_, inner)| inner);
+    let from_crate = format!("crate{}::", inner.replace('/', "::"));
     let mut findings = Vec::new();
     for (start, _) in words(&source.code) {
         let rest = &source.code[start..];
-        let Some(rest) = rest.strip_prefix("crate::").or_else(|| rest.strip_prefix(&to_root))
+        let Some(rest) = rest.strip_prefix(&from_crate).or_else(|| rest.strip_prefix(&to_root))
         else {
             continue;
         };

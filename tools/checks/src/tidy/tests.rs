@@ -231,6 +231,10 @@ fn a_module_uses_only_lower_layers() {
         ("platform/src/databases/port.rs", "use super::super::containers::Lease;", 1),
         ("platform/src/unlisted.rs", "", 1),
         ("query/src/ingest/parquet.rs", "use crate::sql::type_name;", 1),
+        ("query/src/sql/passes/run.rs", "use crate::sql::{builtins::sum, planning::names};", 1),
+        ("query/src/sql/passes/run.rs", "use super::super::rewrites::using;", 1),
+        ("query/src/sql/passes/run.rs", "use crate::http::format;", 1),
+        ("query/src/sql/unlisted.rs", "", 1),
     ] {
         let findings = super::modules::check(&TextFile { path: path.into(), text: text.into() });
         assert_eq!(findings.len(), expected, "{text}: {findings:?}");
