@@ -15,6 +15,7 @@ mod search;
 mod session;
 mod spill;
 mod stale;
+mod variants;
 mod vector_files;
 
 use std::sync::Arc;

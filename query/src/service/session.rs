@@ -22,6 +22,7 @@ use super::interrupt::InterruptJoins;
 use super::join_keys::optimizer_rules;
 use super::memory::QueryPool;
 use super::spill::{SpillDirectory, fit_to_memory};
+use super::variants::{override_options, without_skipped};
 use crate::error::{ErrorKind, Result};
 use crate::memory;
 use crate::operators::physical_rules;
@@ -57,8 +58,10 @@ impl Sessions {
             .with_max_temp_directory_size(config.spill_bytes);
         let template = SessionStateBuilder::new_with_default_features()
             .with_config(settings(query_bytes_max.min(size(config.memory_bytes)))?)
-            .with_optimizer_rules(growth::bounded(optimizer_rules()))
-            .with_physical_optimizer_rules(physical_rules())
+            .with_optimizer_rules(growth::bounded(without_skipped(optimizer_rules(), |it| {
+                it.name()
+            })))
+            .with_physical_optimizer_rules(without_skipped(physical_rules(), |it| it.name()))
             .with_runtime_env(RuntimeEnvBuilder::new().with_disk_manager_builder(disk).build_arc()?)
             // `sql` has its own registry, and every session would copy these. The optimiser needs the aggregates.
             .with_scalar_functions(Vec::new())
@@ -121,5 +124,7 @@ fn settings(query_bytes_max: usize) -> Result<SessionConfig> {
     execution.skip_physical_aggregate_schema_check = true;
     // The same spelling as in the columns of `scan`, so that comparisons need no cast.
     execution.time_zone = Some("UTC".parse()?);
-    Ok(fit_to_memory(config, query_bytes_max))
+    let mut config = fit_to_memory(config, query_bytes_max);
+    override_options(config.options_mut())?;
+    Ok(config)
 }
