@@ -1,53 +1,62 @@
-"""Random queries with subqueries, lateral and outer joins, grouping sets and windows give DuckDB's rows, cached or not."""
+"""Random statements give the rows of DuckDB and PostgreSQL, however Nilas plans them (docs/TESTING.md#generated-statements)."""
 
-import duckdb
 import pytest
 
-from lakehouse import oracle
-from lakehouse.query import QueryFailed
-from lakehouse.random_queries import TABLE_ROWS, Generator
+from lakehouse.cli import NILAS
+from lakehouse.random_queries import engines
+from lakehouse.random_queries.engines import PROCESSES, USUAL
+from lakehouse.random_queries.judge import DOUBTFUL, WRONG, Judge
+from lakehouse.random_queries.statements import generate
+from lakehouse.random_queries.tables import seeded_tables
+from lakehouse.random_queries.tally import Tally
 
-HITS = 'nilas_query_cache_hits_total{cache="column"}'
+HITS = 'nilas_query_cache_hits_total{cache="column"} '
+JOIN = "SELECT l.s, count(*) FROM large l JOIN small m ON l.a = m.a WHERE l.b + 1 > 1 GROUP BY 1"
 
 
 @pytest.fixture(scope="module")
-def uncached(query):
-    with query.start({"query.column_cache_bytes": 0}) as process:
-        yield process
+def started(tmp_path_factory):
+    with engines.start(tmp_path_factory.mktemp("generated"), NILAS) as started:
+        yield started
 
 
-def difference(process, text, namespace, expected):
-    try:
-        return oracle.difference(oracle.in_order(oracle.typed_rows(process, text, schema=namespace)), expected)
-    except QueryFailed as error:
-        return str(error)
+def check(started, seeds):
+    tally = Tally()
+    reports = "\n\n".join([*tally.run(Judge(started), seeds, tries_max=0), tally.summary()])
+    assert tally.is_passed(), f"{reports}\nTo shrink one: python -m lakehouse.random_queries --count 1 --first SEED"
+    assert not tally.verdicts[DOUBTFUL], reports
 
 
-def compare_queries(query, uncached, seed, count, depth):
-    generator, namespace, peer = Generator(seed), query.namespace(), duckdb.connect(config={"threads": 1})
-    for text in generator.setup():
-        query.sql(text, schema=namespace)
-        peer.execute(text)
-    # The second read of a column stores it.
-    for table in [*TABLE_ROWS] * 2:
-        query.sql(f"SELECT * FROM {table}", schema=namespace)
-    hits, failures = query.metrics()[HITS], []
-    for _ in range(count):
-        text = generator.query(depth)
-        expected = oracle.in_order(peer.execute(text).fetchall())
-        for name, process in {"with the cache": query, "without the cache": uncached}.items():
-            if problem := difference(process, text, namespace, expected):
-                failures.append(f"{text}\n    {name}: {problem}")
-    assert not failures, "\n".join(failures)
-    assert query.metrics()[HITS] > hits
-    assert not uncached.metrics().get(HITS)
-
-
-def test_random_queries_match_duckdb(query, uncached):
-    compare_queries(query, uncached, seed=1, count=15, depth=1)
+def test_random_statements_are_right(started):
+    check(started, range(120))
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(10, 16))
-def test_many_random_queries_match_duckdb(query, uncached, seed):
-    compare_queries(query, uncached, seed, count=80, depth=1 + seed % 2)
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("first", range(0, 3000, 1000))
+def test_many_random_statements_are_right(started, first):
+    check(started, range(first, first + 1000))
+
+
+def test_each_variant_takes_effect(started):
+    started.load(seeded_tables(0))
+    plans, hits = {}, {}
+    for name, process in started.nilas.items():
+        plans[name] = str(process.rows(f"EXPLAIN {JOIN}"))
+        # The second read of a column stores it.
+        for _ in range(3):
+            process.rows("SELECT a FROM small")
+        lines = process.request("GET", "/metrics").decode().splitlines()
+        hits[name] = sum(float(line.removeprefix(HITS)) for line in lines if line.startswith(HITS))
+    assert [name for name in PROCESSES if not hits[name]] == ["without the column cache"]
+    assert [name for name in PROCESSES if plans[name] == plans[USUAL]] == [USUAL, "without the column cache"]
+
+
+def test_a_planted_fault_is_found_and_shrunk(started, monkeypatch):
+    rows = started.nilas[USUAL].rows
+    monkeypatch.setattr(started.nilas[USUAL], "rows", lambda text: rows(text.replace("LEFT JOIN", "JOIN")))
+    judge = Judge(started)
+    seeds = [seed for seed in range(120) if "LEFT JOIN" in generate(seed).text and not generate(seed).steps]
+    seed, outcome = next((seed, outcome) for seed in seeds if (outcome := judge.judge(seed)).verdict == WRONG)
+    [query] = [line for line in judge.report(seed, outcome, tries_max=30).splitlines() if "LEFT JOIN" in line]
+    assert len(query) < len(generate(seed).text) * 0.7, query

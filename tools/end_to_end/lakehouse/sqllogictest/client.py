@@ -21,12 +21,12 @@ class Client:
     def __init__(self, variables: Mapping[str, str]) -> None:
         self._host = variables["NILAS_SQL_ENDPOINT"].removeprefix("http://")
         key = f"{variables['AWS_ACCESS_KEY_ID']}:{variables['AWS_SECRET_ACCESS_KEY']}"
-        self._headers = {"Authorization": f"Basic {base64.b64encode(key.encode()).decode()}"}
+        self.headers = {"Authorization": f"Basic {base64.b64encode(key.encode()).decode()}"}
 
     def post(self, path: str, body: bytes, headers: Mapping[str, str] | None = None) -> bytes:
         """Raises `QueryFailed` for an error."""
         with contextlib.closing(http.client.HTTPConnection(self._host, timeout=RESPONSE_SECONDS_MAX)) as connection:
-            connection.request("POST", path, body, {**self._headers, **(headers or {})})
+            connection.request("POST", path, body, {**self.headers, **(headers or {})})
             response = connection.getresponse()
             return Response(response.status, {}, response.read()).checked().body
 
