@@ -39,8 +39,7 @@ const EXAMPLE: Endpoint<'static> = Endpoint {
 
 const SQL_EXAMPLE: Endpoint<'static> = Endpoint { url: "https://nilas.example:9003", ..EXAMPLE };
 
-const SQL_NOTE: &str =
-    "\n\nA [Flight SQL](query/api.md#flight-sql) client: `--endpoint` is the URL of `nilas-query`.";
+const SQL_NOTE: &str = "\n\nA [SQL](QUERY.md) client: `--endpoint` is the URL of `nilas-query`.";
 
 const INTRODUCTION: &str = "# Clients
 
@@ -59,7 +58,7 @@ pub struct ConnectArguments {
     /// The engine or client [default: all S3 clients]
     #[arg(ignore_case = true, value_parser = PossibleValuesParser::new(names()))]
     client: Option<String>,
-    /// The node's S3 endpoint; for adbc and jdbc, that of nilas-query [default: port 9000 or 9003 on the host of --platform, or on 127.0.0.1]
+    /// The node's S3 endpoint; for adbc, jdbc and dbt, that of nilas-query [default: port 9000 or 9003 on the host of --platform, or on 127.0.0.1]
     #[arg(long, value_name = "URL")]
     endpoint: Option<String>,
     /// The URL of nilas-platform, to connect DuckDB, PyIceberg, Spark or Trino to its catalog

@@ -58,7 +58,7 @@ pub fn clients(endpoint: Endpoint<'_>) -> Vec<ClientSettings> {
     filled(include_str!("connect/clients.toml"), endpoint, &[])
 }
 
-/// The settings of every Flight SQL client, for the endpoint of `nilas-query`.
+/// The settings of every SQL client, for the endpoint of `nilas-query`.
 pub fn sql_clients(endpoint: Endpoint<'_>) -> Vec<ClientSettings> {
     filled(include_str!("connect/sql_clients.toml"), endpoint, &[])
 }
