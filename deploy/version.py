@@ -18,6 +18,7 @@ COPIES = {
     "deploy/helm/nilas/Chart.yaml": "^(?:version|appVersion): ",
     "docs/DEPLOYMENT.md": "nilas[:_]",
     "net/fuzz/Cargo.lock": LOCKED_CRATE,
+    "sdk/dbt/dbt/adapters/nilas/__version__.py": '^version = "',
     "sdk/python/pyproject.toml": '^version = "',
     "sdk/typescript/package.json": '^  "version": "',
 }

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from lakehouse import programs, spark
+from lakehouse import dbt, programs, spark
 from lakehouse.docs import page
 from lakehouse.docs.runner import TUTORIAL
 from lakehouse.docs.sandbox import SEARCH_PATH, sandbox
@@ -28,6 +28,9 @@ def run_page(tmp_path_factory):
 
 
 def variables_for(need, folder):
+    if need == "dbt":
+        variables = dbt.variables(folder)
+        return variables | {"PATH": os.pathsep.join([SEARCH_PATH, variables["PATH"]])}
     if need != "spark":
         return {"PYTHONPATH": os.pathsep.join(str(install.python_path(name)) for name in need.split())}
     if os.environ.get("NILAS_SPARK") != "1":

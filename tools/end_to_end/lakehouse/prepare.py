@@ -24,6 +24,7 @@ from . import (
     trino,
     wordnet,
 )
+from .matrix import install
 from .wave import lake
 
 CONDA = ["cargo-deny", "docker-compose", "etcd", "helm", "kube-apiserver", "tofu"]
@@ -50,6 +51,7 @@ def main() -> None:
     for program, package in [programs.MDBOOK, *((name, deployment.CONDA[name]) for name in CONDA)]:
         with _unless_missing():
             programs.conda(program, package)
+    install.python_path("dbt")
     for scale in ("0.1", "0.01"):
         tables.generate(scale, lake.GENERATED)
     with _unless_missing():

@@ -23,6 +23,15 @@ ISOLATED = {
     "pandas": ["pandas==3.1.2"],
     # The wave reads chDB's results as Arrow tables, which needs pandas.
     "chDB-wave": ["--no-deps", f"chdb=={CHDB_VERSION}", "chdb-core==26.11.1", "pandas==3.1.2"],
+    # dbt needs an older protobuf than the other tests. From 1.12 on, one of its dependencies has no wheel.
+    "dbt": [
+        "--only-binary=:all:",
+        "dbt-core==1.11.17",
+        "dbt-adapters==1.25.0",
+        "dbt-common==1.39.0",
+        "dbt-tests-adapter==1.20.0",
+        "hatchling==1.33.0",
+    ],
 }
 
 

@@ -1,0 +1,81 @@
+"""The fields of a profile, and the connections of dbt's threads."""
+
+import contextlib
+import dataclasses
+from collections.abc import Iterator
+
+from dbt_common.exceptions import DbtConfigError, DbtDatabaseError
+
+from dbt.adapters.contracts.connection import AdapterResponse, Connection, ConnectionState, Credentials
+from dbt.adapters.sql import SQLConnectionManager
+
+from .client import Client, Cursor, NilasError
+
+
+@dataclasses.dataclass
+class NilasCredentials(Credentials):
+    """`database` is the name of a catalog, and `schema` that of a namespace."""
+
+    endpoint: str = "http://127.0.0.1:9003"
+    access_key: str | None = None
+    secret_key: str | None = dataclasses.field(default=None, repr=False)
+    token: str | None = dataclasses.field(default=None, repr=False)
+
+    @property
+    def type(self) -> str:
+        return "nilas"
+
+    @property
+    def unique_field(self) -> str:
+        return self.endpoint
+
+    def _connection_keys(self) -> tuple[str, ...]:
+        """What dbt may print."""
+        return ("endpoint", "access_key", "database", "schema")
+
+    def client(self) -> Client:
+        if not self.endpoint.startswith(("http://", "https://")):
+            raise DbtConfigError(f"the endpoint {self.endpoint} must start with http:// or https://")
+        if self.token and not self.access_key:
+            authorization = f"Bearer {self.token}"
+        elif self.access_key and self.secret_key and not self.token:
+            authorization = Client.basic(self.access_key, self.secret_key)
+        else:
+            raise DbtConfigError("the profile needs either access_key and secret_key, or token; `nilas connect dbt` prints one")
+        return Client(self.endpoint, authorization, self.database, self.schema)
+
+
+class NilasConnectionManager(SQLConnectionManager):
+    TYPE = "nilas"
+
+    @classmethod
+    def open(cls, connection: Connection) -> Connection:
+        if connection.state != ConnectionState.OPEN:
+            connection.handle = connection.credentials.client()
+            connection.state = ConnectionState.OPEN
+        return connection
+
+    @contextlib.contextmanager
+    def exception_handler(self, sql: str) -> Iterator[None]:
+        try:
+            yield
+        except NilasError as error:
+            raise DbtDatabaseError(str(error)) from error
+
+    def cancel(self, connection: Connection) -> None:
+        connection.handle.cancel()
+
+    @classmethod
+    def get_response(cls, cursor: Cursor) -> AdapterResponse:
+        message = "OK" if cursor.rows_written is None else f"OK {cursor.rows_written}"
+        return AdapterResponse(_message=message, rows_affected=cursor.rows_written, query_id=cursor.query_id)
+
+    @classmethod
+    def data_type_code_to_name(cls, type_code: int | str) -> str:
+        return str(type_code)
+
+    def begin(self) -> None:
+        """Each statement commits by itself."""
+
+    def commit(self) -> None:
+        """Each statement commits by itself."""
