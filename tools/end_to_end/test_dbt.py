@@ -1,7 +1,9 @@
 """dbt builds the manual's project with the printed profile, and its own tests of adapters pass."""
 
 import json
+import random
 import re
+import runpy
 import subprocess
 import sys
 
@@ -12,7 +14,7 @@ from lakehouse.docs import page
 from lakehouse.selection import sizes
 from lakehouse.up import Up
 
-SUITE_TESTS = 54
+SUITE_TESTS = 55
 # What the manual's project lacks, of all that makes or drops a table.
 FURTHER_FILES = {
     "models/log.sql": "{{ config(materialized='incremental') }} select 'a;b' as note -- It's one row for each run;",
@@ -26,6 +28,8 @@ FURTHER_FILES = {
     "seeds/orders.yml": "seeds: [{name: orders, config: {event_time: placed, column_types: {amount: 'decimal(9, 2)'}}}]",
     "tests/no_refunds.sql": "{{ config(store_failures=true) }} select * from {{ ref('orders') }} where amount < 0",
 }
+# This module needs no package of dbt.
+CLIENT = runpy.run_path(str(dbt.ADAPTER / "dbt/adapters/nilas/client.py"))
 PERIOD = ["--event-time-start=2026-01-05", "--event-time-end=2026-01-07"]
 
 
@@ -84,6 +88,30 @@ def test_repeated_runs_give_the_right_rows_and_leave_no_dropped_tables(up, tmp_p
     assert project.rows('SELECT count(*) FROM "revenue$snapshots"') == [[runs]]
     assert tmp_path.name not in up.nilas("--json", "catalog", "dropped").stdout
     assert not up.sql("SELECT table_name FROM information_schema.tables WHERE table_name LIKE '%dbt%'")
+
+
+def test_scripts_are_split_only_at_semicolons_between_statements():
+    pieces = [
+        "x",
+        "'a;''--'",
+        '"b;\'"',
+        "-- c;'\n",
+        "/* d;\n' */",
+        "$$e;'$$",
+        "$t$ $$; $t$",
+        r"E'\';'",
+        r"'\'",
+        "$1",
+        "`;`",
+        "-",
+        "commit",
+    ]
+    source = random.Random(1)
+    for _ in range(500):
+        statements = [" ".join(["select", *source.choices(pieces, k=4)]) for _ in range(source.randrange(4))]
+        script = "".join(text + source.choice([";", ";;", "; COMMIT ;", ";/* ; */;"]) for text in statements)
+        assert list(CLIENT["split_statements"](script + "-- the end;")) == statements
+    assert list(CLIENT["split_statements"]("select 1; select 'open")) == ["select 1", " select 'open"]
 
 
 @pytest.mark.long

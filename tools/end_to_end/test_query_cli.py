@@ -6,6 +6,7 @@ import io
 import json
 import os
 import re
+import runpy
 import signal
 import subprocess
 import sys
@@ -13,7 +14,7 @@ import sys
 import pytest
 import requests
 
-from lakehouse import pki
+from lakehouse import dbt, pki
 from lakehouse.cli import NILAS, Terminal, environment, nilas, nilas_json
 from lakehouse.client import until
 from lakehouse.http_service import HttpService
@@ -173,6 +174,16 @@ def secure(seaweed, tmp_path_factory):
             yield process
     finally:
         node.stop()
+
+
+def test_the_client_of_the_dbt_adapter_trusts_only_the_printed_ca(secure, monkeypatch):
+    module = runpy.run_path(str(dbt.ADAPTER / "dbt/adapters/nilas/client.py"))
+    client = module["Client"](secure.url, secure.authorization()["Authorization"], "lake", "none")
+    with pytest.raises(module["NilasError"], match="CERTIFICATE_VERIFY_FAILED"):
+        client.run("SELECT 1")
+    text = nilas("connect", "dbt", "--endpoint", secure.url, "--ca-bundle", secure.node.endpoint.ca_bundle).stdout
+    monkeypatch.setenv(*re.search(r"export (\w+)=(.*)", text).groups())
+    assert client.run("SELECT 1")["rows"] == [[1]]
 
 
 def run_printed_adbc(process, statement, *flags):

@@ -23,6 +23,7 @@ from dbt.tests.adapter.incremental.test_incremental_microbatch import BaseMicrob
 from dbt.tests.adapter.incremental.test_incremental_on_schema_change import BaseIncrementalOnSchemaChange
 from dbt.tests.adapter.incremental.test_incremental_unique_id import BaseIncrementalUniqueKey
 from dbt.tests.adapter.relations.test_changing_relation_type import BaseChangeRelationTypeValidator
+from dbt.tests.adapter.simple_snapshot.new_record_dbt_valid_to_current import BaseSnapshotNewRecordDbtValidToCurrent
 from dbt.tests.adapter.simple_snapshot.test_ephemeral_snapshot_hard_deletes import BaseSnapshotEphemeralHardDeletes
 from dbt.tests.adapter.simple_snapshot.test_snapshot import BaseSimpleSnapshot, BaseSnapshotCheck
 from dbt.tests.adapter.store_test_failures_tests.test_store_test_failures import BaseStoreTestFailures
@@ -166,6 +167,10 @@ class TestSnapshotEphemeralHardDeletes(BaseSnapshotEphemeralHardDeletes):
         """The suite's own statement lacks the upgrade that a default needs."""
         alter = "alter table {database}.{schema}.src_customers"
         return f"{alter} set ('format-version' = 3); {alter} add column dummy_column varchar default 'dummy_value'"
+
+
+class TestSnapshotNewRecordDbtValidToCurrent(BaseSnapshotNewRecordDbtValidToCurrent):
+    pass
 
 
 class TestStoreTestFailures(BaseStoreTestFailures):
