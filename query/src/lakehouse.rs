@@ -51,7 +51,7 @@ pub use schema_history::{avro_name, may_have_false_nulls, promote, schemas_newes
 pub use store::{is_missing_file, is_stale_read};
 pub use table::Table;
 pub(crate) use transaction::TableChange;
-pub use view::{DIALECT, ViewDefinition};
+pub use view::{DIALECT, SourceFields, ViewDefinition};
 
 use crate::caller::{Caller, Keys};
 use crate::error::{ErrorKind, Result};

@@ -17,7 +17,9 @@ use datafusion::error::Result;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
-use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::repartition::RepartitionExec;
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitioning};
 
 use self::replacement::replace;
 
@@ -29,10 +31,33 @@ pub fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let mut rules = PhysicalOptimizer::new().rules;
     let partitioning = rules.iter().position(|rule| rule.name() == "EnsureRequirements");
     let partitioning = partitioning.expect("DataFusion has a rule that partitions and sorts");
-    let mark_distinct = Rule { name: "mark_distinct", rewrite: distinct::rewrite };
+    let mark_distinct =
+        Rule { name: "mark_distinct", rewrite: |plan| plan.transform_up(distinct::rewrite) };
     rules.insert(partitioning, Arc::new(mark_distinct));
-    rules.push(Arc::new(Rule { name: "replace_operators", rewrite: replace_operator }));
+    rules.push(Arc::new(Rule { name: "keep_result_order", rewrite: keep_order }));
+    let rewrite = |plan: Plan| plan.transform_up(replace_operator);
+    rules.push(Arc::new(Rule { name: "replace_operators", rewrite }));
     rules
+}
+
+/// DataFusion spreads sorted rows over the cores for the projections and filters above the sort, and never merges them.
+fn keep_order(node: Plan) -> Result<Transformed<Plan>> {
+    if let Some(spread) = node.downcast_ref::<RepartitionExec>()
+        && matches!(spread.partitioning(), Partitioning::RoundRobinBatch(_))
+        && spread.input().output_partitioning().partition_count() == 1
+        && spread.input().exists(|below| Ok(below.is::<SortExec>()))?
+    {
+        return Ok(Transformed::yes(keep_order(Arc::clone(spread.input()))?.data));
+    }
+    // The sides of a join must keep their partitions.
+    if node.name().contains("Join") {
+        return Ok(Transformed::no(node));
+    }
+    let mut keeps_order = node.maintains_input_order().into_iter();
+    node.map_children(|input| match keeps_order.next() {
+        Some(true) => keep_order(input),
+        _ => Ok(Transformed::no(input)),
+    })
 }
 
 fn replace_operator(node: Plan) -> Result<Transformed<Plan>> {
@@ -52,7 +77,7 @@ fn replace_operator(node: Plan) -> Result<Transformed<Plan>> {
     Ok(Transformed::yes(replace(sorted.data, "BatchWindowExec", window::execute)))
 }
 
-/// Applies a function to each node, from the leaves up.
+/// Applies a function to the whole plan.
 #[derive(Debug)]
 struct Rule {
     name: &'static str,
@@ -61,7 +86,7 @@ struct Rule {
 
 impl PhysicalOptimizerRule for Rule {
     fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
-        Ok(plan.transform_up(self.rewrite)?.data)
+        Ok((self.rewrite)(plan)?.data)
     }
 
     fn name(&self) -> &str {

@@ -15,6 +15,7 @@ mod search;
 mod session;
 mod spill;
 mod stale;
+mod totals;
 mod variants;
 mod vector_files;
 

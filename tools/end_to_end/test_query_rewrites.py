@@ -70,12 +70,12 @@ def stored_results(plan):
         (2, ", v(k, m) AS (SELECT a, sum(n) FROM w GROUP BY a) SELECT x.m, y.m, s FROM v x, v y, w WHERE x.k = a AND y.k = b"),
         (1, ", v AS (SELECT a, rank() OVER (ORDER BY a) r FROM w) SELECT * FROM v x, v y WHERE x.a = 1 AND y.a = 4"),
         (1, ", v AS (SELECT count(*) n, max(s) FROM empty) SELECT * FROM v UNION ALL SELECT * FROM v"),
+        (1, ", v AS (SELECT DISTINCT id FROM t ORDER BY id DESC) (SELECT * FROM v LIMIT 1) UNION ALL (SELECT * FROM v LIMIT 2)"),
         # Copies are faster.
         (0, "SELECT n FROM w WHERE a = 1 UNION ALL SELECT n FROM w WHERE b = 1"),
         (0, ", v AS (SELECT id, n FROM t JOIN w USING (a, b)) SELECT sum(x.n) FROM v x JOIN v y USING (id)"),
         (0, ", v AS (SELECT id, count(*) m FROM many GROUP BY id) SELECT x.m, y.m FROM few JOIN v x USING (id) JOIN v y USING (id)"),
-        # Sharing would lose an order, wait for a subquery, or divide by zero in a row that needs no quotient.
-        (0, ", v AS (SELECT DISTINCT id FROM t ORDER BY id DESC) (SELECT * FROM v LIMIT 1) UNION ALL (SELECT * FROM v LIMIT 2)"),
+        # Sharing would wait for a subquery, or divide by zero in a row that needs no quotient.
         (0, ", v AS (SELECT DISTINCT a FROM t WHERE a < (SELECT max(id) FROM few)) SELECT a, (SELECT max(a) FROM v) FROM v"),
         (0, ", v AS (SELECT a, sum(id / a) q FROM t GROUP BY a) SELECT q FROM v WHERE a > 0 UNION ALL SELECT a FROM v"),
     ],

@@ -122,8 +122,6 @@ REFUSED = {
     "SELECT * FROM t JOIN t u": "CROSS JOIN",
     "DELETE FROM t WHERE EXISTS (SELECT 1 FROM t a, t b WHERE id = 1)": "ambiguous",
     "SELECT t.id FROM t WHERE EXISTS (SELECT 1 FROM t a JOIN t b ON a.n = b.n WHERE id = t.id)": "ambiguous",
-    "SELECT lag(id, 1, 0.5) OVER (ORDER BY id) FROM t": "cast both",
-    "SELECT lead(d, 1, 1e-3) OVER (ORDER BY id) FROM t": "cast both",
     "SELECT date_format(at_time, 'yyyy-MM') FROM t": "%Y-%m",
     "SELECT s.id FROM (SELECT 1 AS id) s WHERE EXISTS (SELECT 1 FROM t WHERE t.n = s.id)": "another alias",
     "SELECT mod(id) FROM t": "mod does not take 1",
@@ -167,7 +165,7 @@ REFUSED = {
     "DELETE FROM t RETURNING id": "RETURNING",
     "DELETE FROM t VERSION AS OF 1": "AS OF",
     'VACUUM "t@main"': "branch",
-    "WITH u AS (SELECT 1) DELETE FROM t": "write within a query",
+    "WITH u AS (DELETE FROM t) SELECT 1": "write within a query",
 }
 
 

@@ -92,18 +92,50 @@ def test_a_view_keeps_its_columns_when_its_table_gains_or_moves_one(sql):
     assert sql("SELECT * FROM pairs") == [[6]]
 
 
+def test_a_view_follows_its_columns_by_field_id(sql):
+    sql("CREATE TABLE consents AS SELECT 2 AS id, 3 AS other, 4 AS unused, {'a': 5, 'b': 6} AS pair")
+    sql("CREATE VIEW recipients AS SELECT id FROM t WHERE id IN (SELECT id FROM consents)")
+    sql("CREATE VIEW member AS SELECT pair.a FROM consents")
+    for change in ["RENAME COLUMN id TO code", "RENAME COLUMN other TO id", "DROP COLUMN unused", "RENAME COLUMN pair TO two"]:
+        sql(f"ALTER TABLE consents {change}")
+        assert (sql("SELECT * FROM recipients"), sql("SELECT * FROM member")) == ([[2]], [[5]]), change
+    for change in ["RENAME COLUMN two.a TO c", "RENAME COLUMN two.b TO a", "DROP COLUMN code"]:
+        sql(f"ALTER TABLE consents {change}")
+    assert "id that it reads is gone" in str(refusal(sql, "SELECT * FROM recipients"))
+    refusal(sql, "SELECT * FROM member")
+    # Another table has other IDs, so its columns are found by name.
+    sql("DROP TABLE consents")
+    sql("CREATE TABLE consents AS SELECT 1 AS other, 3 AS id")
+    assert sql("SELECT * FROM recipients") == [[3]]
+    sql("CREATE OR REPLACE TABLE consents AS SELECT 1 AS id")
+    assert sql("SELECT * FROM recipients") == [[1]]
+
+
+def test_a_view_without_field_ids_finds_its_columns_by_name(sql, space):
+    """As release 0.2.0 stored it, in which the sum of a rank and an integer was a decimal."""
+    text = "SELECT rank() OVER (ORDER BY id) + 1 AS id FROM t WHERE id IN (SELECT id FROM u)"
+    sql("CREATE TABLE u AS SELECT 2 AS id")
+    request = views.creation("old", nilas=text)
+    request["schema"] = {"type": "struct", "fields": [{"id": 1, "name": "id", "type": "decimal(21, 0)", "required": False}]}
+    request["view-version"] |= {"summary": {"nilas.source-columns": '[["id","n"],["id"]]'}, "default-namespace": [space.name]}
+    succeeded(space.request("POST", "views", request))
+    assert sql("SELECT * FROM old") == [["2"]]
+    sql("ALTER TABLE u RENAME COLUMN id TO code")
+    assert "id that it reads is gone" in str(refusal(sql, "SELECT * FROM old"))
+
+
 def test_each_use_checks_columns_and_cycles(sql):
     sql("CREATE VIEW star (a, b) AS SELECT * FROM t")
     sql("CREATE VIEW named AS SELECT n FROM t")
     for change, view, problem in [
-        ("RENAME COLUMN id TO code", "star", "code in place of id"),
-        ("ADD COLUMN word VARCHAR", "star", "3 columns instead of 2"),
-        ("DROP COLUMN n", "named", "in the view"),
-        ("RENAME COLUMN word TO n", "named", "varchar instead of bigint"),
+        ("DROP COLUMN n", "star", "n that it reads is gone"),
+        ("ADD COLUMN n BIGINT", "named", "n that it reads is gone"),
         ("RENAME TO u", "named", ".t does not exist"),
     ]:
         sql(f"ALTER TABLE t {change}")
         assert problem in str(refusal(sql, f"SELECT (SELECT count(*) FROM {view}) FROM (SELECT 1 AS n)"))
+    sql("CREATE TABLE t AS SELECT 'ten' AS n")
+    assert "varchar instead of bigint" in str(refusal(sql, "SELECT * FROM named"))
     sql("CREATE VIEW a AS SELECT 1 AS id")
     sql("CREATE VIEW b AS SELECT id FROM a")
     sql("CREATE VIEW c AS SELECT id FROM b")

@@ -7,7 +7,7 @@ use iceberg::spec::Schema;
 use nilas_config::Mode;
 use nilas_iceberg::catalog::{CatalogError, Namespace, Question, Routes};
 use nilas_iceberg::maintenance::JOURNAL_CONFIG;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::catalog::patiently;
@@ -22,6 +22,17 @@ pub const DIALECT: &str = "nilas";
 const QUERY_COLUMNS: &str = "nilas.query-columns";
 /// The same for [`ViewDefinition::source_columns`].
 const SOURCE_COLUMNS: &str = "nilas.source-columns";
+/// The same for [`ViewDefinition::source_fields`].
+const SOURCE_FIELDS: &str = "nilas.source-fields";
+
+/// The fields that a table had when a view of it was defined.
+#[derive(Clone, Deserialize, Serialize)]
+pub struct SourceFields {
+    /// The table's UUID. Another table of the same name has other IDs.
+    pub table: String,
+    /// The IDs of its columns and their members, by full name.
+    pub ids: BTreeMap<String, i32>,
+}
 
 /// A view as its catalog has it.
 pub struct StoredView {
@@ -52,6 +63,8 @@ pub struct ViewDefinition {
     pub query_columns: Option<Vec<String>>,
     /// The columns that each table, view or file in the query had when it was defined. Other engines store none.
     pub source_columns: Vec<Vec<String>>,
+    /// Their field IDs, if they are a table's. Release 0.2.0 stored none.
+    pub source_fields: Vec<Option<SourceFields>>,
     /// The view's properties, such as `comment`.
     pub properties: BTreeMap<String, String>,
 }
@@ -144,6 +157,7 @@ impl Metadata {
         let namespace = version.default_namespace.as_ref().filter(|it| !it.is_empty());
         let query_columns = version.summary[QUERY_COLUMNS].as_str();
         let source_columns = version.summary[SOURCE_COLUMNS].as_str().unwrap_or_default();
+        let source_fields = version.summary[SOURCE_FIELDS].as_str().unwrap_or_default();
         Ok(ViewDefinition {
             name: name.clone(),
             dialect,
@@ -156,6 +170,7 @@ impl Metadata {
                 .map_err(|error| format!("its schema is not supported ({error})"))?,
             query_columns: query_columns.and_then(|names| serde_json::from_str(names).ok()),
             source_columns: serde_json::from_str(source_columns).unwrap_or_default(),
+            source_fields: serde_json::from_str(source_fields).unwrap_or_default(),
             properties: self.properties.clone().unwrap_or_default(),
         })
     }
@@ -191,6 +206,7 @@ impl ViewDefinition {
             version["summary"][QUERY_COLUMNS] = json!(names).to_string().into();
         }
         version["summary"][SOURCE_COLUMNS] = json!(self.source_columns).to_string().into();
+        version["summary"][SOURCE_FIELDS] = json!(self.source_fields).to_string().into();
         version
     }
 }

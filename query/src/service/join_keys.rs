@@ -11,12 +11,15 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::extract_equijoin_predicate::ExtractEquijoinPredicate;
 use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
 
+use super::totals::FiltersAboveTotals;
+
 type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 
-/// DataFusion's rules, of which the one that finds keys accepts only `=`.
+/// DataFusion's rules, of which the one that finds keys accepts only `=`, and filters stay above totals.
 pub(super) fn optimizer_rules() -> Vec<Rule> {
     let replace = |rule: Rule| -> Rule {
-        if rule.name() == EqualKeys.name() { Arc::new(EqualKeys) } else { rule }
+        let own: [Rule; 2] = [Arc::new(EqualKeys), Arc::new(FiltersAboveTotals)];
+        own.into_iter().find(|own| own.name() == rule.name()).unwrap_or(rule)
     };
     Optimizer::new().rules.into_iter().map(replace).collect()
 }

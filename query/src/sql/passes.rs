@@ -14,6 +14,7 @@ pub mod large_values;
 pub mod materialized;
 pub mod optimize;
 pub mod overflow;
+pub mod repeatable;
 pub mod run;
 pub mod sharing;
 pub mod subqueries;

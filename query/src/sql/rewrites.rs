@@ -12,6 +12,7 @@ pub mod refusals;
 pub mod repeats;
 pub mod restate;
 pub mod rewrite;
+pub mod row_comparisons;
 pub mod row_counts;
 pub mod select_items;
 pub mod select_marks;

@@ -5,6 +5,7 @@ mod age;
 mod bins;
 mod parsing;
 mod units;
+mod zones;
 
 use datafusion::arrow::datatypes::{DataType, IntervalMonthDayNano, TimeUnit};
 use datafusion::common::{DFSchema, ScalarValue, plan_datafusion_err, plan_err};
@@ -221,6 +222,17 @@ pub fn widen(call: &RawScalarExpr, schema: &DFSchema) -> Option<Expr> {
                 origin.first().map_or_else(start_of_1970, |it| cast(it.clone(), TIMESTAMP));
             Some(BIN.call([timestamp(time)?, cast(stride.clone(), INTERVAL), origin]))
         }
+        ("timezone", [zone, time]) => Some(match type_of(time, schema) {
+            // Only DataFusion's function reads an offset in the text.
+            text if text.is_string() => cast(call.func.call(call.args.clone()), timestamptz()),
+            found => {
+                let time = cast(
+                    time.clone(),
+                    if temporal::is_timestamp(&found) { found } else { TIMESTAMP },
+                );
+                zones::AT_TIME_ZONE.call([time, cast(zone.clone(), DataType::Utf8View)])
+            }
+        }),
         ("to_char", [time, pattern]) => Some(formatted(time, pattern, schema)),
         ("to_timestamp", args) if is_parsed(args) => Some(parse(args)),
         ("to_timestamp", [time]) => Some(match type_of(time, schema) {

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field};
+use datafusion::arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Field};
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, plan_err};
+use datafusion::common::{DFSchema, ScalarValue, plan_err};
 use datafusion::error::Result;
 use datafusion::functions::math::expr_fn::round;
 use datafusion::logical_expr::expr::{InSubquery, SetComparison};
@@ -15,7 +15,7 @@ use datafusion::logical_expr::type_coercion::binary::comparison_coercion;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     Cast, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, TryCast, Union,
-    cast,
+    cast, lit,
 };
 
 use super::functions::Function;
@@ -38,7 +38,6 @@ const UNIFYING: [&str; 7] =
 
 /// Rewrites one expression, but not its operands.
 pub fn rewrite(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
-    check_default(&expr, schema)?;
     unify_operands(expr, schema)?
         .transform_data(|expr| correct_cast(expr, schema))?
         .transform_data(|expr| temporal::rewrite(expr, schema))?
@@ -58,30 +57,6 @@ fn hide_try_cast(expr: Expr) -> Transformed<Expr> {
         }
         _ => Transformed::no(expr),
     }
-}
-
-/// DataFusion casts the default of `lag` and `lead` to the type of the value, which can cut off its fraction.
-fn check_default(expr: &Expr, schema: &DFSchema) -> Result<()> {
-    let Expr::WindowFunction(call) = expr else { return Ok(()) };
-    let (name @ ("lag" | "lead"), [value, _, default]) = (call.fun.name(), &call.params.args[..])
-    else {
-        return Ok(());
-    };
-    let (target, source) = (type_of(value, schema), type_of(default, schema));
-    let fits = default.as_literal().is_some_and(|default| {
-        let restored = default.cast_to(&target).and_then(|narrow| narrow.cast_to(&source));
-        restored.is_ok_and(|restored| restored == *default)
-    });
-    if (target.is_integer() || target.is_decimal())
-        && (source.is_floating() || source.is_decimal())
-        && source != target
-        && !fits
-    {
-        return plan_err!(
-            "the default of {name} does not fit the type of its first argument; cast both to one type"
-        );
-    }
-    Ok(())
 }
 
 /// The widest float among `types`, if there is a decimal among them too.
@@ -130,6 +105,32 @@ pub fn unify<'a>(peers: impl IntoIterator<Item = &'a mut Expr>, schema: &DFSchem
     true
 }
 
+/// [`unify`] for values that share a result. Among numbers, `'0'` is a number, where DataFusion would make all of them text.
+fn unify_results<'a>(peers: impl Iterator<Item = &'a mut Expr>, schema: &DFSchema) -> bool {
+    let mut peers: Vec<&mut Expr> = peers.collect();
+    let is_number = |peer: &&mut Expr| type_of(peer, schema).is_numeric();
+    let is_open = |peer: &&mut Expr| number_in(peer).is_some() || type_of(peer, schema).is_null();
+    let is_mixed = peers.iter().any(|peer| number_in(peer).is_some())
+        && peers.iter().any(is_number)
+        && peers.iter().all(|peer| is_open(peer) || is_number(peer));
+    for peer in peers.iter_mut().filter(|_| is_mixed) {
+        **peer = number_in(peer).unwrap_or_else(|| std::mem::take(peer));
+    }
+    unify(peers, schema) | is_mixed
+}
+
+/// The integer or decimal in a literal text.
+fn number_in(literal: &Expr) -> Option<Expr> {
+    let text = literal.as_literal()?.try_as_str()??.trim();
+    let Some((whole, fraction)) = text.split_once('.') else {
+        return text.parse::<i64>().ok().map(lit);
+    };
+    let digits =
+        u8::try_from(text.len()).ok().filter(|digits| *digits <= DECIMAL128_MAX_PRECISION)?;
+    let unscaled = format!("{whole}{fraction}").parse().ok()?;
+    Some(lit(ScalarValue::Decimal128(Some(unscaled), digits, fraction.len() as i8)))
+}
+
 /// Gives a value and the elements of the list that is searched for it one type, where DataFusion finds none.
 pub fn unify_with_elements(list: &mut Expr, value: &mut Expr, schema: &DFSchema) {
     let DataType::List(element) = type_of(list, schema) else { return };
@@ -174,14 +175,18 @@ pub fn unify_operands(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<E
                 .iter_mut()
                 .map(|(when, then)| (&mut **when, &mut **then))
                 .unzip();
-            let results = unify(thens.into_iter().chain(case.else_expr.as_deref_mut()), schema);
+            let results =
+                unify_results(thens.into_iter().chain(case.else_expr.as_deref_mut()), schema);
             let operand = case.expr.as_deref_mut();
             operand.is_some_and(|operand| unify(whens.into_iter().chain([operand]), schema))
                 | results
         }
         Expr::ScalarFunction(call) if UNIFYING.contains(&call.func.name()) => {
             // The first argument of `nvl2` is only tested.
-            unify(call.args.iter_mut().skip(usize::from(call.func.name() == "nvl2")), schema)
+            unify_results(
+                call.args.iter_mut().skip(usize::from(call.func.name() == "nvl2")),
+                schema,
+            )
         }
         Expr::InSubquery(InSubquery { expr, subquery, .. })
         | Expr::SetComparison(SetComparison { expr, subquery, .. }) => {

@@ -11,6 +11,7 @@ use datafusion::logical_expr::Expr;
 
 use super::conversions::type_of;
 use super::kernel::Kernel;
+use crate::sql::syntax::spelling::HIDDEN;
 
 const POSITIVE_NAN: Kernel =
     Kernel { name: "positive_nan", returns: DataType::clone, compute: positive_nan };
@@ -28,7 +29,7 @@ pub fn make_positive(expr: &mut Expr, schema: &DFSchema) -> bool {
         Expr::BinaryExpr(binary) => binary.op.is_numerical_operators(),
         Expr::ScalarFunction(call) => PARTIAL.contains(&call.func.name()),
         // An aggregate cannot be wrapped where it is computed, only where it is used.
-        Expr::Column(Column { relation: None, name, .. }) => {
+        Expr::Column(Column { relation: None, name, .. }) if !name.ends_with(HIDDEN) => {
             name.contains('(') && TOTALS.iter().any(|prefix| name.starts_with(prefix))
         }
         other => matches!(other, Expr::Negative(_)),

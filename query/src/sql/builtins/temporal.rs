@@ -8,6 +8,8 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, ScalarValue, plan_err};
 use datafusion::error::Result;
 use datafusion::functions::expr_fn::date_part;
+use datafusion::logical_expr::WindowFrameBound::{Following, Preceding};
+use datafusion::logical_expr::expr::WindowFunctionParams;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, Values, cast, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
@@ -28,7 +30,7 @@ pub fn is_interval(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Interval(_) | DataType::Duration(_))
 }
 
-fn is_timestamp(data_type: &DataType) -> bool {
+pub fn is_timestamp(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Timestamp(..))
 }
 
@@ -129,6 +131,10 @@ pub fn rewrite(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         cast_in_place(right, DataType::Int64);
         return Ok(Transformed::yes(expr));
     }
+    if let Expr::WindowFunction(call) = &mut expr {
+        let is_changed = count_days(&mut call.params, schema)?;
+        return Ok(Transformed::new_transformed(expr, is_changed));
+    }
     let Expr::ScalarFunction(call) = &mut expr else { return Ok(Transformed::no(expr)) };
     let ("date_part", [part, value]) = (call.func.name(), &mut call.args[..]) else {
         return Ok(Transformed::no(expr));
@@ -146,6 +152,26 @@ pub fn rewrite(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         _ => return Ok(Transformed::no(expr)),
     }
     Ok(Transformed::yes(expr))
+}
+
+/// In a `RANGE` over dates, a number counts days. DataFusion would read it as months, also over timestamps.
+fn count_days(window: &mut WindowFunctionParams, schema: &DFSchema) -> Result<bool> {
+    let key = window.order_by.first().map_or(DataType::Null, |key| type_of(&key.expr, schema));
+    let (frame, mut is_changed) = (&mut window.window_frame, false);
+    for bound in [&mut frame.start_bound, &mut frame.end_bound] {
+        if let Preceding(ScalarValue::Utf8(Some(length)))
+        | Following(ScalarValue::Utf8(Some(length))) = bound
+            && key.is_temporal()
+            && length.parse::<f64>().is_ok()
+        {
+            if key != DataType::Date32 || length.parse::<u32>().is_err() {
+                return plan_err!("this RANGE needs a unit, as in INTERVAL '{length} days'");
+            }
+            length.push_str(" days");
+            is_changed = true;
+        }
+    }
+    Ok(is_changed)
 }
 
 /// Gives microseconds to the columns of `VALUES` that DataFusion has cast to nanoseconds because they mix dates

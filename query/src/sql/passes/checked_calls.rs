@@ -21,7 +21,6 @@ use datafusion::logical_expr::{
 };
 use datafusion::physical_expr::{PhysicalExpr, expressions};
 
-use super::checked_windows;
 use super::convert::rewrite_expressions;
 use crate::memory::{self, expanded_bytes};
 use crate::service::check_growth;
@@ -49,7 +48,6 @@ fn check_call(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let is_call = match &expr {
         Expr::ScalarFunction(call) => !UNCHECKED.contains(&call.name()),
         Expr::BinaryExpr(binary) => binary.op == Operator::StringConcat,
-        Expr::WindowFunction(_) => true,
         _ => false,
     };
     let result = if is_call { expr.get_type(schema).ok() } else { None };
@@ -65,15 +63,11 @@ fn check_call(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
             operands.push(*right);
             checked(Arc::new(Concatenation(result).into()), operands)
         }
-        Expr::WindowFunction(mut call) => {
-            checked_windows::check(&mut call);
-            Expr::WindowFunction(call)
-        }
         other => other,
     }))
 }
 
-fn has_any_size(result: &DataType) -> bool {
+pub fn has_any_size(result: &DataType) -> bool {
     !(result.is_primitive() || matches!(result, DataType::Boolean | DataType::Null))
 }
 

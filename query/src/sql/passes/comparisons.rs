@@ -225,10 +225,7 @@ fn rewrite_node(mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         LogicalPlan::RecursiveQuery(query) if query.is_distinct && has_interval_column() => {
             return refuse("a recursive UNION without ALL");
         }
-        LogicalPlan::Sort(_)
-        | LogicalPlan::Join(_)
-        | LogicalPlan::AsOfJoin(_)
-        | LogicalPlan::Distinct(_) => {}
+        LogicalPlan::Sort(_) | LogicalPlan::Join(_) | LogicalPlan::AsOfJoin(_) => {}
         _ => return Ok(Transformed::no(plan)),
     }
     let schema = merge_schema(&plan.inputs());
@@ -239,10 +236,6 @@ fn rewrite_node(mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         LogicalPlan::AsOfJoin(join) => {
             keys.intervals(sides(&mut join.on));
             keys.intervals([&mut join.match_condition.left, &mut join.match_condition.right]);
-        }
-        LogicalPlan::Distinct(Distinct::On(distinct)) => {
-            keys.intervals(&mut distinct.on_expr);
-            keys.intervals(distinct.sort_expr.iter_mut().flatten().map(|key| &mut key.expr));
         }
         _ => {}
     }

@@ -13,7 +13,7 @@
 //! DataFusion's optimiser keeps the shapes in `simple`, which need no domain.
 
 mod aggregates;
-mod build;
+pub mod build;
 mod domain;
 mod equivalents;
 mod joins;
@@ -21,7 +21,7 @@ mod lists;
 mod outer;
 mod outer_aggregates;
 pub mod rows;
-mod scope;
+pub mod scope;
 mod simple;
 mod storage;
 mod tables;
@@ -46,15 +46,17 @@ use crate::memory;
 
 /// Rewrites a plan and its subqueries.
 pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
-    if !has_subqueries(&plan)? {
-        return Ok(plan);
-    }
     let plan = aggregates::resolve_grouping(plan)?;
     let plan = plan.transform_up_with_subqueries(outer_aggregates::resolve)?.data;
     let plan = plan.transform_up_with_subqueries(rows::resolve)?.data;
     let plan = plan.transform_up_with_subqueries(scope::expose_to_sort)?.data;
     let rewriter = Rewriter { names_made: Cell::new(0), used_names: storage::used_names(&plan)? };
-    let plan = plan.transform_up_with_subqueries(|node| aggregates::keep_order(&rewriter, node))?;
+    let plan = plan.transform_up_with_subqueries(|node| match node {
+        LogicalPlan::Distinct(Distinct::On(on)) => {
+            equivalents::distinct_on(&rewriter, on).map(Transformed::yes)
+        }
+        other => aggregates::keep_order(&rewriter, other),
+    })?;
     rewriter.plan(plan.data)
 }
 
@@ -85,14 +87,7 @@ impl Rewriter {
         }
         let exprs = plan.expressions();
         let has_own = exprs.iter().any(scope::has_subquery);
-        if has_own
-            && matches!(
-                plan,
-                LogicalPlan::Values(_)
-                    | LogicalPlan::Limit(_)
-                    | LogicalPlan::Distinct(Distinct::On(_))
-            )
-        {
+        if has_own && matches!(plan, LogicalPlan::Values(_) | LogicalPlan::Limit(_)) {
             return self.plan(equivalents::of(self, plan)?);
         }
         match plan.map_subqueries(|subquery| self.uncorrelated(subquery))?.data {
@@ -111,7 +106,12 @@ impl Rewriter {
         if scope::is_correlated(&node)? {
             return Ok(Transformed::no(node));
         }
-        Ok(Transformed::yes(build::subquery(self.plan(node)?)))
+        let rows = match self.plan(node)? {
+            // DataFusion finds no columns in these.
+            values @ LogicalPlan::Values(_) => build::extend(values, [])?,
+            other => other,
+        };
+        Ok(Transformed::yes(build::subquery(rows)))
     }
 
     /// Applies the other conditions first, since the optimiser cannot move them into a domain.

@@ -1,21 +1,25 @@
 //! DataFusion plans `INTERSECT ALL` and `EXCEPT ALL` as semi and anti joins, which do not count duplicates.
 //! This pass, which runs after type coercion, numbers the copies of each row on both sides and joins on that too.
+//! It also gives all inputs of a union its names, because the optimiser may remove the first one.
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::Transformed;
-use datafusion::common::{Column, NullEquality};
+use datafusion::common::NullEquality;
+use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::error::Result;
-use datafusion::functions_window::expr_fn::row_number;
-use datafusion::logical_expr::{
-    Expr, ExprFunctionExt, Join, JoinType, LogicalPlan, LogicalPlanBuilder,
-};
+use datafusion::logical_expr::{Join, JoinType, LogicalPlan};
+
+use super::decorrelate::build;
 
 /// Rewrites a plan and its subqueries.
 pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
     let rewritten = plan.transform_up_with_subqueries(|plan| match plan {
         LogicalPlan::Join(join) if counts_duplicates(&join) => {
             match_copies(join).map(Transformed::yes)
+        }
+        LogicalPlan::Union(ref union) => {
+            let names = Arc::clone(&union.schema);
+            plan.map_children(|input| build::rename(input, &names).map(Transformed::yes))
         }
         other => Ok(Transformed::no(other)),
     })?;
@@ -31,21 +35,12 @@ fn counts_duplicates(join: &Join) -> bool {
 
 fn match_copies(mut join: Join) -> Result<LogicalPlan> {
     let (left_keys, right_keys) = join.on.iter().cloned().unzip();
-    let columns = join.schema.columns().into_iter().map(Expr::Column);
-    let (left, left_number) = number_copies(join.left, left_keys, "$left_copy")?;
-    let (right, right_number) = number_copies(join.right, right_keys, "$right_copy")?;
-    join.on.push((left_number, right_number));
+    let columns = build::columns(&join.schema);
+    let number =
+        |rows, keys, name| build::number(Arc::unwrap_or_clone(rows), keys, Vec::new(), name);
+    let left = Arc::new(number(join.left, left_keys, "$left_copy")?);
+    let right = Arc::new(number(join.right, right_keys, "$right_copy")?);
+    join.on.push((build::last_column(&left), build::last_column(&right)));
     let join = LogicalPlan::Join(Join { left, right, ..join }).recompute_schema()?;
-    LogicalPlanBuilder::from(join).project(columns)?.build()
-}
-
-/// `rows` with one more column, and that column.
-fn number_copies(
-    rows: Arc<LogicalPlan>,
-    keys: Vec<Expr>,
-    name: &str,
-) -> Result<(Arc<LogicalPlan>, Expr)> {
-    let number = row_number().partition_by(keys).build()?.alias(name);
-    let numbered = LogicalPlanBuilder::new_from_arc(rows).window([number])?.build()?;
-    Ok((Arc::new(numbered), Expr::Column(Column::new_unqualified(name))))
+    build::project(join, columns)
 }

@@ -18,6 +18,8 @@ use datafusion::logical_expr::{
 };
 use datafusion::physical_expr::PhysicalExpr;
 
+use super::checked_calls::has_any_size;
+use super::checked_windows::checked;
 use super::convert::rewrite_expressions;
 
 /// Aggregates that take rows in any order, and whose states merge as accurately as rows are added.
@@ -65,22 +67,35 @@ fn wrap(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         ("sum", [value]) => !call.params.distinct && value.get_type(schema)?.is_decimal(),
         _ => false,
     };
-    if subtracts_exactly {
-        return Ok(Transformed::no(expr));
-    }
-    let is_open_ended = call.params.window_frame.end_bound.is_unbounded();
-    let framed = Framed { inner: Arc::clone(inner), is_open_ended };
+    let frame = &call.params.window_frame;
+    let is_open_ended = frame.end_bound.is_unbounded();
+    let is_whole = is_open_ended && frame.start_bound.is_unbounded();
+    let framed = Framed { inner: Arc::clone(inner), subtracts_exactly, is_open_ended, is_whole };
     call.fun = WindowFunctionDefinition::AggregateUDF(Arc::new(framed.into()));
     Ok(Transformed::yes(expr))
 }
 
 /// Stands in for an aggregate in a window. It declares no reverse, so the optimiser cannot turn a frame that
-/// grows into one that shrinks.
+/// grows into one that shrinks. Nor does it declare that its result grows, from which DataFusion would conclude that a
+/// moving `count(*)` is sorted.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Framed {
     inner: Arc<AggregateUDF>,
+    subtracts_exactly: bool,
     /// The frame ends with its partition, so all rows enter before any leaves.
     is_open_ended: bool,
+    /// It also starts with its partition.
+    is_whole: bool,
+}
+
+impl Framed {
+    fn checked(&self, inner: Box<dyn Accumulator>, args: &AccumulatorArgs) -> Box<dyn Accumulator> {
+        if has_any_size(args.return_field.data_type()) {
+            checked(inner, self.is_whole)
+        } else {
+            inner
+        }
+    }
 }
 
 impl AggregateUDFImpl for Framed {
@@ -109,13 +124,16 @@ impl AggregateUDFImpl for Framed {
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        self.inner.accumulator(args)
+        Ok(self.checked(self.inner.accumulator(args.clone())?, &args))
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        if self.subtracts_exactly {
+            return Ok(self.checked(self.inner.create_sliding_accumulator(args.clone())?, &args));
+        }
         let call = Call {
             function: Arc::clone(&self.inner),
-            result: args.return_field,
+            result: Arc::clone(&args.return_field),
             schema: args.schema.clone(),
             name: args.name.to_owned(),
             exprs: args.exprs.to_vec(),
@@ -127,13 +145,14 @@ impl AggregateUDFImpl for Framed {
         let is_statistic = STATISTICS.iter().any(|prefix| name.starts_with(prefix));
         let has_stacks =
             !call.is_distinct && (MERGEABLE.contains(&name) || is_statistic && self.is_open_ended);
-        Ok(Box::new(Frame {
+        let frame = Frame {
             total: has_stacks.then(|| call.accumulator()).transpose()?,
             call,
             older: Vec::new(),
             newer: VecDeque::new(),
             is_open_ended: self.is_open_ended,
-        }))
+        };
+        Ok(self.checked(Box::new(frame), &args))
     }
 }
 

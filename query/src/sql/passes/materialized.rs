@@ -5,7 +5,7 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, DFSchemaRef};
 use datafusion::error::Result;
 use datafusion::logical_expr::{
@@ -20,9 +20,9 @@ use super::subqueries::{has_node, has_subquery};
 /// One such result.
 #[derive(Debug)]
 pub struct Materialized {
-    id: MaterializedCteId,
-    name: String,
-    body: Arc<LogicalPlan>,
+    pub id: MaterializedCteId,
+    pub name: String,
+    pub body: Arc<LogicalPlan>,
 }
 
 impl Materialized {
@@ -43,6 +43,40 @@ impl Materialized {
         let node = MaterializedCte { id, name, cte: body, continuation: Arc::new(plan) };
         LogicalPlan::MaterializedCte(MaterializedCtePlan::Cte(node))
     }
+}
+
+pub fn is_scan(node: &LogicalPlan, id: MaterializedCteId) -> bool {
+    matches!(node, LogicalPlan::MaterializedCte(MaterializedCtePlan::Scan(scan)) if scan.id == id)
+}
+
+/// The scans of a result. One in the step of a recursive query counts more than once.
+pub fn count_scans(plan: &LogicalPlan, id: MaterializedCteId) -> Result<usize> {
+    let mut count = 0;
+    plan.apply_with_subqueries(|node| {
+        count += usize::from(match node {
+            LogicalPlan::RecursiveQuery(it) => has_node(&it.recursive_term, &|it| is_scan(it, id))?,
+            other => is_scan(other, id),
+        });
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(count)
+}
+
+/// Puts `rows` in the place of each scan of a result. They may bring outer columns into a subquery.
+pub fn replace_scans(
+    plan: LogicalPlan,
+    id: MaterializedCteId,
+    rows: &LogicalPlan,
+) -> Result<LogicalPlan> {
+    let replaced = plan.transform_up_with_subqueries(|node| match node {
+        LogicalPlan::Subquery(mut it) => {
+            it.outer_ref_columns = it.subquery.all_out_ref_exprs();
+            Ok(Transformed::yes(LogicalPlan::Subquery(it)))
+        }
+        _ if is_scan(&node, id) => Ok(Transformed::yes(rows.clone())),
+        _ => Ok(Transformed::no(node)),
+    });
+    Ok(replaced?.data)
 }
 
 /// Gives the scans of each result the types that its body has after `rewrite`, before `rewrite` sees their readers.
@@ -78,7 +112,7 @@ pub fn transform_up(
     plan.transform_down_up_with_subqueries(enter, leave)
 }
 
-fn stored_by(node: &LogicalPlan) -> Option<&MaterializedCte> {
+pub fn stored_by(node: &LogicalPlan) -> Option<&MaterializedCte> {
     match node {
         LogicalPlan::MaterializedCte(MaterializedCtePlan::Cte(stored)) => Some(stored),
         _ => None,

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::error::Result;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
 use super::joins::{self, Estimator, HashedSides};
-use super::subqueries::has_node;
+use super::subqueries::{has_expression, has_node};
 use super::{decimals, frames, grouping_sets, sharing};
 use crate::service::add_null_safe_keys;
+use crate::sql::builtins::conversions::type_of;
 
 /// Whether a plan may compute a result once and store it for several readers.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,18 +30,23 @@ pub struct Optimized {
 /// Turns off the rules that `plan` does not need or cannot take.
 pub fn select_rules(state: &mut SessionState, plan: &LogicalPlan) -> Result<()> {
     let is_access =
-        |expr: &Expr| Ok(matches!(expr, Expr::ScalarFunction(call) if call.name() == "get_field"));
-    let mut reads_members = false;
-    plan.apply_with_subqueries(|node| {
-        node.apply_expressions(|expr| {
-            reads_members |= expr.exists(is_access)?;
-            Ok(TreeNodeRecursion::Continue)
-        })
-    })?;
+        |expr: &Expr| matches!(expr, Expr::ScalarFunction(call) if call.name() == "get_field");
+    let reads_members = has_node(plan, &|node| has_expression(node, &is_access))?;
     // DataFusion loses columns when it moves the access to a struct's member towards an `UNNEST`.
     state.config_mut().options_mut().optimizer.enable_leaf_expression_pushdown =
         reads_members && !has_node(plan, &|node| matches!(node, LogicalPlan::Unnest(_)))?;
     Ok(())
+}
+
+/// Whether an optimised plan joins or sorts by a list or struct. A dynamic filter would hold its least and greatest
+/// value by one order of nulls, and a scan would compare with those by another.
+pub fn has_nested_keys(plan: &LogicalPlan) -> Result<bool> {
+    let is_nested = |key: &Expr, rows: &LogicalPlan| type_of(key, rows.schema()).is_nested();
+    has_node(plan, &|node| match node {
+        LogicalPlan::Join(join) => join.on.iter().any(|(key, _)| is_nested(key, &join.left)),
+        LogicalPlan::Sort(sort) => sort.expr.iter().any(|key| is_nested(&key.expr, &sort.input)),
+        _ => false,
+    })
 }
 
 /// Optimises a query, or the query of an `EXPLAIN`.
@@ -86,7 +91,9 @@ async fn query(state: &SessionState, plan: &LogicalPlan, reuse: Reuse) -> Result
 }
 
 fn with_rules(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
-    add_null_safe_keys(state.optimizer().optimize(plan, state, |_, _| {})?, state)
+    sharing::narrow(plan, 0, &|plan| {
+        add_null_safe_keys(state.optimizer().optimize(plan, state, |_, _| {})?, state)
+    })
 }
 
 async fn with_sharing(

@@ -24,6 +24,7 @@ use super::{
 };
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::service::limit_batches;
+use crate::sql::syntax::spelling::HIDDEN;
 
 /// Output of a plan that is held back for a retry. One partition can yield rows while another still builds
 /// its table, and a plan whose rows have been passed on cannot be run again.
@@ -89,6 +90,11 @@ pub(crate) async fn start(
 async fn prepare(state: &mut SessionState, plan: &LogicalPlan, reuse: Reuse) -> Result<Optimized> {
     let optimized = optimize::statement(state, plan, reuse).boxed().await.map_err(plan_error)?;
     limit_batches(state.config_mut(), large_values::batch_rows_max(&optimized.plan)?);
+    if optimize::has_nested_keys(&optimized.plan)? {
+        let rules = &mut state.config_mut().options_mut().optimizer;
+        rules.enable_join_dynamic_filter_pushdown = false;
+        rules.enable_topk_dynamic_filter_pushdown = false;
+    }
     Ok(optimized)
 }
 
@@ -185,6 +191,7 @@ pub fn plan_error(error: DataFusionError) -> QueryError {
         _ => None,
     };
     let mut error = QueryError::from(error);
+    error.message = error.message.replace(HIDDEN, "");
     // In `a.b`, DataFusion prefers a column `a` of any type to a table `a` of an outer query.
     if error.message.contains("Cannot access field at argument") {
         error

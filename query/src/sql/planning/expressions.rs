@@ -24,7 +24,8 @@ use crate::sql::builtins::json_building::keep_mark;
 use crate::sql::builtins::kernel::Kernel;
 use crate::sql::builtins::{calendar, day_counts, nested, shorthands, templates, temporal};
 use crate::sql::passes::decorrelate::{OUTER_AGGREGATE, ROW_COMPARISON};
-use crate::sql::rewrites::collisions::{self, Calls, INPUT, NUMBERED};
+use crate::sql::rewrites::aliases::{self, INPUT};
+use crate::sql::rewrites::collisions::{Calls, NUMBERED};
 use crate::sql::rewrites::rewrite::PARAMETER;
 use crate::sql::rewrites::uuid_texts::TEXT;
 use crate::sql::syntax::function_calls::CASE;
@@ -72,15 +73,20 @@ fn is_decimal(expr: &Expr, schema: &DFSchema) -> bool {
     expr.get_type(schema).is_ok_and(|data_type| data_type.is_decimal())
 }
 
-fn spell_concatenated_uuids(call: &mut RawScalarExpr, schema: &DFSchema) {
-    if matches!(call.func.name(), "concat" | "concat_ws") {
-        spell_uuids(&mut call.args, schema);
+/// DataFusion's counts are unsigned, so their differences overflow, and their sums with other integers are decimals.
+fn signed(call: Expr, schema: &DFSchema) -> Expr {
+    match type_of(&call, schema) {
+        DataType::UInt64 => cast(call, DataType::Int64),
+        DataType::List(item) if *item.data_type() == DataType::UInt64 => {
+            cast(call, DataType::new_list(DataType::Int64, true))
+        }
+        _ => call,
     }
 }
 
-fn average_in_doubles(function: &str, args: &mut [Expr]) {
-    if let ("avg", [value]) = (function, args) {
-        *value = Function::Inexact.call(vec![std::mem::take(value)]);
+fn spell_concatenated_uuids(call: &mut RawScalarExpr, schema: &DFSchema) {
+    if matches!(call.func.name(), "concat" | "concat_ws") {
+        spell_uuids(&mut call.args, schema);
     }
 }
 
@@ -150,20 +156,14 @@ impl ExprPlanner for Expressions {
             ("coalesce" | "nvl" | "nvl2" | "nullif" | "greatest" | "least", _) => {
                 unify_operands(planned(call), schema)?.data
             }
-            (INPUT, [name]) => collisions::input_column(std::mem::take(name), schema),
+            (INPUT, [name, item]) => aliases::choose(name, item, schema),
             (name, [_, ..]) if let Some(kernel) = subquery_mark(name) => kernel.call(call.args),
             (name, [_, _]) if name == NUMBERED.name => NUMBERED.call(call.args),
             (name, args) if shorthands::contains(name) => shorthands::expand(name, args, schema)?,
-            ("array_has", [list, value]) => {
+            ("array_has" | "array_position", [list, value, ..]) => {
                 unify_with_elements(list, value, schema);
-                planned(call)
+                signed(planned(call), schema)
             }
-            // DataFusion's counts are unsigned, which makes decimals of their sums with other integers.
-            ("array_position", [list, value, ..]) => {
-                unify_with_elements(list, value, schema);
-                cast(planned(call), DataType::Int64)
-            }
-            ("array_length" | "cardinality", _) => cast(planned(call), DataType::Int64),
             ("array_has_any", [a, b]) => when(are_present(a, b), planned(call)).end()?,
             // Nulls come last, as in `ORDER BY`.
             ("array_sort", [_] | [_, _]) => {
@@ -181,9 +181,7 @@ impl ExprPlanner for Expressions {
                 day_counts::CHECKED.wrap(value);
                 planned(call)
             }
-            ("now", []) => {
-                cast(planned(call), DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())))
-            }
+            ("now", []) => cast(planned(call), temporal::timestamptz()),
             ("current_time", []) => cast(planned(call), DataType::Time64(TimeUnit::Microsecond)),
             ("power" | "log", args) => {
                 for arg in args {
@@ -191,25 +189,17 @@ impl ExprPlanner for Expressions {
                 }
                 planned(call)
             }
-            _ => return Ok(PlannerResult::Original(call)),
+            ("arrow_cast" | "arrow_try_cast", _) => return Ok(PlannerResult::Original(call)),
+            _ => signed(planned(call), schema),
         }))
     }
 
-    fn plan_aggregate(
-        &self,
-        mut call: RawAggregateExpr,
-    ) -> Result<PlannerResult<RawAggregateExpr>> {
-        call_clauses::aggregate(&call)?;
-        self.calls.separate_aggregate(&mut call);
-        average_in_doubles(call.func.name(), &mut call.args);
-        Ok(PlannerResult::Original(call))
+    fn plan_aggregate(&self, call: RawAggregateExpr) -> Result<PlannerResult<RawAggregateExpr>> {
+        call_clauses::aggregate(call, &self.calls).map(PlannerResult::Planned)
     }
 
-    fn plan_window(&self, mut call: RawWindowExpr) -> Result<PlannerResult<RawWindowExpr>> {
-        call_clauses::window(&mut call)?;
-        self.calls.separate_window(&mut call);
-        average_in_doubles(call.func_def.name(), &mut call.args);
-        Ok(PlannerResult::Original(call))
+    fn plan_window(&self, call: RawWindowExpr) -> Result<PlannerResult<RawWindowExpr>> {
+        call_clauses::window(call, &self.calls).map(PlannerResult::Planned)
     }
 }
 
@@ -221,7 +211,7 @@ impl TypePlanner for Types {
     fn plan_type_field(&self, sql_type: &ast::DataType) -> Result<Option<FieldRef>> {
         let data_type = match sql_type {
             ast::DataType::Timestamp(None, TimezoneInfo::Tz | TimezoneInfo::WithTimeZone) => {
-                DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()))
+                temporal::timestamptz()
             }
             ast::DataType::Timestamp(None, _)
             | ast::DataType::TimestampNtz(None)

@@ -4,8 +4,8 @@
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, ObjectName, Query as SqlQuery, Select, Spanned, TableFactor, TableFunctionArgs,
-    TableVersion, Value, ValueWithSpan, VisitMut, VisitorMut,
+    Expr, Ident, ObjectName, Query as SqlQuery, Select, Spanned, Statement, TableAlias,
+    TableFactor, TableFunctionArgs, TableVersion, Value, ValueWithSpan, VisitMut, VisitorMut,
 };
 use datafusion::sql::sqlparser::tokenizer::Span;
 
@@ -16,11 +16,14 @@ use crate::lakehouse::{NameDefaults, TableName};
 use crate::search::{Call, parse_name};
 use crate::service::Query;
 use crate::sql::rewrites::repeats::KeySubqueries;
+use crate::sql::rewrites::selects;
 use crate::sql::syntax::located;
 use crate::sql::syntax::walk::{self, flow};
 
 /// Tables and subqueries in `FROM`, with `WITH` queries expanded. Planning cannot be cancelled, and takes time for each.
 const RELATIONS_MAX: usize = 1000;
+/// Precedes the depth in the name of a `WITH` query that hides another, which DataFusion would refuse.
+const NESTED: &str = "$nested:";
 const METADATA_TABLES: [&str; 4] = ["snapshots", "files", "refs", "history"];
 
 /// One use of a table.
@@ -117,12 +120,13 @@ pub fn branch_target(query: &Query, name: &ObjectName) -> Result<(TableName, Opt
 }
 
 /// The references in `node`, in the order of the text. Each gets its full name and its number.
+/// Also returns the number of the target, if `node` is a write.
 pub fn take_references(
     query: &Query,
     node: &mut impl VisitMut,
     constants: Constants<'_>,
     defaults: &NameDefaults,
-) -> Result<Vec<Reference>> {
+) -> Result<(Vec<Reference>, usize)> {
     let mut finder = Finder {
         query,
         constants,
@@ -130,9 +134,10 @@ pub fn take_references(
         scopes: Vec::new(),
         references: Vec::new(),
         relations: 0,
+        target: 0,
     };
     walk::edit(node, &mut finder)?;
-    Ok(finder.references)
+    Ok((finder.references, finder.target))
 }
 
 /// The number that [`take_references`] left in place of a time travel clause.
@@ -148,7 +153,8 @@ pub fn reference_number(version: &TableVersion) -> Option<usize> {
 
 /// The `WITH` clause of a query that is being visited. Its definitions are the first queries visited within it.
 struct Scope {
-    names: Vec<String>,
+    /// Each in lower case, and as it is planned.
+    names: Vec<(String, Ident)>,
     is_recursive: bool,
     /// The number of relations in each definition visited so far.
     sizes: Vec<usize>,
@@ -163,24 +169,37 @@ struct Finder<'a> {
     scopes: Vec<Scope>,
     references: Vec<Reference>,
     relations: usize,
+    target: usize,
 }
 
 impl Finder<'_> {
-    /// The size of the `WITH` query that `name` refers to, if any.
-    fn definition(&self, name: &ObjectName) -> Option<usize> {
+    /// The planned name and the size of the `WITH` query that `name` refers to, if any.
+    fn definition(&self, name: &ObjectName) -> Option<(Ident, usize)> {
         let [part] = name.0.as_slice() else { return None };
         let name = part.as_ident()?.value.to_lowercase();
         self.scopes.iter().rev().find_map(|scope| {
-            let index = scope.names.iter().position(|defined| *defined == name)?;
+            let index = scope.names.iter().position(|(defined, _)| *defined == name)?;
             let is_itself = scope.is_recursive && index == scope.sizes.len();
-            scope.sizes.get(index).copied().or(is_itself.then_some(0))
+            Some((
+                scope.names[index].1.clone(),
+                scope.sizes.get(index).copied().or(is_itself.then_some(0))?,
+            ))
         })
     }
 
-    fn add(&mut self, name: &mut ObjectName, version: &mut Option<TableVersion>) -> Result<()> {
+    fn add(
+        &mut self,
+        name: &mut ObjectName,
+        alias: &mut Option<TableAlias>,
+        version: &mut Option<TableVersion>,
+    ) -> Result<()> {
         let span = name.span();
         let invalid = |message: &str| Err(located(ErrorKind::InvalidSql.error(message), span));
-        if let Some(size) = self.definition(name) {
+        if let Some((planned, size)) = self.definition(name) {
+            if let Some(written) = name.0[0].as_ident().filter(|_| planned.value.contains(NESTED)) {
+                alias.get_or_insert(selects::alias(written.clone()));
+                *name = ObjectName::from(planned);
+            }
             self.relations += size;
             return version.as_ref().map_or(Ok(()), |_| invalid("AS OF applies only to tables"));
         }
@@ -227,10 +246,22 @@ impl Finder<'_> {
 impl VisitorMut for Finder<'_> {
     type Break = QueryError;
 
+    fn pre_visit_statement(&mut self, _: &mut Statement) -> ControlFlow<QueryError> {
+        self.target = self.references.len();
+        ControlFlow::Continue(())
+    }
+
     fn pre_visit_query(&mut self, query: &mut SqlQuery) -> ControlFlow<QueryError> {
-        let definitions = query.with.iter().flat_map(|with| &with.cte_tables);
+        let mut names = Vec::new();
+        for cte in query.with.iter_mut().flat_map(|with| &mut with.cte_tables) {
+            let name = cte.alias.name.value.to_lowercase();
+            if self.scopes.iter().flat_map(|it| &it.names).any(|(outer, _)| *outer == name) {
+                cte.alias.name.value += &format!("{NESTED}{}", self.scopes.len());
+            }
+            names.push((name, cte.alias.name.clone()));
+        }
         self.scopes.push(Scope {
-            names: definitions.map(|cte| cte.alias.name.value.to_lowercase()).collect(),
+            names,
             is_recursive: query.with.as_ref().is_some_and(|with| with.recursive),
             sizes: Vec::new(),
             relations_before: self.relations,
@@ -273,8 +304,8 @@ impl VisitorMut for Finder<'_> {
 
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<QueryError> {
         self.relations += 1;
-        if let TableFactor::Table { name, version, args: None, .. } = table {
-            flow(self.add(name, version))?;
+        if let TableFactor::Table { name, alias, version, args: None, .. } = table {
+            flow(self.add(name, alias, version))?;
         } else if let TableFactor::Table { name, version, args, .. } = table
             && let Some(function) = calls::function(name)
             && let Some(arguments) = args.take()

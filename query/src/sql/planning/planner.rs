@@ -9,7 +9,7 @@ use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, ScalarValue, TableReference, plan_datafusion_err};
 use datafusion::config::ConfigOptions;
 use datafusion::datasource::cte_worktable::CteWorkTable;
-use datafusion::datasource::provider_as_source;
+use datafusion::datasource::{ViewTable, provider_as_source};
 use datafusion::error::Result as PlanResult;
 use datafusion::execution::{SessionState, SessionStateBuilder};
 use datafusion::logical_expr::planner::{ExprPlanner, RelationPlanner, TypePlanner};
@@ -55,7 +55,7 @@ pub type Parameters = Option<Arc<[ScalarValue]>>;
 pub enum Changed<'a> {
     Nothing,
     Appended(&'a Arc<Table>, &'a Reads),
-    /// The first table in the text, whose scan also yields each row's file, position and lineage.
+    /// The target of `DELETE`, `UPDATE` or `MERGE`, whose scan also yields each row's file, position and lineage.
     Rows(&'a Arc<Table>, &'a Reads),
 }
 
@@ -96,6 +96,9 @@ pub struct Planner {
     pub bare_names: BareNames,
     expressions: Vec<Arc<dyn ExprPlanner>>,
     relations: Vec<Arc<dyn RelationPlanner>>,
+    /// The `WITH` queries before a write, whose clauses are planned one by one.
+    definitions: Vec<(String, LogicalPlan)>,
+    pub results: Arc<with_queries::Results>,
     reads_views: bool,
 }
 
@@ -113,12 +116,13 @@ impl Planner {
         let own: Arc<dyn ExprPlanner> = Arc::new(Expressions::new(parameters.clone()));
         let expressions =
             [own].into_iter().chain(functions.expr_planners().iter().cloned()).collect();
-        let (snapshots, bare_names) = Default::default();
         Self {
             state,
             functions,
-            snapshots,
-            bare_names,
+            snapshots: Vec::new(),
+            bare_names: BareNames::default(),
+            definitions: Vec::new(),
+            results: Arc::default(),
             expressions,
             relations: Vec::new(),
             reads_views: false,
@@ -153,7 +157,7 @@ impl Planner {
         let mut planner = Self::new(query, parameters);
         refusals::aggregate_clauses(node, planner.functions)?;
         large_values::check_syntax(node)?;
-        let references = {
+        let (references, target) = {
             let evaluate = &|expr| planner.constant(expr);
             let constants = Constants { evaluate, is_bound: parameters.is_some() };
             take_references(query, node, constants, sources.defaults())?
@@ -185,7 +189,7 @@ impl Planner {
             let version = planner.version(view, parameters.is_some());
             let scan = version.and_then(|version| TableScan::new(query, table, &version));
             let mut scan = scan.map_err(|error| located(error, span))?.with_reads(reads);
-            if providers.is_empty() && matches!(changed, Changed::Rows(..)) {
+            if providers.len() == target && matches!(changed, Changed::Rows(..)) {
                 scan = scan.with_lineage();
             }
             let snapshot = (name.clone(), scan.snapshot_id());
@@ -210,25 +214,31 @@ impl Planner {
             columns.push(arrow_schema(table.metadata.current_schema())?.fields().clone());
         }
         let spellings = Spellings::apply(&columns, node);
-        planner.mark(query, node, sources.views_vary)?;
-        let (parts, results) = (selects::Parts::default(), with_queries::Results::default());
+        planner.mark(query, node)?;
+        let (parts, results) = (selects::Parts::default(), Arc::clone(&planner.results));
         planner.relations = vec![Arc::new(Relations { providers, spellings, parts, results })];
         Ok(planner)
     }
 
     /// Marks the parts of `node` that our own planners complete. Its names have been resolved.
-    fn mark(
-        &mut self,
-        query: &Query,
-        node: &mut (impl Visit + VisitMut),
-        views_vary: bool,
-    ) -> Result<()> {
+    fn mark(&mut self, query: &Query, node: &mut (impl Visit + VisitMut)) -> Result<()> {
         self.bare_names = BareNames::of(node);
-        with_queries::apply(node, self.functions, self.reads_views && views_vary)?;
+        with_queries::apply(node)?;
         select_marks::apply(node)?;
         let uuids = UuidTexts { names: query.uuids.names() };
         uuids.mark(node);
         self.expressions.insert(0, Arc::new(uuids));
+        Ok(())
+    }
+
+    /// Makes a `WITH` query known to all that is planned later. The final plan needs [`with_queries::Results::complete`].
+    pub fn define(&mut self, definition: ast::Cte) -> Result<()> {
+        let name = definition.alias.name.value.clone();
+        if self.definitions.iter().any(|(other, _)| *other == name) {
+            return Err(ErrorKind::InvalidSql.error(format!("WITH defines {name} twice")));
+        }
+        let plan = self.query(Box::new(with_queries::reader(definition, false)))?;
+        self.definitions.push((name, plan));
         Ok(())
     }
 
@@ -345,7 +355,9 @@ impl Planner {
 impl ContextProvider for Planner {
     /// [`Relations`] plans every table, so this is asked only about the names of `WITH` queries.
     fn get_table_source(&self, name: TableReference) -> PlanResult<Arc<dyn TableSource>> {
-        Err(plan_datafusion_err!("{name} cannot be read here"))
+        let found = self.definitions.iter().find(|(defined, _)| defined == name.table());
+        let (_, plan) = found.ok_or_else(|| plan_datafusion_err!("{name} cannot be read here"))?;
+        Ok(provider_as_source(Arc::new(ViewTable::new(plan.clone(), None))))
     }
 
     fn get_table_function_source(

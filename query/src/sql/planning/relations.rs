@@ -16,7 +16,7 @@ use datafusion::sql::sqlparser::ast::{TableAliasColumnDef, TableFactor};
 use super::names::reference_number;
 use crate::lakehouse::TableName;
 use crate::sql::passes::decorrelate;
-use crate::sql::rewrites::{selects, typed_aliases, unnest_names, using, with_queries};
+use crate::sql::rewrites::{aliases, selects, typed_aliases, unnest_names, using, with_queries};
 use crate::sql::syntax::spelling::Spellings;
 
 /// The tables of one statement.
@@ -26,7 +26,7 @@ pub struct Relations {
     pub providers: Vec<(TableName, Arc<dyn TableProvider>)>,
     pub spellings: Spellings,
     pub parts: selects::Parts,
-    pub results: with_queries::Results,
+    pub results: Arc<with_queries::Results>,
 }
 
 impl RelationPlanner for Relations {
@@ -35,6 +35,9 @@ impl RelationPlanner for Relations {
         mut relation: TableFactor,
         context: &mut dyn RelationPlannerContext,
     ) -> Result<RelationPlanning> {
+        let planned = |plan, alias| {
+            Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias))))
+        };
         if let TableFactor::Derived { subquery, alias: Some(alias), .. } = &relation
             && let Some(mark) = selects::mark_of(alias)
         {
@@ -43,17 +46,19 @@ impl RelationPlanner for Relations {
                 Some(plan) => plan,
                 None if mark == selects::MARK => self.parts.plan(query, context)?,
                 None if mark == selects::TABLES => self.parts.plan_tables(query, context)?,
+                None if mark == selects::NAMED => {
+                    aliases::restore(context.plan(selects::subquery(query, None))?)?
+                }
                 None => self.results.plan(query, mark, context)?,
             };
-            return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, None))));
+            return planned(plan, None);
         }
         if let Some(alias) = typed_aliases::take_types(&mut relation) {
-            let planned = typed_aliases::plan(relation, alias, context)?;
-            return Ok(RelationPlanning::Planned(Box::new(planned)));
+            return planned(typed_aliases::plan(relation, &alias, context)?, Some(alias));
         }
         if using::take_mark(&mut relation) {
             let plan = using::merge_keys(context.plan(relation)?, false)?;
-            return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, None))));
+            return planned(plan, None);
         }
         if let TableFactor::UNNEST { array_exprs, .. } = &mut relation {
             unnest_names::resolve(array_exprs, context);
@@ -67,10 +72,7 @@ impl RelationPlanner for Relations {
                     .columns
                     .push(TableAliasColumnDef { name: alias.name.clone(), data_type: None });
             }
-            return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(
-                plan,
-                Some(alias),
-            ))));
+            return planned(plan, Some(alias));
         }
         let TableFactor::Table { name, alias, version: Some(version), .. } = relation else {
             return decorrelate::plan_table(relation, context);
@@ -92,6 +94,6 @@ impl RelationPlanner for Relations {
         if alias.is_none() {
             plan = plan.alias(context.object_name_to_table_reference(name)?)?;
         }
-        Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan.build()?, alias))))
+        planned(plan.build()?, alias)
     }
 }

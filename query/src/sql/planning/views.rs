@@ -4,27 +4,30 @@
 //! A view names its tables, and nothing keeps those from changing. So each use loads them with the caller's rights, looks
 //! for cycles, and compares the query's columns with the stored ones.
 
+mod columns;
 mod sources;
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
+use datafusion::arrow::datatypes::{DataType, Field, Schema};
 use datafusion::catalog::TableProvider;
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::datasource::ViewTable;
-use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use futures::future::BoxFuture;
-use iceberg::spec::Type;
+use iceberg::spec::{PrimitiveType, Type};
 
+pub use self::columns::StoredColumns;
 pub use self::sources::Sources;
 use super::planner::{Changed, Parameters, Planner};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::lakehouse::{DIALECT, ViewDefinition};
 use crate::scan::arrow_type;
 use crate::service::Query;
+use crate::sql::builtins::temporal::cast_in_place;
+use crate::sql::passes::decorrelate::build;
 use crate::sql::passes::run;
+use crate::sql::passes::subqueries::count_nodes;
 use crate::sql::rewrites::rewrite::{Select, select};
-use crate::sql::rewrites::with_queries;
 use crate::sql::syntax::grammar::whole;
 use crate::type_names::type_name;
 use crate::write;
@@ -51,17 +54,34 @@ pub fn provider<'a>(
             Changed::Rows(table, reads) => Changed::Appended(table, reads),
             other => other,
         };
-        sources.enter(&view.name, &view.defaults, view.source_columns.clone())?;
-        let (plan, columns) = plan(query, select, changed, sources).await.map_err(in_view)?;
-        sources.leave();
-        if let Some(change) = changed_columns(view, &columns) {
+        let (names, fields) = (view.source_columns.clone(), view.source_fields.clone());
+        sources.enter(
+            &view.name,
+            &view.defaults,
+            StoredColumns { names, fields, lost: Vec::new() },
+        )?;
+        let labels = select.labels.clone();
+        let (plan, analyzed) = plan(query, select, changed, sources).await.map_err(in_view)?;
+        let lost = sources
+            .leave()
+            .find_lost(&analyzed)?
+            .map(|it| format!("the column {it} that it reads is gone"));
+        let columns = labels.apply(analyzed.schema().as_arrow());
+        if let Some(change) = lost.or_else(|| changed_columns(view, &columns)) {
             return Err(ErrorKind::InvalidSql.error(format!(
                 "the view {} is out of date: {change}; define it again with CREATE OR REPLACE VIEW",
                 view.name
             )));
         }
-        let columns = plan.schema().columns().into_iter().zip(view.schema.as_struct().fields());
-        let named = columns.map(|(column, stored)| Expr::Column(column).alias(&stored.name));
+        let mut named = build::columns(plan.schema());
+        for ((value, stored), found) in
+            named.iter_mut().zip(view.schema.as_struct().fields()).zip(columns.fields())
+        {
+            if was_unsigned(view, &stored.field_type, found) {
+                cast_in_place(value, arrow_type(&stored.field_type)?);
+            }
+            *value = std::mem::take(value).alias(&stored.name);
+        }
         let plan = LogicalPlanBuilder::from(plan).project(named)?.build()?;
         Ok(Arc::new(ViewTable::new(plan, None)) as Arc<dyn TableProvider>)
     })
@@ -69,16 +89,7 @@ pub fn provider<'a>(
 
 /// Refuses a plan that its views have made too large to optimise.
 pub fn check_size(plan: &LogicalPlan) -> Result<()> {
-    let mut nodes = 0;
-    plan.apply_with_subqueries(|_| {
-        nodes += 1;
-        Ok(if nodes > PLAN_NODES_MAX {
-            TreeNodeRecursion::Stop
-        } else {
-            TreeNodeRecursion::Continue
-        })
-    })?;
-    if nodes > PLAN_NODES_MAX {
+    if count_nodes(plan, PLAN_NODES_MAX)? > PLAN_NODES_MAX {
         return Err(ErrorKind::InvalidSql.error(format!(
             "with its views, the statement has more than {PLAN_NODES_MAX} steps; store a part with \
              CREATE TABLE AS"
@@ -105,21 +116,20 @@ pub fn parse_query(text: &str) -> Result<Select> {
     }
 }
 
-/// The plan before its analysis, which the statement's own includes, and the final names and types of its columns.
+/// The plan before its analysis, which the statement's own includes, and after it.
 pub async fn plan(
     query: &Arc<Query>,
     mut select: Select,
     changed: Changed<'_>,
     sources: &mut Sources,
-) -> Result<(LogicalPlan, SchemaRef)> {
+) -> Result<(LogicalPlan, LogicalPlan)> {
     let parameters: Parameters = Some(Arc::from([]));
     let planner =
         Planner::with_sources(query, &parameters, &mut select.query, changed, sources).await?;
-    sources.views_vary |= with_queries::varies(&select.query, planner.functions);
     let plan = planner.query(select.query)?;
     planner.bare_names.check(&plan)?;
     let analyzed = run::analyze(&planner.state, plan.clone())?;
-    Ok((plan, select.labels.apply(analyzed.schema().as_arrow())))
+    Ok((plan, analyzed))
 }
 
 /// How the columns of the query differ from the stored ones.
@@ -132,8 +142,8 @@ fn changed_columns(view: &ViewDefinition, found: &Schema) -> Option<String> {
             stored.len()
         ));
     }
-    // Without a wildcard, the text decides which column stands where.
-    let may_move = view.sql.contains('*');
+    // Otherwise the text and the stored columns of its sources decide which column stands where.
+    let may_move = view.sql.contains('*') && view.source_columns.is_empty();
     for (index, (stored, found)) in stored.iter().zip(found.iter()).enumerate() {
         let name = view.query_columns.as_ref().and_then(|it| it.get(index)).unwrap_or(&stored.name);
         if may_move && name.to_lowercase() != found.name().to_lowercase() {
@@ -143,11 +153,20 @@ fn changed_columns(view: &ViewDefinition, found: &Schema) -> Option<String> {
             ));
         }
         let (before, now) = (stored_type(&stored.field_type), type_to_store(found));
-        if before.to_lowercase() != now.to_lowercase() {
+        if before.to_lowercase() != now.to_lowercase()
+            && !was_unsigned(view, &stored.field_type, found)
+        {
             return Some(format!("its column {} is now {now} instead of {before}", stored.name));
         }
     }
     None
+}
+
+/// In release 0.2.0, arithmetic on `row_number` and other counts gave decimals and doubles. Its views keep those types.
+fn was_unsigned(view: &ViewDefinition, stored: &Type, found: &Field) -> bool {
+    matches!(stored, Type::Primitive(PrimitiveType::Decimal { .. } | PrimitiveType::Double))
+        && *found.data_type() == DataType::Int64
+        && view.source_fields.is_empty()
 }
 
 /// Without field IDs, comments and nullability.

@@ -1,74 +1,147 @@
-//! An alias may have the name of a column in `FROM`. DataFusion cannot sort by that column, as in
-//! `-t.c AS c ... ORDER BY t.c`, and takes the name in `HAVING` for the column even if that is not grouped.
-//! Such an alias is planned under a hidden name.
+//! Resolves the names in the clauses that follow a select list. DataFusion looks for aliases and for the columns of
+//! `FROM` in one list of names, and confuses them. So each item is planned under a hidden name that no column has,
+//! and each clause says which of the two it means:
+//!
+//! - An alias hides a column in `ORDER BY`, `DISTINCT ON` and `HAVING`, except within an aggregate or a window.
+//!   In `HAVING`, a grouping key is an exception too. With `DISTINCT ON`, so is any name that is not a whole key.
+//! - Everywhere else, a column hides an alias.
 
 use datafusion::common::DFSchema;
 use datafusion::error::Result;
 use datafusion::logical_expr::{self as logical, LogicalPlan, LogicalPlanBuilder};
-use datafusion::sql::sqlparser::ast::{Distinct, Expr, GroupByExpr, OrderBy, Select, SelectItem};
+use datafusion::sql::sqlparser::ast::{
+    AccessExpr, Distinct, Expr, GroupByExpr, Ident, OrderBy, OrderByKind, Select, SelectItem,
+};
+use nilas_base::HashMap;
 
-use super::{collisions, uuid_texts};
+use super::{collisions, group_keys, restate};
+use crate::sql::syntax::function_calls::{call, take};
+use crate::sql::syntax::spelling::HIDDEN;
 use crate::sql::syntax::walk;
 
-/// Ends a hidden name.
-const HIDDEN: &str = "$alias";
+/// `(name, item)`: the column of `FROM` with that name if there is one, and otherwise the select item.
+pub const INPUT: &str = "$input";
 
-/// The aliases that need a hidden name if `FROM` has a column of their name.
-pub fn contested(select: &Select, order_by: Option<&OrderBy>) -> Vec<String> {
-    let mut sorted: Vec<(String, Expr)> = Vec::new();
-    let mut tested: Vec<String> = Vec::new();
-    walk::edit_outside(&mut order_by.cloned(), &has_scope, &mut |expr| {
-        if let Expr::CompoundIdentifier(parts) = &*expr {
-            sorted.extend(parts.last().map(|name| (name.value.clone(), expr.clone())));
-        }
-    });
-    walk::edit_outside(&mut select.having.clone(), &has_scope, &mut |expr| {
-        if let Expr::Identifier(name) = expr {
-            tested.push(name.value.clone());
-        }
-    });
-    let names = select.projection.iter().filter_map(|item| {
-        let SelectItem::ExprWithAlias { expr, alias } = item else { return None };
-        let hides_key = sorted.iter().any(|(name, key)| *name == alias.value && key != expr);
-        (hides_key || tested.contains(&alias.value)).then(|| alias.value.clone())
-    });
-    names.collect()
-}
-
-/// Renames the [`contested`] aliases and the references to them. Returns whether there were any.
-pub fn hide(select: &mut Select, order_by: &mut Option<OrderBy>, from: &DFSchema) -> bool {
-    let mut names = contested(select, order_by.as_ref());
-    names.retain(|name| from.has_column_with_unqualified_name(name));
-    let keys = grouping_keys(select);
-    for name in &names {
-        let mut rename = |expr: &mut Expr| {
-            if let Expr::Identifier(written) = expr
-                && written.value == *name
-            {
-                written.value.push_str(HIDDEN);
-            }
-        };
-        walk::edit_outside(&mut *order_by, &has_scope, &mut rename);
-        if let Some(Distinct::On(keys)) = &mut select.distinct {
-            keys.iter_mut().for_each(&mut rename);
-        }
-        if let Some(keys) = &keys {
-            // A call of the column could be a key in another spelling.
-            let is_in_key = keys.iter().any(|key| key.contains(&name.to_lowercase()));
-            let may_be_key = |expr: &Expr| {
-                has_scope(expr) || keys.contains(&plain_text(expr)) || (is_in_key && !is_test(expr))
-            };
-            walk::edit_outside(&mut select.having, &may_be_key, &mut rename);
-        }
-        for item in &mut select.projection {
-            if let SelectItem::ExprWithAlias { alias, .. } = item
-                && alias.value == *name
-            {
-                alias.value.push_str(HIDDEN);
-            }
+/// Renames the aliases of a `SELECT` that has clauses which can refer to them. Returns whether it needs [`restore`].
+pub fn hide(select: &mut Select, order_by: &mut Option<OrderBy>) -> Result<bool> {
+    let (keys, has_on) = (grouping_keys(select), matches!(select.distinct, Some(Distinct::On(_))));
+    let is_grouped = keys.as_ref().is_none_or(|keys| !keys.is_empty()) || select.having.is_some();
+    if !(is_grouped || has_on || order_by.is_some() || select.qualify.is_some()) {
+        return Ok(false);
+    }
+    let mut items = std::mem::take(&mut select.projection);
+    let (from, selection) = (std::mem::take(&mut select.from), select.selection.take());
+    let mut paths = Vec::new();
+    walk::edit_outside(select, &|_| false, &mut |expr| note_path(expr, &mut paths));
+    walk::edit_outside(order_by, &|_| false, &mut |expr| note_path(expr, &mut paths));
+    let mut aliases = Aliases::default();
+    for (index, item) in items.iter_mut().enumerate() {
+        if let SelectItem::ExprWithAlias { alias, .. } = item
+            && !paths.contains(&alias.value)
+        {
+            aliases.0.insert(alias.value.clone(), index + 1);
+            alias.value.push_str(HIDDEN);
         }
     }
-    !names.is_empty()
+    aliases.resolve(select, order_by, keys);
+    if let Some(Distinct::On(keys)) = &mut select.distinct {
+        keys.iter_mut().try_for_each(|key| group_keys::resolve_position(key, &items))?;
+    }
+    (select.projection, select.from, select.selection) = (items, from, selection);
+    // DataFusion would let an `ORDER BY` around a bare `DISTINCT ON` replace its own.
+    Ok(has_on || !aliases.0.is_empty())
+}
+
+/// Only DataFusion can tell whether `a` in `a.b` is a table or an alias, so such an alias keeps its name.
+fn note_path(expr: &Expr, names: &mut Vec<String>) {
+    match expr {
+        Expr::CompoundIdentifier(parts) => names.push(parts[0].value.clone()),
+        Expr::CompoundFieldAccess { root, access_chain } => {
+            for access in access_chain {
+                let AccessExpr::Dot(Expr::Identifier(member)) = access else { continue };
+                names.push(member.value.clone());
+                if let Expr::Identifier(root) = &**root {
+                    names.push(root.value.clone());
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+/// The position of each hidden alias, by its written name.
+#[derive(Default)]
+struct Aliases(HashMap<String, usize>);
+
+impl Aliases {
+    fn hidden(&self, expr: &Expr) -> Option<Expr> {
+        let Expr::Identifier(name) = expr else { return None };
+        let hidden = || Ident::with_quote_and_span('"', name.span, name.value.clone() + HIDDEN);
+        self.0.contains_key(&name.value).then(|| Expr::Identifier(hidden()))
+    }
+
+    /// `select` has only the clauses that follow its items.
+    fn resolve(
+        &self,
+        select: &mut Select,
+        order_by: &mut Option<OrderBy>,
+        keys: Option<Vec<String>>,
+    ) {
+        let mut prefer_alias =
+            |expr: &mut Expr| *expr = self.hidden(expr).unwrap_or_else(|| take(expr));
+        if let Some(Distinct::On(on)) = &mut select.distinct {
+            on.iter_mut().for_each(&mut prefer_alias);
+            if let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order_by {
+                keys.iter_mut().for_each(|key| prefer_alias(&mut key.expr));
+            }
+        } else {
+            walk::edit_outside(order_by, &has_scope, &mut prefer_alias);
+        }
+        if let (Some(keys), Some(having)) = (keys, &mut select.having) {
+            for name in self.0.keys() {
+                // A call of the column could be a key in another spelling.
+                let is_in_key = keys.iter().any(|key| key.contains(&name.to_lowercase()));
+                let may_be_key = |expr: &Expr| {
+                    has_scope(expr)
+                        || is_in_key && (!is_test(expr) || keys.contains(&plain_text(expr)))
+                };
+                walk::edit_outside(having, &may_be_key, &mut |expr| {
+                    if matches!(expr, Expr::Identifier(it) if it.value == *name) {
+                        prefer_alias(expr);
+                    }
+                });
+            }
+        }
+        // DataFusion would replace a key with its item, and then take a constant one for a position.
+        if let GroupByExpr::Expressions(keys, _) = &mut select.group_by {
+            for key in keys {
+                if let Expr::Identifier(name) = key
+                    && let Some(&position) = self.0.get(&name.value)
+                {
+                    *key = call(INPUT, vec![take(key), restate::number(position)]);
+                }
+            }
+        }
+        let is_done =
+            |expr: &Expr| matches!(expr, Expr::Function(it) if it.name.to_string() == INPUT);
+        let mut prefer_column = |expr: &mut Expr| match (self.hidden(expr), &mut *expr) {
+            (Some(alias), _) => *expr = call(INPUT, vec![take(expr), alias]),
+            // DataFusion takes no call as the first member of a row.
+            (None, Expr::Tuple(members)) => *expr = call("struct", std::mem::take(members)),
+            _ => {}
+        };
+        walk::edit_outside(select, &is_done, &mut prefer_column);
+        walk::edit_outside(order_by, &is_done, &mut prefer_column);
+    }
+}
+
+/// Plans a call of [`INPUT`].
+pub fn choose(name: &logical::Expr, item: &logical::Expr, schema: &DFSchema) -> logical::Expr {
+    let is_known = |expr: &logical::Expr| match expr {
+        logical::Expr::Column(column) => schema.has_column_with_unqualified_name(&column.name),
+        other => !other.contains_outer(),
+    };
+    if is_known(item) && !is_known(name) { item.clone() } else { name.clone() }
 }
 
 /// Gives the columns that [`hide`] renamed their written names.
@@ -103,9 +176,6 @@ fn plain_text(expr: &Expr) -> String {
 
 /// Whether `expr` is a name or one of the operators of a plain condition.
 fn is_test(expr: &Expr) -> bool {
-    if let Expr::Function(call) = expr {
-        return call.name.to_string() == uuid_texts::TEXT;
-    }
     matches!(
         expr,
         Expr::Identifier(_)
@@ -120,10 +190,12 @@ fn is_test(expr: &Expr) -> bool {
     )
 }
 
-/// Whether the names in `expr` cannot be aliases.
+/// Whether `expr` reads the rows of `FROM`, or has names of its own.
 fn has_scope(expr: &Expr) -> bool {
     match expr {
-        Expr::Function(call) => collisions::is_aggregate(&call.name.to_string()),
+        Expr::Function(call) => {
+            call.over.is_some() || collisions::is_aggregate(&call.name.to_string())
+        }
         other => matches!(other, Expr::Lambda(_)),
     }
 }

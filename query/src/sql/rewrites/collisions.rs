@@ -1,28 +1,24 @@
 //! DataFusion identifies aggregates, windows and grouping keys by a name that leaves out casts, brackets and
 //! subqueries, so `sum(a * (b - 1))` collides with `sum(a * b - 1)`. Here the later of two such expressions gets a
-//! number. An alias also must not hide a column from an aggregate, as in `sum(x) AS x ... ORDER BY sum(x)`.
+//! number.
 
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use datafusion::arrow::datatypes::DataType;
-use datafusion::common::{Column, DFSchema};
 use datafusion::execution::SessionStateDefaults;
 use datafusion::logical_expr::Expr;
-use datafusion::logical_expr::expr::{AggregateFunction, WindowFunction, WindowFunctionParams};
-use datafusion::logical_expr::planner::{RawAggregateExpr, RawWindowExpr};
+use datafusion::logical_expr::expr::WindowFunctionParams;
 use datafusion::sql::sqlparser::ast::{
-    self, CastKind, GroupByExpr, Ident, OrderBy, OrderByKind, Select, SelectItem, TableAlias,
-    TableFactor, Value,
+    self, CastKind, GroupByExpr, Ident, OrderBy, OrderByKind, Select, SelectItem, Value,
 };
 use nilas_base::{HashMap, HashSet};
 
 use super::restate::{self, AGGREGATES};
 use crate::sql::builtins::kernel::Kernel;
 use crate::sql::builtins::{json_building, ordered_sets};
-use crate::sql::syntax::{function_calls, walk};
+use crate::sql::syntax::function_calls::{call, take};
+use crate::sql::syntax::walk;
 
-/// The function around a name that stands for a column of `FROM`, although a select item has it as its alias.
-pub const INPUT: &str = "$input";
 /// `(value, number)`: the value. It only gives a grouping key another name.
 pub const NUMBERED: Kernel =
     Kernel { name: "$key", returns: DataType::clone, compute: |args| Ok(Arc::clone(&args[0])) };
@@ -32,60 +28,30 @@ pub const NUMBERED: Kernel =
 pub struct Calls(Mutex<HashMap<String, Vec<Expr>>>);
 
 impl Calls {
-    pub fn separate_aggregate(&self, call: &mut RawAggregateExpr) {
-        let whole = Expr::AggregateFunction(AggregateFunction::new_udf(
-            Arc::clone(&call.func),
-            call.args.clone(),
-            call.distinct,
-            call.filter.clone(),
-            call.order_by.clone(),
-            call.null_treatment,
-        ));
-        self.separate(whole, call.args.iter_mut().chain(call.filter.as_deref_mut()));
-    }
-
-    pub fn separate_window(&self, call: &mut RawWindowExpr) {
-        let params = WindowFunctionParams {
-            args: call.args.clone(),
-            partition_by: call.partition_by.clone(),
-            order_by: call.order_by.clone(),
-            window_frame: call.window_frame.clone(),
-            filter: call.filter.clone(),
-            null_treatment: call.null_treatment,
-            distinct: call.distinct,
-        };
-        let whole = Expr::from(WindowFunction { fun: call.func_def.clone(), params });
-        let keys = call.order_by.iter_mut().map(|key| &mut key.expr);
-        let parts = call.args.iter_mut().chain(call.filter.as_deref_mut());
-        self.separate(whole, parts.chain(&mut call.partition_by).chain(keys));
-    }
-
-    /// Gives one of the call's `parts` an alias, if another call has its name.
-    fn separate<'a>(&self, call: Expr, mut parts: impl Iterator<Item = &'a mut Expr>) {
+    /// Gives a part of `call` an alias, if another call has its name.
+    pub fn separate(&self, mut call: Expr) -> Expr {
         let mut calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let namesakes = calls.entry(call.schema_name().to_string()).or_default();
         let number = namesakes.iter().position(|other| *other == call).unwrap_or(namesakes.len());
         if number == namesakes.len() {
-            namesakes.push(call);
+            namesakes.push(call.clone());
         }
-        // DataFusion replaces the `*` of `count(*)`.
-        if number > 0
-            && let Some(part) = parts.find(|part| part.variant_name() != "Wildcard")
-        {
+        let part = match &mut call {
+            Expr::AggregateFunction(call) => call.params.args.first_mut(),
+            Expr::WindowFunction(call) => {
+                let WindowFunctionParams { args, partition_by, order_by, .. } = &mut call.params;
+                args.iter_mut()
+                    .chain(partition_by)
+                    .chain(order_by.iter_mut().map(|key| &mut key.expr))
+                    .next()
+            }
+            _ => None,
+        };
+        if let Some(part) = part.filter(|_| number > 0) {
             let name = format!("{}:{number}", part.schema_name());
             *part = std::mem::take(part).alias(name);
         }
-    }
-}
-
-/// Plans a call of [`INPUT`]. The columns of tables are qualified, and aliases are not.
-pub fn input_column(name: Expr, schema: &DFSchema) -> Expr {
-    let Expr::Column(column) = &name else { return name };
-    let mut columns = schema.columns_with_unqualified_name(&column.name);
-    columns.retain(|column| column.relation.is_some());
-    match <[Column; 1]>::try_from(columns) {
-        Ok([only]) => Expr::Column(only),
-        Err(_) => name,
+        call
     }
 }
 
@@ -101,25 +67,11 @@ pub fn separate(select: &mut Select, mut order_by: Option<&mut OrderBy>) {
         let mut rename = |expr: &mut ast::Expr| {
             let structure = structure_of(expr);
             if let Some(number) = colliding.iter().position(|key| *key == structure) {
-                *expr = function_calls::call(
-                    NUMBERED.name,
-                    vec![expr.clone(), restate::number(number)],
-                );
+                *expr = call(NUMBERED.name, vec![expr.clone(), restate::number(number)]);
             }
         };
         walk::edit_expressions(select, &mut rename);
         order_by.iter_mut().for_each(|keys| walk::edit_expressions(&mut **keys, &mut rename));
-    }
-    if let Some(order_by) = order_by {
-        mark_input_columns(select, order_by);
-    }
-    // In these clauses, DataFusion takes a column without a qualifier for the alias of its name.
-    if (select.having.is_some() || select.qualify.is_some())
-        && let [table] = &mut select.from[..]
-        && let TableFactor::Derived { alias: alias @ None, .. } = &mut table.relation
-    {
-        let name = Ident::with_quote('"', "$subquery");
-        *alias = Some(TableAlias { explicit: true, name, columns: Vec::new(), at: None });
     }
 }
 
@@ -185,19 +137,6 @@ fn aliased<'a>(select: &'a Select, name: &Ident) -> Option<&'a ast::Expr> {
     })
 }
 
-fn mark_input_columns(select: &Select, order_by: &mut OrderBy) {
-    let mut mark = |expr: &mut ast::Expr| {
-        if matches!(expr, ast::Expr::Identifier(name) if aliased(select, name).is_some()) {
-            *expr = function_calls::call(INPUT, vec![expr.clone()]);
-        }
-    };
-    walk::edit_expressions(order_by, &mut |expr| {
-        if matches!(expr, ast::Expr::Function(call) if is_aggregate(&call.name.to_string())) {
-            walk::edit_expressions(expr, &mut mark);
-        }
-    });
-}
-
 /// The structures of the computed grouping keys that have the name of a different sort key or earlier grouping key.
 fn colliding_keys(select: &Select, order_by: Option<&OrderBy>) -> Vec<String> {
     let GroupByExpr::Expressions(written, _) = &select.group_by else { return Vec::new() };
@@ -248,17 +187,14 @@ pub fn selected<'a>(select: &'a Select, key: &ast::Expr) -> Option<&'a ast::Expr
 /// The text of `key` without what DataFusion leaves out of a name.
 pub fn name_of(key: &ast::Expr) -> String {
     let mut bare = key.clone();
-    walk::edit_expressions(&mut bare, &mut |expr| {
-        let null = || ast::Expr::value(Value::Null);
-        match expr {
-            ast::Expr::Cast { expr: inner, .. } | ast::Expr::Nested(inner) => {
-                *expr = std::mem::replace(&mut **inner, null());
-            }
-            ast::Expr::Subquery(_) | ast::Expr::InSubquery { .. } | ast::Expr::Exists { .. } => {
-                *expr = null();
-            }
-            _ => {}
+    walk::edit_expressions(&mut bare, &mut |expr| match expr {
+        ast::Expr::Cast { expr: inner, .. } | ast::Expr::Nested(inner) => {
+            *expr = take(inner);
         }
+        ast::Expr::Subquery(_) | ast::Expr::InSubquery { .. } | ast::Expr::Exists { .. } => {
+            *expr = ast::Expr::value(Value::Null);
+        }
+        _ => {}
     });
     bare.to_string().to_lowercase()
 }
@@ -266,16 +202,13 @@ pub fn name_of(key: &ast::Expr) -> String {
 /// A text that is the same for all spellings of `key`: with one kind of cast, and brackets around every operation.
 fn structure_of(key: &ast::Expr) -> String {
     let mut plain = key.clone();
-    walk::edit_expressions(&mut plain, &mut |expr| {
-        let null = || ast::Expr::value(Value::Null);
-        match expr {
-            ast::Expr::Cast { kind: kind @ CastKind::DoubleColon, .. } => *kind = CastKind::Cast,
-            ast::Expr::Nested(inner) => *expr = std::mem::replace(&mut **inner, null()),
-            ast::Expr::BinaryOp { .. } | ast::Expr::UnaryOp { .. } => {
-                *expr = ast::Expr::Nested(Box::new(std::mem::replace(expr, null())));
-            }
-            _ => {}
+    walk::edit_expressions(&mut plain, &mut |expr| match expr {
+        ast::Expr::Cast { kind: kind @ CastKind::DoubleColon, .. } => *kind = CastKind::Cast,
+        ast::Expr::Nested(inner) => *expr = take(inner),
+        ast::Expr::BinaryOp { .. } | ast::Expr::UnaryOp { .. } => {
+            *expr = ast::Expr::Nested(Box::new(take(expr)));
         }
+        _ => {}
     });
     plain.to_string().to_lowercase()
 }

@@ -1,4 +1,4 @@
-//! Restates `GROUP BY` and `DISTINCT ON` in the forms that DataFusion reads correctly.
+//! Restates `GROUP BY` in the forms that DataFusion reads correctly.
 //!
 //! DataFusion takes a list in brackets for one struct, and a position for a constant unless it is a plain key. It also
 //! adds every column that a plain key determines to all grouping sets, so that a subtotal keeps a column which should
@@ -31,9 +31,6 @@ pub fn needs_columns(select: &Select) -> bool {
 
 /// Rewrites one `SELECT`.
 pub fn restate(select: &mut Select) -> Result<()> {
-    if let Some(Distinct::On(keys)) = &mut select.distinct {
-        keys.iter_mut().try_for_each(|key| resolve_position(key, &select.projection))?;
-    }
     let GroupByExpr::Expressions(keys, _) = &mut select.group_by else { return Ok(()) };
     if keys.is_empty() {
         return Ok(());
@@ -116,7 +113,7 @@ fn list_nested(written: Sets) -> Result<Sets> {
 }
 
 /// Replaces a number with the select item at that position.
-fn resolve_position(key: &mut Expr, items: &[SelectItem]) -> Result<()> {
+pub fn resolve_position(key: &mut Expr, items: &[SelectItem]) -> Result<()> {
     let Expr::Value(ValueWithSpan { value: Value::Number(digits, _), .. }) = &*key else {
         return Ok(());
     };

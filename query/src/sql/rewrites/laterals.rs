@@ -4,7 +4,7 @@
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, JoinOperator, Query, Select, TableAlias, TableFactor, TableWithJoins, Visitor,
+    Expr, JoinOperator, Query, Select, TableFactor, TableWithJoins, Visitor,
 };
 
 use super::{outer_columns, outer_wildcards, selects, unnest_names, using};
@@ -97,10 +97,7 @@ fn restate_factor(factor: &mut TableFactor) {
         Ok(())
     });
     if has_query {
-        let named =
-            |name: Ident| TableAlias { explicit: true, name, columns: Vec::new(), at: None };
-        let alias = unnest_names::name_of(factor).cloned().map(named);
-        let subquery = Box::new(selects::select_all(factor.clone()));
-        *factor = TableFactor::Derived { lateral: true, subquery, alias, sample: None };
+        let name = unnest_names::name_of(factor).cloned();
+        *factor = selects::derived(selects::select_all(factor.clone()), name, true);
     }
 }

@@ -6,26 +6,27 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, BinaryOperator, Expr, Function, FunctionArguments, Ident, Query, Select,
-    SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor, TableFunctionArgs,
-    TableWithJoins, Value, VisitMut, VisitorMut,
+    SelectItem, SetExpr, TableAliasColumnDef, TableFactor, TableFunctionArgs, TableWithJoins,
+    Value, VisitMut, VisitorMut,
 };
 
-use super::{collisions, unnest_names};
+use super::{collisions, row_comparisons, selects, unnest_names};
 use crate::error::{QueryError, Result};
 use crate::sql::passes::decorrelate::{OUTER_AGGREGATE, rows};
 use crate::sql::syntax::function_calls::{call, unnamed};
-use crate::sql::syntax::grammar::whole;
+use crate::sql::syntax::grammar::template;
 use crate::sql::syntax::walk;
 
 /// Rewrites a statement or a part of one.
 pub fn prepare(node: &mut impl VisitMut) -> Result<()> {
-    walk::edit(node, &mut Levels { outer: Vec::new(), own: Level::default() })
+    walk::edit(node, &mut Levels { outer: Vec::new(), own: Level::default(), copied_terms: 0 })
 }
 
 /// The statement and the queries that are being visited.
 struct Levels {
     outer: Vec<Level>,
     own: Level,
+    copied_terms: usize,
 }
 
 #[derive(Default)]
@@ -66,7 +67,7 @@ pub fn has_query(expr: &Expr) -> bool {
     }
 }
 
-fn restate_subquery(expr: &mut Expr) -> Result<()> {
+fn restate_subquery(expr: &mut Expr) {
     const LIST: &str =
         r#"SELECT coalesce(array_agg("$item"), []) FROM (SELECT 1) AS "$items" ("$item")"#;
     let negated = matches!(expr, Expr::AllOp { .. });
@@ -81,7 +82,7 @@ fn restate_subquery(expr: &mut Expr) -> Result<()> {
         Expr::Function(Function { name, args: FunctionArguments::Subquery(items), .. })
             if name.to_string().eq_ignore_ascii_case("array") =>
         {
-            let (mut query, _) = whole(LIST, |parser| Ok(parser.parse_query()?))?;
+            let mut query = template(LIST);
             if let SetExpr::Select(select) = &mut *query.body
                 && let TableFactor::Derived { subquery, .. } = &mut select.from[0].relation
             {
@@ -94,7 +95,6 @@ fn restate_subquery(expr: &mut Expr) -> Result<()> {
     if let Some(comparison) = rows::restate(expr) {
         *expr = comparison;
     }
-    Ok(())
 }
 
 impl Levels {
@@ -122,17 +122,14 @@ impl Levels {
         nearest
     }
 
-    fn move_aggregate(&mut self, aggregate: &mut Expr) -> Result<()> {
+    fn move_aggregate(&mut self, aggregate: &mut Expr) {
         let level = self.nearest_level(aggregate).and_then(|level| self.outer.get_mut(level));
-        let Some(level) = level.filter(|level| level.open_subqueries > 0) else { return Ok(()) };
+        let Some(level) = level.filter(|level| level.open_subqueries > 0) else { return };
         level.aggregates.push(aggregate.clone());
-        let (mut query, _) = whole("SELECT 1", |parser| Ok(parser.parse_query()?))?;
-        if let SetExpr::Select(select) = &mut *query.body {
-            select.projection = vec![SelectItem::UnnamedExpr(aggregate.clone())];
-        }
+        let query =
+            Box::new(selects::select(vec![SelectItem::UnnamedExpr(aggregate.clone())], Vec::new()));
         *aggregate =
             call(OUTER_AGGREGATE.name, vec![Expr::Subquery(query), text(aggregate.to_string())]);
-        Ok(())
     }
 
     /// A table function takes only constants, but these two also exist as functions that return a list.
@@ -156,9 +153,7 @@ impl Levels {
         }
         let list = call(&name, args.iter().map(unnamed).collect::<Option<_>>()?);
         self.nearest_level(&list)?;
-        let default =
-            TableAlias { explicit: true, name: Ident::new(name), columns: Vec::new(), at: None };
-        let mut alias = alias.clone().unwrap_or(default);
+        let mut alias = alias.clone().unwrap_or(selects::alias(Ident::new(name)));
         if alias.columns.is_empty() && !*with_ordinality {
             alias.columns.push(TableAliasColumnDef { name: Ident::new("value"), data_type: None });
         }
@@ -203,7 +198,8 @@ impl VisitorMut for Levels {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
-        walk::flow(restate_subquery(expr))?;
+        walk::flow(row_comparisons::expand(expr, &mut self.copied_terms))?;
+        restate_subquery(expr);
         self.own.open_subqueries += usize::from(has_query(expr));
         ControlFlow::Continue(())
     }
@@ -242,7 +238,7 @@ impl VisitorMut for Levels {
             Expr::Function(it)
                 if it.over.is_none() && collisions::is_aggregate(&it.name.to_string()) =>
             {
-                return walk::flow(self.move_aggregate(expr));
+                self.move_aggregate(expr);
             }
             _ => {}
         }

@@ -52,7 +52,7 @@ pub fn query(query: &Query) -> Result<()> {
             SetExpr::Table(_) => refuse(query, &[(true, "TABLE as a query; use SELECT * FROM")])?,
             _ => refuse(
                 query,
-                &[(true, "a write within a query; put WITH in the write's subquery")],
+                &[(true, "a write within a query; send it as a statement of its own")],
             )?,
         }
     }

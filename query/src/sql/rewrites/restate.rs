@@ -10,7 +10,7 @@ use datafusion::sql::sqlparser::ast::{
 use crate::error::{ErrorKind, Result};
 use crate::sql::builtins::calendar::WITH_UNIT;
 use crate::sql::builtins::{json_building, ordered_sets};
-use crate::sql::syntax::function_calls::{call, unnamed};
+use crate::sql::syntax::function_calls::{arguments, call, take, unnamed};
 use crate::sql::syntax::{located, walk};
 
 /// The aggregates that are restated.
@@ -48,7 +48,7 @@ pub fn number(value: usize) -> Expr {
     Expr::value(Value::Number(value.to_string(), false))
 }
 
-fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
+pub fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
     Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }
 }
 
@@ -74,6 +74,9 @@ pub fn expression(expr: &mut Expr) -> Result<()> {
                 *expr = replacement;
             }
         }
+        Expr::AtTimeZone { timestamp, time_zone } => {
+            *expr = call("timezone", vec![take(time_zone), take(timestamp)]);
+        }
         // DataFusion would ignore all but the first.
         Expr::Trim { trim_characters: Some(characters), .. } if characters.len() > 1 => {
             let others = call("concat", characters.split_off(1));
@@ -91,7 +94,7 @@ pub fn expression(expr: &mut Expr) -> Result<()> {
             expr: value,
             data_type: DataType::JSON | DataType::JSONB,
             format: None,
-        } => *expr = call("json", vec![std::mem::replace(&mut **value, Expr::value(Value::Null))]),
+        } => *expr = call("json", vec![take(value)]),
         _ => {}
     }
     Ok(())
@@ -99,7 +102,9 @@ pub fn expression(expr: &mut Expr) -> Result<()> {
 
 /// The replacement for an aggregate that is a function of the list of its values.
 fn collected(name: &str, function: &mut Function) -> Result<Option<Expr>> {
-    let restated = if ordered_sets::AGGREGATES.contains(&name) {
+    let restated = if matches!(name, "percentile_cont" | "quantile_cont") {
+        return Ok(percentile_list(function));
+    } else if ordered_sets::AGGREGATES.contains(&name) {
         ordered_sets::restate(name, function)
     } else if json_building::AGGREGATES.contains(&name) {
         json_building::restate(name, function)
@@ -109,6 +114,22 @@ fn collected(name: &str, function: &mut Function) -> Result<Option<Expr>> {
     restated.map(Some).map_err(|problem| {
         located(ErrorKind::InvalidSql.error(format!("{name} {problem}")), function.name.span())
     })
+}
+
+/// With a list of fractions, `percentile_cont` returns a list, or null if it has no values.
+fn percentile_list(function: &Function) -> Option<Expr> {
+    let Expr::Array(fractions) = arguments(function)?.pop()? else { return None };
+    let calls = fractions.elem.into_iter().map(|fraction| {
+        let mut single = function.clone();
+        if let FunctionArguments::List(list) = &mut single.args {
+            list.args.pop();
+            list.args.push(FunctionArg::Unnamed(FunctionArgExpr::Expr(fraction)));
+        }
+        Expr::Function(single)
+    });
+    let calls: Vec<Expr> = calls.collect();
+    let has_values = Expr::IsNotNull(Box::new(calls.first()?.clone()));
+    Some(call("if", vec![has_values, call("make_array", calls), Expr::value(Value::Null)]))
 }
 
 fn is_literal(expr: &Expr) -> bool {

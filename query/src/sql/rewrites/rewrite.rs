@@ -1,5 +1,5 @@
 //! One pass over a parsed statement. It applies the `refusals`, and restates what DataFusion would reject
-//! or misread: `FETCH FIRST`, repeated select items, numbers with an exponent, and parameters.
+//! or misread: `FETCH FIRST`, select items without a name, numbers with an exponent, and parameters.
 
 use std::ops::ControlFlow;
 
@@ -18,8 +18,7 @@ use super::{
     unnest_names, using,
 };
 use crate::error::{ErrorKind, QueryError, Result};
-use crate::sql::builtins::{ordered_sets, shorthands};
-use crate::sql::syntax::function_calls::{CASE, call};
+use crate::sql::syntax::function_calls::{CASE, call, take};
 use crate::sql::syntax::grammar::Parsed;
 use crate::sql::syntax::located;
 use crate::sql::syntax::tokens::STRING_MARK;
@@ -59,13 +58,17 @@ impl VisitorMut for Rewriter {
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
         flow(refusals::query(query))?;
-        flow(typed_aliases::cast_definitions(query))?;
-        sort_distinct_by_alias(query);
+        query.with.iter_mut().for_each(typed_aliases::cast_definitions);
+        if let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = &mut query.order_by {
+            keys.iter_mut().for_each(|key| remove_brackets(&mut key.expr));
+        }
         let mut bodies = vec![(&mut *query.body, query.order_by.as_mut())];
         while let Some((body, mut order_by)) = bodies.pop() {
             match body {
                 SetExpr::Select(select) => {
                     flow(using::check_conditions(select))?;
+                    select.projection.iter_mut().for_each(name_item);
+                    restate_distinct(select, order_by.as_deref_mut());
                     row_counts::restate(select, order_by.as_deref_mut());
                     if !group_keys::needs_columns(select) {
                         flow(group_keys::restate(select))?;
@@ -89,7 +92,6 @@ impl VisitorMut for Rewriter {
     }
 
     fn pre_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<QueryError> {
-        name_repeated_items(&mut select.projection);
         flow(refusals::select(select))
     }
 
@@ -146,12 +148,9 @@ fn prepare(expr: &mut Expr) -> Result<()> {
         // As in SQLite and MySQL, a plus sign leaves a value of any type as it is.
         Expr::UnaryOp { op: UnaryOperator::Plus, expr: operand } if !matches!(&**operand, Expr::Value(it) if it.value != Value::Null) =>
         {
-            *expr =
-                Expr::Nested(Box::new(std::mem::replace(&mut **operand, Expr::value(Value::Null))));
+            *expr = Expr::Nested(Box::new(take(operand)));
         }
-        Expr::Case { .. } => {
-            *expr = call(CASE, vec![std::mem::replace(expr, Expr::value(Value::Null))])
-        }
+        Expr::Case { .. } => *expr = call(CASE, vec![take(expr)]),
         _ => {}
     }
     Ok(())
@@ -182,68 +181,20 @@ fn fetch_to_limit(query: &mut Query) -> Result<()> {
     Ok(())
 }
 
-/// DataFusion needs distinct names. It derives an item's name from its expression, but leaves out casts, brackets
-/// and subqueries, and shows parameters by value.
-fn name_repeated_items(items: &mut [SelectItem]) {
-    let mut seen = HashSet::default();
-    for (index, item) in items.iter_mut().enumerate() {
-        let SelectItem::UnnamedExpr(expr) = item else { continue };
-        // A column in brackets keeps its name.
-        if let Expr::Nested(inner) = expr
-            && matches!(**inner, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
-        {
-            *expr = Expr::clone(inner);
-        }
-        // `select_items` names these.
-        if matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_)) {
-            continue;
-        }
-        let mut may_clash = false;
-        let _ = walk::expressions(&*expr, |expr| {
-            may_clash |= matches!(
-                expr,
-                Expr::Cast { .. }
-                    | Expr::Nested(_)
-                    | Expr::UnaryOp { op: UnaryOperator::Plus, .. }
-                    | Expr::TypedString(_)
-                    | Expr::Subquery(_)
-                    | Expr::InSubquery { .. }
-                    | Expr::Exists { .. }
-                    | Expr::Value(ValueWithSpan { value: Value::Placeholder(_), .. })
-            );
-            may_clash |= matches!(expr, Expr::Function(call) if is_planned_as_another(&call.name));
-            Ok(())
-        });
-        if !seen.insert(plain_text(expr)) || may_clash {
-            give_alias(item, index);
-        }
+/// `(2)` is a position, and `(a)` a name.
+fn remove_brackets(expr: &mut Expr) {
+    while let Expr::Nested(inner) = expr {
+        *expr = take(inner);
     }
 }
 
-/// The text of `expr` without what may be left out: the tables of columns, and `ALL` in calls.
-fn plain_text(expr: &Expr) -> String {
-    let mut plain = expr.clone();
-    walk::edit_expressions(&mut plain, &mut |expr| {
-        if let Expr::CompoundIdentifier(parts) = expr {
-            parts.drain(..parts.len().saturating_sub(1));
-        }
-    });
-    plain.to_string().to_lowercase().replace("(all ", "(").replace('"', "")
-}
-
-/// Whether a call can get the name of another function's call, or of its argument.
-fn is_planned_as_another(function: &ObjectName) -> bool {
-    let name = function.to_string().to_lowercase();
-    shorthands::contains(&name)
-        || restate::synonym(&name).is_some()
-        || ordered_sets::AGGREGATES.contains(&name.as_str())
-        || matches!(name.as_str(), "any_value" | "to_timestamp" | "array_length" | "element_at")
-}
-
-fn give_alias(item: &mut SelectItem, index: usize) {
-    if let SelectItem::UnnamedExpr(expr) = item {
-        let alias = Ident::with_quote('"', format!("{expr}:{}", index + 1));
-        *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
+/// Names a computed item by its text. DataFusion's own name leaves out casts, brackets and subqueries.
+fn name_item(item: &mut SelectItem) {
+    let SelectItem::UnnamedExpr(expr) = item else { return };
+    remove_brackets(expr);
+    if !matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_)) {
+        let alias = Ident::with_quote('"', expr.to_string());
+        *item = SelectItem::ExprWithAlias { expr: take(expr), alias };
     }
 }
 
@@ -267,30 +218,33 @@ fn folded(expr: &Expr) -> Expr {
 }
 
 /// With `DISTINCT`, DataFusion does not find a computed sort key among the select items.
-fn sort_distinct_by_alias(query: &mut Query) {
-    if let SetExpr::Select(select) = &mut *query.body
-        && select.distinct == Some(Distinct::Distinct)
-        && let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = &mut query.order_by
-    {
-        name_repeated_items(&mut select.projection);
-        // A number or a name already stands for a select item.
-        for key in
-            keys.iter_mut().filter(|key| !matches!(key.expr, Expr::Value(_) | Expr::Identifier(_)))
-        {
-            let wanted = folded(&key.expr);
-            let position = select.projection.iter().position(|item| match item {
-                SelectItem::UnnamedExpr(Expr::CompoundIdentifier(_)) => false,
-                SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => {
-                    folded(expr) == wanted
+fn restate_distinct(select: &mut ast::Select, order_by: Option<&mut OrderBy>) {
+    match (&mut select.distinct, order_by.map(|order_by| &mut order_by.kind)) {
+        (Some(Distinct::On(keys)), _) => keys.iter_mut().for_each(remove_brackets),
+        (Some(Distinct::Distinct), Some(OrderByKind::Expressions(keys))) => {
+            // A number or a name already stands for a select item.
+            for key in keys
+                .iter_mut()
+                .filter(|it| !matches!(it.expr, Expr::Value(_) | Expr::Identifier(_)))
+            {
+                let wanted = folded(&key.expr);
+                let mut is_counted = true;
+                for (index, item) in select.projection.iter().enumerate() {
+                    match item {
+                        SelectItem::ExprWithAlias { expr, alias } if folded(expr) == wanted => {
+                            key.expr = if is_counted {
+                                restate::number(index + 1)
+                            } else {
+                                Expr::Identifier(alias.clone())
+                            };
+                        }
+                        SelectItem::ExprWithAlias { .. } | SelectItem::UnnamedExpr(_) => {}
+                        _ => is_counted = false,
+                    }
                 }
-                _ => false,
-            });
-            let Some(position) = position else { continue };
-            give_alias(&mut select.projection[position], position);
-            if let SelectItem::ExprWithAlias { alias, .. } = &select.projection[position] {
-                key.expr = Expr::Identifier(alias.clone());
             }
         }
+        _ => {}
     }
 }
 

@@ -6,12 +6,12 @@
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, OrderBy, Query, Select, SelectItem, SetExpr, SetOperator, SetQuantifier,
-    TableAlias, TableFactor, VisitMut, VisitorMut,
+    Expr, Ident, OrderBy, Query, Select, SelectItem, SetExpr, SetOperator, TableFactor, VisitMut,
+    VisitorMut,
 };
 use nilas_base::HashSet;
 
-use super::selects::{MARK, query_of, select_all, subquery, wrap};
+use super::selects::{MARK, NAMED, derived, query_of, select_all, subquery, wrap};
 use super::{aliases, group_keys, laterals, outer_wildcards, select_items, using};
 use crate::error::{QueryError, Result};
 use crate::sql::syntax::walk::{self, flow};
@@ -74,32 +74,41 @@ impl VisitorMut for Marker {
         let SetExpr::Select(select) = &mut *query.body else {
             return flow(self.mark_operands(&mut query.body));
         };
-        if !self.needs_columns(select, query.order_by.as_ref()) {
-            let named = select_items::separate(&mut select.projection, query.order_by.as_mut());
-            return flow(named.map_err(QueryError::from));
+        match self.mark(select, &mut query.order_by) {
+            Ok(None) => {}
+            Ok(Some(mark)) => {
+                let with = query.with.take();
+                wrap(query, mark);
+                query.with = with;
+            }
+            Err(error) => return ControlFlow::Break(error),
         }
-        let with = query.with.take();
-        wrap(query, MARK);
-        query.with = with;
         ControlFlow::Continue(())
     }
 }
 
 impl Marker {
+    /// The mark that `select` needs, if any.
+    fn mark(&self, select: &mut Select, order_by: &mut Option<OrderBy>) -> Result<Option<&str>> {
+        if self.needs_columns(select, order_by.as_ref()) {
+            return Ok(Some(MARK));
+        }
+        select_items::separate(&mut select.projection, order_by.as_mut())?;
+        Ok(aliases::hide(select, order_by)?.then_some(NAMED))
+    }
+
     fn mark_operands(&self, body: &mut SetExpr) -> Result<()> {
-        use SetQuantifier::{AllByName, ByName, DistinctByName};
         let mut bodies = vec![body];
         while let Some(body) = bodies.pop() {
-            if let SetExpr::SetOperation { left, right, set_quantifier, op } = body {
-                if !matches!(set_quantifier, ByName | AllByName | DistinctByName) {
-                    name_values(right);
-                }
+            if let SetExpr::SetOperation { left, right, op, .. } = body {
                 for operand in [&mut **left, &mut **right] {
                     // DataFusion joins the sides of `INTERSECT` and `EXCEPT` by name. An alias numbers the repeats.
                     let needs_alias = *op != SetOperator::Union && repeats_name(operand);
                     self.mark_operand(operand)?;
                     if needs_alias {
-                        give_alias(operand);
+                        let name = Some(Ident::with_quote('"', "$operand"));
+                        *operand =
+                            *select_all(derived(query_of(operand.clone()), name, false)).body;
                     }
                     bodies.push(operand);
                 }
@@ -109,14 +118,10 @@ impl Marker {
     }
 
     fn mark_operand(&self, operand: &mut SetExpr) -> Result<()> {
-        let mut mark = None;
-        if let SetExpr::Select(select) = operand {
-            if self.needs_columns(select, None) {
-                mark = Some(MARK);
-            } else {
-                select_items::separate(&mut select.projection, None)?;
-            }
-        }
+        let mark = match operand {
+            SetExpr::Select(select) => self.mark(select, &mut None)?,
+            _ => None,
+        };
         if mark.is_some() || self.may_select_outer(operand) {
             *operand = *select_all(subquery(query_of(operand.clone()), mark)).body;
         }
@@ -154,7 +159,6 @@ impl Marker {
             && (using::has_merges(&select.from)
                 || self.depth > 0 && select.from.iter().any(laterals::has_subquery)
                 || group_keys::needs_columns(select)
-                || !aliases::contested(select, order_by).is_empty()
                 || select.projection.iter().any(is_expanded_here))
     }
 }
@@ -167,25 +171,4 @@ fn repeats_name(operand: &SetExpr) -> bool {
         .iter()
         .filter_map(select_items::name_of)
         .any(|(_, name)| !seen.insert(&name.value))
-}
-
-fn give_alias(operand: &mut SetExpr) {
-    let name = Ident::with_quote('"', "$operand");
-    let alias = Some(TableAlias { explicit: true, name, columns: Vec::new(), at: None });
-    let subquery = Box::new(query_of(operand.clone()));
-    *operand =
-        *select_all(TableFactor::Derived { lateral: false, subquery, alias, sample: None }).body;
-}
-
-/// DataFusion would name the computed items of a right operand after the left one's columns, whose names can repeat.
-fn name_values(operand: &mut SetExpr) {
-    let SetExpr::Select(select) = operand else { return };
-    for (index, item) in select.projection.iter_mut().enumerate() {
-        if let SelectItem::UnnamedExpr(expr) = item
-            && !matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
-        {
-            let alias = Ident::with_quote('"', format!("$operand_{index}"));
-            *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
-        }
-    }
 }

@@ -14,26 +14,31 @@ use datafusion::sql::sqlparser::ast::{
     Expr, Ident, Query, SelectItem, SetExpr, TableAlias, TableFactor, TableWithJoins,
 };
 
-use super::{aliases, group_keys, outer_wildcards, select_items, using};
-use crate::sql::syntax::grammar::whole;
+use super::{aliases, group_keys, outer_wildcards, restate, select_items, using};
+use crate::sql::syntax::grammar::template;
 
 /// The alias of a `SELECT` that is planned here.
 pub const MARK: &str = "$select";
+/// The alias of a `SELECT` whose items have hidden names.
+pub const NAMED: &str = "$named";
 /// The alias of a `SELECT` of which only `FROM` is wanted.
 pub const TABLES: &str = "$from";
 /// Starts the alias of a part that has been planned.
 const PLANNED: &str = "$planned";
 
-/// `SELECT 1 FROM from`.
-fn select_one(from: Vec<TableWithJoins>) -> Query {
-    static TEMPLATE: LazyLock<Query> = LazyLock::new(|| {
-        *whole("SELECT 1", |parser| Ok(parser.parse_query()?)).expect("it is valid SQL").0
-    });
+/// `SELECT items FROM from`.
+pub fn select(items: Vec<SelectItem>, from: Vec<TableWithJoins>) -> Query {
+    static TEMPLATE: LazyLock<Query> = LazyLock::new(|| *template("SELECT 1"));
     let mut query = TEMPLATE.clone();
     if let SetExpr::Select(select) = &mut *query.body {
-        select.from = from;
+        (select.projection, select.from) = (items, from);
     }
     query
+}
+
+/// `SELECT 1 FROM from`.
+pub fn select_one(from: Vec<TableWithJoins>) -> Query {
+    select(vec![SelectItem::UnnamedExpr(restate::number(1))], from)
 }
 
 /// A query that has only a body.
@@ -43,11 +48,21 @@ pub fn query_of(body: SetExpr) -> Query {
 
 /// `(query) AS mark`. The alias has a quote that no statement can give it.
 pub fn subquery(query: Query, mark: Option<&str>) -> TableFactor {
-    let alias = mark.map(|mark| {
-        let name = Ident::with_quote('[', mark);
-        TableAlias { explicit: true, name, columns: Vec::new(), at: None }
-    });
-    TableFactor::Derived { lateral: false, subquery: Box::new(query), alias, sample: None }
+    derived(query, mark.map(|mark| Ident::with_quote('[', mark)), false)
+}
+
+/// `[LATERAL] (query) [AS name]`.
+pub fn derived(query: Query, name: Option<Ident>, lateral: bool) -> TableFactor {
+    TableFactor::Derived {
+        lateral,
+        subquery: Box::new(query),
+        alias: name.map(alias),
+        sample: None,
+    }
+}
+
+pub fn alias(name: Ident) -> TableAlias {
+    TableAlias { explicit: true, name, columns: Vec::new(), at: None }
 }
 
 /// The mark that [`subquery`] left in an alias.
@@ -72,11 +87,7 @@ pub fn wrap(query: &mut Query, mark: &str) {
 
 /// `SELECT * FROM table`.
 pub fn select_all(table: TableFactor) -> Query {
-    let mut query = select_one(vec![alone(table)]);
-    if let SetExpr::Select(select) = &mut *query.body {
-        select.projection = vec![SelectItem::Wildcard(Default::default())];
-    }
-    query
+    select(vec![SelectItem::Wildcard(Default::default())], vec![alone(table)])
 }
 
 /// The parts of one statement that have been planned. Planning them again would double the time at each level of nesting.
@@ -122,7 +133,7 @@ impl Parts {
             using::group_own_keys(select);
         }
         select_items::separate(&mut select.projection, query.order_by.as_mut())?;
-        let has_hidden = aliases::hide(select, &mut query.order_by, rows.schema());
+        let has_hidden = aliases::hide(select, &mut query.order_by)?;
         let plan = using::restore_names(context.plan(subquery(query, None))?)?;
         if has_hidden { aliases::restore(plan) } else { Ok(plan) }
     }

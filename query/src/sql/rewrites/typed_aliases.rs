@@ -1,16 +1,14 @@
 //! DataFusion ignores the types in an alias such as `w (id BIGINT)`.
 //! They become casts for `WITH` queries, `UNNEST`, lateral functions and joins; `refusals` rejects those that are left.
 
-use datafusion::logical_expr::LogicalPlanBuilder;
-use datafusion::logical_expr::planner::{PlannedRelation, RelationPlannerContext};
+use datafusion::logical_expr::planner::RelationPlannerContext;
+use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::sqlparser::ast::{
     ArrayElemTypeDef, CastKind, DataType, Expr, Ident, Query, SelectItem, SetExpr, TableAlias,
-    TableFactor,
+    TableFactor, With,
 };
 
 use super::selects;
-use crate::error::Result;
-use crate::sql::syntax::grammar::whole;
 
 fn cast(value: Expr, data_type: DataType) -> Expr {
     Expr::Cast { kind: CastKind::Cast, expr: Box::new(value), data_type, format: None }
@@ -48,9 +46,9 @@ pub fn take_types(table: &mut TableFactor) -> Option<TableAlias> {
 /// Plans `table` with casts to the types that [`take_types`] removed.
 pub fn plan(
     table: TableFactor,
-    alias: TableAlias,
+    alias: &TableAlias,
     context: &mut dyn RelationPlannerContext,
-) -> datafusion::error::Result<PlannedRelation> {
+) -> datafusion::error::Result<LogicalPlan> {
     let rows = context.plan(table)?;
     let mut items = Vec::new();
     for (index, column) in alias.columns.iter().enumerate() {
@@ -58,12 +56,11 @@ pub fn plan(
         let value = column.data_type.iter().cloned().fold(value, cast);
         items.push(context.sql_to_expr(value, rows.schema())?.alias(format!("$typed{index}")));
     }
-    Ok(PlannedRelation::new(LogicalPlanBuilder::from(rows).project(items)?.build()?, Some(alias)))
+    LogicalPlanBuilder::from(rows).project(items)?.build()
 }
 
-/// Casts the columns of the definitions in the query's `WITH`.
-pub fn cast_definitions(query: &mut Query) -> Result<()> {
-    let Some(with) = &mut query.with else { return Ok(()) };
+/// Casts the columns of the definitions in a `WITH`.
+pub fn cast_definitions(with: &mut With) {
     for cte in &mut with.cte_tables {
         if cte.alias.columns.iter().all(|column| column.data_type.is_none()) {
             continue;
@@ -80,23 +77,18 @@ pub fn cast_definitions(query: &mut Query) -> Result<()> {
         {
             for side in [&mut **left, &mut **right] {
                 let rows = selects::query_of(side.clone());
-                *side = SetExpr::Query(select_from(&items, rows, &cte.alias)?);
+                *side = SetExpr::Query(select_from(&items, rows, &cte.alias));
             }
         } else {
-            cte.query = select_from(&items, (*cte.query).clone(), &cte.alias)?;
+            cte.query = select_from(&items, (*cte.query).clone(), &cte.alias);
         }
     }
-    Ok(())
 }
 
 /// `SELECT items FROM (rows)`, whose columns have the names in `alias`.
-fn select_from(items: &[SelectItem], rows: Query, alias: &TableAlias) -> Result<Box<Query>> {
-    let (mut query, _) = whole("SELECT 1 FROM t", |parser| Ok(parser.parse_query()?))?;
-    if let SetExpr::Select(select) = &mut *query.body {
-        let alias = Some(TableAlias { name: Ident::with_quote('"', "$untyped"), ..alias.clone() });
-        select.projection = items.to_vec();
-        select.from[0].relation =
-            TableFactor::Derived { lateral: false, subquery: Box::new(rows), alias, sample: None };
-    }
-    Ok(query)
+fn select_from(items: &[SelectItem], rows: Query, alias: &TableAlias) -> Box<Query> {
+    let alias = Some(TableAlias { name: Ident::with_quote('"', "$untyped"), ..alias.clone() });
+    let rows =
+        TableFactor::Derived { lateral: false, subquery: Box::new(rows), alias, sample: None };
+    Box::new(selects::select(items.to_vec(), vec![selects::alone(rows)]))
 }

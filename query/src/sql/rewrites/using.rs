@@ -11,11 +11,11 @@ use datafusion::functions::core::expr_fn::coalesce;
 use datafusion::logical_expr::{self as logical, JoinType, LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::sqlparser::ast::{
     Expr, GroupByExpr, Ident, Join, JoinConstraint, JoinOperator, OrderBy, Query, Select,
-    SelectItem, SetExpr, Spanned, TableAlias, TableFactor, TableWithJoins, VisitMut, VisitorMut,
+    SelectItem, SetExpr, Spanned, TableFactor, TableWithJoins, VisitMut, VisitorMut,
 };
 
 use super::select_items::{belongs_to, name_of};
-use super::unnest_names;
+use super::{selects, unnest_names};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::sql::syntax::{located, walk};
 
@@ -113,13 +113,10 @@ pub fn name_subqueries(select: &mut Select, order_by: &Option<OrderBy>) {
                         if table_names(&inner.from).iter().any(|name| used.contains(name)));
                     if alias.is_none() && !is_used {
                         count += 1;
-                        let name = Ident::with_quote('"', format!("$subquery{count}"));
-                        *alias = Some(TableAlias {
-                            explicit: true,
-                            name,
-                            columns: Vec::new(),
-                            at: None,
-                        });
+                        *alias = Some(selects::alias(Ident::with_quote(
+                            '"',
+                            format!("$subquery{count}"),
+                        )));
                     }
                 }
                 _ => {}

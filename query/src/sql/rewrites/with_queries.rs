@@ -1,6 +1,7 @@
-//! A `WITH` query has one result, but DataFusion computes it again for each use. That shows if the query calls a function
-//! such as `random`, or has `LIMIT` without `ORDER BY`. If such a query is used more than once, its result is stored, as
-//! with `AS MATERIALIZED`. Unlike the results that `sharing` stores to save time, these are never given up.
+//! A `WITH` query has one result, but DataFusion computes it again for each use. So each definition is marked, and
+//! planned here. One that is proved [`repeatable`] is left to DataFusion. Any other gets a stand-in until its readers
+//! have been planned, and is stored if several read it. Unlike the results that `sharing` stores to save time, these
+//! are never given up.
 //!
 //! A stored result has no order. The rows of a sorted query are therefore numbered, and each use sorts by that number.
 
@@ -8,165 +9,86 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use datafusion::error::Result as PlanResult;
-use datafusion::execution::SessionState;
-use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::planner::RelationPlannerContext;
-use datafusion::logical_expr::{
-    ExprFunctionExt, Limit, LogicalPlan, LogicalPlanBuilder, Volatility, ident,
-};
+use datafusion::logical_expr::{Distinct, Limit, LogicalPlan, LogicalPlanBuilder, ident};
 use datafusion::sql::sqlparser::ast::{
-    Cte, CteAsMaterialized, Expr, Ident, Query, SetExpr, SetQuantifier, TableFactor, Visit,
-    VisitMut, Visitor, VisitorMut,
+    Cte, ObjectName, Query, SetExpr, SetQuantifier, TableFactor, VisitMut, Visitor, VisitorMut,
 };
 
 use super::{select_items, selects};
 use crate::error::{ErrorKind, QueryError, Result};
-use crate::sql::passes::materialized::Materialized;
-use crate::sql::syntax::grammar::whole;
+use crate::sql::passes::decorrelate::build;
+use crate::sql::passes::materialized::{self, Materialized};
+use crate::sql::passes::{repeatable, sharing};
+use crate::sql::syntax::grammar::template;
 use crate::sql::syntax::located;
 use crate::sql::syntax::tokens::MATERIALIZED;
 use crate::sql::syntax::walk::{self, flow};
 
-/// The marks of a query whose result is stored, without and with an order.
-const STORED: &str = "$stored";
-const SORTED: &str = "$sorted";
-/// The mark of a query whose `WITH` has such definitions.
+/// The marks of a definition, without and with `AS MATERIALIZED`. The latter is also its name in `EXPLAIN`.
+const DEFINED: &str = "$defined";
+const STORED: &str = "materialized WITH query";
+/// The mark of a query that has `WITH`.
 const OWNER: &str = "$with";
 const POSITION: &str = "$row_in_order";
 
-/// Rewrites each `WITH` in a statement whose names have been resolved. If a view in it may vary, any definition may.
-pub fn apply(node: &mut impl VisitMut, functions: &SessionState, views_vary: bool) -> Result<()> {
-    walk::edit(node, &mut Rewriter { functions, views_vary, stored: 0 })
+/// Marks each `WITH` in a statement whose names have been resolved.
+pub fn apply(node: &mut impl VisitMut) -> Result<()> {
+    walk::edit(node, &mut Marker)
 }
 
-/// Whether two runs of a view's own text can give different rows.
-pub fn varies(node: &impl Visit, functions: &SessionState) -> bool {
-    Contents::of(node).varies(functions)
-}
+struct Marker;
 
-/// What a part of a statement contains.
-#[derive(Default)]
-struct Contents {
-    /// The name of a `WITH` query for each use. Tables have longer names by now.
-    uses: Vec<String>,
-    functions: Vec<String>,
-    picks_any_rows: bool,
-    /// Whether this is the second visit of a nested definition.
-    is_nested: bool,
-}
-
-impl Contents {
-    fn of(node: &impl Visit) -> Self {
-        let mut contents = Self::default();
-        let _ = walk::read(node, &mut contents);
-        contents
-    }
-
-    fn uses_of(&self, name: &Ident) -> usize {
-        self.uses.iter().filter(|used| **used == name.value).count()
-    }
-
-    fn varies(&self, functions: &SessionState) -> bool {
-        let mut called =
-            self.functions.iter().filter_map(|it| functions.scalar_functions().get(it));
-        self.picks_any_rows || called.any(|it| it.signature().volatility == Volatility::Volatile)
-    }
-}
-
-impl Visitor for Contents {
-    type Break = QueryError;
-
-    fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<QueryError> {
-        // A nested definition can itself be used repeatedly.
-        for cte in query.with.iter().flat_map(|with| &with.cte_tables) {
-            if !self.is_nested {
-                let mut nested = Self { is_nested: true, ..Self::default() };
-                let _ = walk::read(&*cte.query, &mut nested);
-                self.uses.extend(nested.uses);
-            }
-        }
-        self.picks_any_rows |= query.limit_clause.is_some() && query.order_by.is_none();
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_table_factor(&mut self, table: &TableFactor) -> ControlFlow<QueryError> {
-        if let TableFactor::Table { name, args: None, .. } = table
-            && let [only] = &name.0[..]
-        {
-            self.uses.extend(only.as_ident().map(|name| name.value.clone()));
-        }
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<QueryError> {
-        if let Expr::Function(call) = expr {
-            let name = call.name.0.last().and_then(|part| part.as_ident());
-            self.functions.extend(name.map(|name| name.value.to_lowercase()));
-        }
-        ControlFlow::Continue(())
-    }
-}
-
-struct Rewriter<'a> {
-    functions: &'a SessionState,
-    views_vary: bool,
-    stored: usize,
-}
-
-impl VisitorMut for Rewriter<'_> {
+impl VisitorMut for Marker {
     type Break = QueryError;
 
     fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
-        let Some(mut with) = query.with.take() else { return ControlFlow::Continue(()) };
-        // The uses in the query and in later definitions. Those in a definition that runs repeatedly are listed twice.
-        let mut readers = Contents::of(&*query);
-        let stored_before = self.stored;
-        for mut cte in std::mem::take(&mut with.cte_tables).into_iter().rev() {
-            let contents = Contents::of(&*cte.query);
-            let is_recursive = with.recursive && contents.uses_of(&cte.alias.name) > 0;
-            let is_repeated = readers.uses_of(&cte.alias.name) > 1;
-            let is_stored = cte.closing_paren_token.0.span == MATERIALIZED
-                || is_repeated && (self.views_vary || contents.varies(self.functions));
-            if is_recursive || is_repeated && !is_stored {
-                readers.uses.extend(contents.uses.iter().cloned());
+        let Some(with) = &mut query.with else { return ControlFlow::Continue(()) };
+        for cte in &mut with.cte_tables {
+            let mut search = Uses { name: &cte.alias.name.value, is_found: false };
+            if with.recursive && walk::read(&*cte.query, &mut search).is_ok() && search.is_found {
+                flow(check_recursive(cte))?;
+                // The `UNION` cannot be marked, and DataFusion would drop its `ORDER BY` and `LIMIT`.
+                let (order_by, limit_clause) =
+                    (cte.query.order_by.take(), cte.query.limit_clause.take());
+                *cte.query = Query { order_by, limit_clause, ..reader(cte.clone(), true) };
             }
-            readers.uses.extend(contents.uses);
-            if is_recursive {
-                flow(check_recursive(&cte).and_then(|()| move_clauses(&mut cte)))?;
-                cte.materialized = is_stored.then_some(CteAsMaterialized::Materialized);
-            } else if is_stored {
-                flow(self.mark(&mut cte, &mut with.cte_tables))?;
-            } else if with.recursive {
-                // DataFusion drops the clauses around a `UNION` here, although it is not recursive.
-                *cte.query = selects::query_of(SetExpr::Query(cte.query.clone()));
-            }
-            with.cte_tables.push(cte);
+            let is_stored = cte.closing_paren_token.0.span == MATERIALIZED;
+            selects::wrap(&mut cte.query, if is_stored { STORED } else { DEFINED });
         }
-        with.cte_tables.reverse();
-        query.with = Some(with);
-        if self.stored > stored_before {
+        // The planner completes the definitions before a write.
+        if !matches!(*query.body, SetExpr::Update(_)) {
             selects::wrap(query, OWNER);
         }
         ControlFlow::Continue(())
     }
 }
 
-impl Rewriter<'_> {
-    /// If `cte` is sorted, a definition that restores the order takes its name and joins the `later` ones.
-    fn mark(&mut self, cte: &mut Cte, later: &mut Vec<Cte>) -> Result<()> {
-        self.stored += 1;
-        if cte.query.order_by.is_none() {
-            selects::wrap(&mut cte.query, STORED);
-            return Ok(());
-        }
-        let name = format!("stored_result__{}", self.stored);
-        let text = format!(r#"SELECT * EXCLUDE ("{POSITION}") FROM {name} ORDER BY "{POSITION}""#);
-        let (query, _) = whole(&text, |parser| Ok(parser.parse_query()?))?;
-        later.push(Cte { query, ..cte.clone() });
-        (cte.alias.name, cte.alias.columns) = (Ident::new(name), Vec::new());
-        selects::wrap(&mut cte.query, SORTED);
-        Ok(())
+/// Looks for a `WITH` query. Tables have longer names by now.
+struct Uses<'a> {
+    name: &'a str,
+    is_found: bool,
+}
+
+impl Visitor for Uses<'_> {
+    type Break = QueryError;
+
+    fn pre_visit_relation(&mut self, name: &ObjectName) -> ControlFlow<QueryError> {
+        self.is_found |= matches!(&name.0[..], [only] if only.as_ident().is_some_and(|it| it.value == self.name));
+        ControlFlow::Continue(())
     }
+}
+
+/// `WITH [RECURSIVE] definition SELECT * FROM its_name`.
+pub fn reader(definition: Cte, is_recursive: bool) -> Query {
+    let mut query = *template("WITH w AS (SELECT 1) SELECT * FROM w");
+    if let (Some(with), SetExpr::Select(select)) = (&mut query.with, &mut *query.body)
+        && let TableFactor::Table { name, .. } = &mut select.from[0].relation
+    {
+        *name = ObjectName::from(definition.alias.name.clone());
+        (with.recursive, with.cte_tables) = (is_recursive, vec![definition]);
+    }
+    query
 }
 
 /// Refuses the clauses that DataFusion would drop.
@@ -194,24 +116,7 @@ fn column_names(side: &SetExpr) -> Option<Vec<&String>> {
     select.projection.iter().map(|item| Some(&select_items::name_of(item)?.1.value)).collect()
 }
 
-/// DataFusion would drop `ORDER BY` and `LIMIT` from a recursive `UNION`, so they move to a query around it.
-fn move_clauses(cte: &mut Cte) -> Result<()> {
-    if cte.query.order_by.is_none() && cte.query.limit_clause.is_none() {
-        return Ok(());
-    }
-    let text = format!("WITH RECURSIVE w AS (SELECT 1) SELECT * FROM {}", cte.alias.name);
-    let (mut outer, _) = whole(&text, |parser| Ok(parser.parse_query()?))?;
-    outer.order_by = cte.query.order_by.take();
-    outer.limit_clause = cte.query.limit_clause.take();
-    if let Some(with) = &mut outer.with {
-        with.cte_tables = vec![cte.clone()];
-    }
-    cte.query = outer;
-    Ok(())
-}
-
-/// The stored results of the queries that are being planned. DataFusion's own `AS MATERIALIZED` has no effect on a
-/// definition that has a lateral join or an outer query's column.
+/// The stand-ins for the definitions whose readers are being planned.
 #[derive(Debug, Default)]
 pub struct Results(Mutex<Vec<Materialized>>);
 
@@ -229,35 +134,62 @@ impl Results {
     ) -> PlanResult<LogicalPlan> {
         let outer_count = self.pending().len();
         let plan = context.plan(selects::subquery(query, None))?;
-        if mark == OWNER {
-            let own = self.pending().split_off(outer_count);
-            return Ok(own.into_iter().rfold(plan, |plan, result| result.around(plan)));
-        }
-        let plan = if mark == SORTED { numbered(plan)? } else { plan };
-        let result = Materialized::new("WITH query".to_owned(), plan);
-        let scan = result.scan();
-        self.pending().push(result);
+        let name = match mark {
+            OWNER => return self.complete(plan, outer_count),
+            DEFINED if repeatable::is_proved(&plan)? => return Ok(plan),
+            DEFINED => sharing::REPEATED,
+            _ => STORED,
+        };
+        let stand_in = Materialized::new(name.to_owned(), plan);
+        let scan = stand_in.scan();
+        self.pending().push(stand_in);
         Ok(scan)
+    }
+
+    /// Replaces the stand-ins in `plan`, except the first `outer_count`. A definition can read only earlier ones.
+    pub fn complete(&self, mut plan: LogicalPlan, outer_count: usize) -> PlanResult<LogicalPlan> {
+        let own = self.pending().split_off(outer_count);
+        for Materialized { id, name, body } in own.into_iter().rev() {
+            let runs = materialized::count_scans(&plan, id)?;
+            if runs == 0 || runs == 1 && name != STORED {
+                plan = materialized::replace_scans(plan, id, &body)?;
+                continue;
+            }
+            let sorted = numbered(&body)?;
+            let is_sorted = sorted.is_some();
+            let rows = sorted.map_or(Arc::clone(&body), Arc::new);
+            let stored =
+                Materialized::new(name, LogicalPlanBuilder::from(rows).alias("stored")?.build()?);
+            let mut rows = LogicalPlanBuilder::from(stored.scan());
+            if is_sorted {
+                rows = rows.sort_by([ident(POSITION)])?;
+            }
+            let mut columns = build::named(build::columns(rows.schema()), body.schema());
+            columns.truncate(body.schema().fields().len());
+            let rows = build::project(rows.build()?, columns)?;
+            plan = stored.around(materialized::replace_scans(plan, id, &rows)?);
+        }
+        Ok(plan)
     }
 }
 
-/// `plan` with the column [`POSITION`].
-fn numbered(plan: LogicalPlan) -> PlanResult<LogicalPlan> {
-    match plan {
+/// `plan` with the column [`POSITION`], if it is sorted.
+fn numbered(plan: &LogicalPlan) -> PlanResult<Option<LogicalPlan>> {
+    let (input, order) = match plan {
         LogicalPlan::Projection(projection) => {
-            let input = numbered(Arc::unwrap_or_clone(projection.input))?;
-            let columns = projection.expr.into_iter().chain([ident(POSITION)]);
-            LogicalPlanBuilder::from(input).project(columns)?.build()
+            let columns = projection.expr.iter().cloned().chain([ident(POSITION)]);
+            return numbered(&projection.input)?
+                .map(|rows| build::project(rows, columns))
+                .transpose();
         }
-        LogicalPlan::Limit(Limit { skip, fetch, input }) => {
-            let input = Arc::new(numbered(Arc::unwrap_or_clone(input))?);
-            Ok(LogicalPlan::Limit(Limit { skip, fetch, input }))
+        LogicalPlan::Limit(limit) => {
+            let rows = numbered(&limit.input)?.map(Arc::new);
+            return Ok(rows.map(|input| LogicalPlan::Limit(Limit { input, ..limit.clone() })));
         }
-        LogicalPlan::Sort(sort) => {
-            let number = row_number().order_by(sort.expr).build()?.alias(POSITION);
-            let rows = LogicalPlanBuilder::new_from_arc(sort.input).window([number])?;
-            rows.sort_by([ident(POSITION)])?.build()
-        }
-        other => LogicalPlanBuilder::from(other).window([row_number().alias(POSITION)])?.build(),
-    }
+        LogicalPlan::Sort(sort) => (&*sort.input, sort.expr.clone()),
+        LogicalPlan::Distinct(Distinct::On(on)) if on.sort_expr.is_some() => (plan, Vec::new()),
+        _ => return Ok(None),
+    };
+    let rows = build::number(input.clone(), Vec::new(), order, POSITION)?;
+    LogicalPlanBuilder::from(rows).sort_by([ident(POSITION)])?.build().map(Some)
 }

@@ -22,7 +22,6 @@ use crate::scan::{FILE_COLUMN, POSITION_COLUMN, lineage_fields};
 use crate::sql::passes::run::plan_error;
 use crate::sql::planning::planner::Planner;
 use crate::sql::rewrites::{outer_wildcards, selects, using};
-use crate::sql::syntax::grammar::whole;
 use crate::sql::syntax::located;
 use crate::sql::syntax::spelling::column_index;
 
@@ -136,9 +135,9 @@ impl Change<'_> {
             let tables = self.without_ids(&self.rows(from.clone(), None)?)?;
             outer_wildcards::expand(&mut selection, &tables)?;
         }
-        let (mut query, _) = whole("SELECT 1", |parser| Ok(parser.parse_query()?))?;
+        let mut query = Box::new(selects::select_one(from));
         if let SetExpr::Select(select) = &mut *query.body {
-            (select.from, select.selection) = (from, selection);
+            select.selection = selection;
         }
         match self.planner.query(query)? {
             LogicalPlan::Projection(projection) => Ok(Arc::unwrap_or_clone(projection.input)),

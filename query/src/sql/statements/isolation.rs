@@ -4,9 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder, ident, lit};
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, ident, lit};
 use datafusion::sql::sqlparser::ast::{MergeClauseKind, Statement};
 use futures::{FutureExt, TryStreamExt};
 
@@ -15,6 +14,7 @@ use crate::error::Result;
 use crate::lakehouse::Table;
 use crate::scan::{Isolation, POSITION_COLUMN};
 use crate::sql::passes::run;
+use crate::sql::passes::subqueries::{has_expression, has_node};
 use crate::sql::planning::planner::Planner;
 
 /// The process's other writes to the table wait for a probe. After this time, the statement runs again instead.
@@ -59,7 +59,7 @@ pub(super) fn plan(
 
 async fn may_have_rows(state: SessionState, checks: Vec<LogicalPlan>) -> Result<bool> {
     for check in checks {
-        if !is_repeatable(&check)? {
+        if has_node(&check, &may_vary)? {
             return Ok(true);
         }
         let check =
@@ -75,15 +75,8 @@ async fn may_have_rows(state: SessionState, checks: Vec<LogicalPlan>) -> Result<
     Ok(false)
 }
 
-/// A second run of a plan with `random()` or `LIMIT` says nothing about the first.
-fn is_repeatable(plan: &LogicalPlan) -> Result<bool> {
-    let mut may_vary = false;
-    plan.apply_with_subqueries(|node| {
-        may_vary |= matches!(node, LogicalPlan::Limit(_));
-        node.apply_expressions(|expr| {
-            may_vary |= expr.is_volatile();
-            Ok(TreeNodeRecursion::Continue)
-        })
-    })?;
-    Ok(!may_vary)
+/// A second run of a plan with `random()`, `LIMIT` or a stored result says nothing about the first.
+fn may_vary(node: &LogicalPlan) -> bool {
+    matches!(node, LogicalPlan::Limit(_) | LogicalPlan::MaterializedCte(_))
+        || has_expression(node, &Expr::is_volatile_node)
 }

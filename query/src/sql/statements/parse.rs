@@ -1,7 +1,7 @@
 //! Parses one statement. Queries and changes of rows use `sqlparser`'s grammar. The other statements have a
 //! small grammar here, so that an option which would have no effect is a syntax error.
 
-use datafusion::sql::sqlparser::ast::{Expr, Ident, ObjectName, Query, Statement};
+use datafusion::sql::sqlparser::ast::{Expr, Ident, ObjectName, Query, Statement, With};
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Token;
@@ -13,7 +13,7 @@ use super::index::{self, CreateIndex, DropIndex};
 use super::insert::Filled;
 use super::vacuum::{self, Vacuum};
 use super::view_grammar::{self, ViewChange};
-use super::write_grammar::change;
+use super::write_grammar::{change, with_before_write};
 use crate::error::{ErrorKind, Result};
 use crate::sql::rewrites::rewrite::{Select, select};
 use crate::sql::syntax::grammar::{Parsed, refuse, whole};
@@ -51,8 +51,8 @@ pub enum Write {
         /// For `INSERT OVERWRITE`, the items of its `PARTITION` clause.
         overwrite: Option<Vec<Expr>>,
     },
-    /// `DELETE`, `UPDATE` or `MERGE`.
-    Change(Box<Statement>),
+    /// `DELETE`, `UPDATE` or `MERGE`, and the `WITH` before it.
+    Change(Box<Statement>, Option<With>),
     CreateAs(CreateTable, Select),
     /// `CREATE OR REPLACE TABLE`, with a query or else with columns.
     Replace(CreateTable, Option<Select>),
@@ -101,11 +101,14 @@ fn command(parser: &mut Parser) -> Parsed<Command> {
         _ => Keyword::NoKeyword,
     };
     let rest: fn(&mut Parser) -> Parsed<Command> = match keyword {
+        Keyword::WITH if let Some(with) = with_before_write(parser)? => {
+            return Ok(Command::Write(change(parser, Some(with))?));
+        }
         Keyword::SELECT | Keyword::WITH | Keyword::VALUES => {
             return Ok(Command::Select(select(parser)?));
         }
         Keyword::INSERT | Keyword::DELETE | Keyword::UPDATE | Keyword::MERGE => {
-            return Ok(Command::Write(change(parser)?));
+            return Ok(Command::Write(change(parser, None)?));
         }
         Keyword::EXPLAIN => explain,
         Keyword::SHOW => show,

@@ -16,7 +16,7 @@ use crate::service::Query;
 use crate::sql::passes::uuid_columns;
 use crate::sql::planning::names;
 use crate::sql::planning::planner::Changed;
-use crate::sql::planning::views::{Sources, check_dialect, parse_query, plan};
+use crate::sql::planning::views::{Sources, StoredColumns, check_dialect, parse_query, plan};
 use crate::write;
 
 /// Carries out the statement.
@@ -68,11 +68,12 @@ async fn define(query: &Arc<Query>, statement: &CreateView) -> Result<ViewDefini
     defaults.schema.get_or_insert_with(|| name.namespace.join("."));
     query.read_current_snapshots();
     let mut sources = Sources::new(query);
-    sources.enter(&name, &defaults, Vec::new())?;
-    let (rows, columns) =
+    sources.enter(&name, &defaults, StoredColumns::default())?;
+    let (rows, analyzed) =
         plan(query, statement.select.clone(), Changed::Nothing, &mut sources).await?;
     query.uuids.set_traced(uuid_columns::trace(&rows)?);
-    let columns = query.uuids.mark(&columns);
+    let columns = query.uuids.mark(&statement.select.labels.apply(analyzed.schema().as_arrow()));
+    let stored = sources.leave();
     let query_columns = columns.fields().iter().map(|field| field.name().clone()).collect();
     Ok(ViewDefinition {
         name,
@@ -81,7 +82,8 @@ async fn define(query: &Arc<Query>, statement: &CreateView) -> Result<ViewDefini
         defaults,
         schema: schema(columns.fields(), &statement.columns)?,
         query_columns: (!statement.columns.is_empty()).then_some(query_columns),
-        source_columns: sources.leave(),
+        source_columns: stored.names,
+        source_fields: stored.fields,
         properties: statement.properties.clone(),
     })
 }

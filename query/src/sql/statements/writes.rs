@@ -9,6 +9,7 @@ use datafusion::arrow::ipc::writer::StreamWriter;
 use datafusion::common::ScalarValue;
 use datafusion::execution::{SendableRecordBatchStream, SessionState};
 use datafusion::logical_expr::LogicalPlan;
+use datafusion::sql::sqlparser::ast::{self, SetExpr, Statement};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use sha2::{Digest, Sha256};
@@ -23,6 +24,7 @@ use crate::service::Query;
 use crate::sql::passes::run;
 use crate::sql::planning::names;
 use crate::sql::planning::planner::{Changed, Parameters, Planner, plan_select};
+use crate::sql::rewrites::selects;
 use crate::write::{self, Target, WriteResult};
 
 /// The columns that every write returns.
@@ -61,7 +63,9 @@ pub fn target(query: &Query, statement: &Write) -> Result<(TableName, Option<Str
         Write::Insert { table, .. } | Write::Truncate(table) | Write::Optimize(table) => {
             return names::branch_target(query, table);
         }
-        Write::Change(statement) => return names::branch_target(query, change::target(statement)?),
+        Write::Change(statement, _) => {
+            return names::branch_target(query, change::target(statement)?);
+        }
         Write::Vacuum(vacuum) => &vacuum.table,
         Write::CreateAs(table, _) | Write::Replace(table, _) => &table.name,
     };
@@ -103,13 +107,23 @@ impl<'a> Rows<'a> {
                 let constants = self.partition.constants(table)?;
                 (insert::plan(&planner, table, columns, source, constants)?, planner)
             }
-            Write::Change(statement) => {
-                let (mut statement, changed) = (statement.clone(), Changed::Rows(table, reads));
-                let planner =
-                    Planner::with_tables(query, parameters, &mut statement, changed).await?;
-                let (plan, isolation) = isolation::plan(&planner, table, *statement)?;
+            Write::Change(statement, with) => {
+                let body = SetExpr::Update(Statement::clone(statement));
+                let mut whole = ast::Query { with: with.clone(), ..selects::query_of(body) };
+                let changed = Changed::Rows(table, reads);
+                let mut planner =
+                    Planner::with_tables(query, parameters, &mut whole, changed).await?;
+                whole
+                    .with
+                    .into_iter()
+                    .flat_map(|it| it.cte_tables)
+                    .try_for_each(|it| planner.define(it))?;
+                let SetExpr::Update(statement) = *whole.body else {
+                    unreachable!("the body is kept")
+                };
+                let (plan, isolation) = isolation::plan(&planner, table, statement)?;
                 reads.isolate(isolation);
-                (plan, planner)
+                (planner.results.complete(plan, 0)?, planner)
             }
             _ => return Err(ErrorKind::Internal.error("the statement supplies no rows")),
         };
@@ -162,7 +176,7 @@ pub(crate) async fn execute(
             let scope = |table: &Table| source.partition.scope(table);
             write::overwrite(&target, &rows, &scope, &source.reads).boxed().await
         }
-        Write::Change(_) => write::change(&target, &rows, &source.reads).boxed().await,
+        Write::Change(..) => write::change(&target, &rows, &source.reads).boxed().await,
         Write::Truncate(_) => write::truncate(&target).boxed().await,
         Write::CreateAs(table, select) => {
             create_as::create(&target, table, select, parameters).boxed().await

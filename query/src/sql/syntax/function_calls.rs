@@ -2,7 +2,7 @@
 
 use datafusion::sql::sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident,
-    ObjectName, Spanned,
+    ObjectName, Spanned, Value,
 };
 
 /// The function around each `CASE`, through which planning can settle the type of its result.
@@ -45,6 +45,21 @@ pub fn arguments(function: &Function) -> Option<Vec<Expr>> {
 pub fn unnamed(argument: &FunctionArg) -> Option<Expr> {
     match argument {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr.clone()),
+        _ => None,
+    }
+}
+
+/// Moves `expr` out, and leaves a null.
+pub fn take(expr: &mut Expr) -> Expr {
+    std::mem::replace(expr, Expr::value(Value::Null))
+}
+
+/// The members of `(a, b)` or `ROW(a, b)`.
+pub fn row_members(row: &Expr) -> Option<Vec<Expr>> {
+    match row {
+        Expr::Tuple(members) => Some(members.clone()),
+        Expr::Nested(inner) => row_members(inner),
+        Expr::Function(it) if it.name.to_string().eq_ignore_ascii_case("row") => arguments(it),
         _ => None,
     }
 }

@@ -1,5 +1,6 @@
 //! Applies a grammar to a text, and turns its failures into errors with a position.
 
+use datafusion::sql::sqlparser::ast::Query;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
@@ -43,6 +44,11 @@ pub fn whole<T>(text: &str, grammar: impl FnOnce(&mut Parser) -> Parsed<T>) -> R
         Err(Failure::Refused(error)) => Err(located(error, start)),
         Err(Failure::Syntax(error)) => Err(syntax_error(error, text)),
     }
+}
+
+/// A query whose text is part of this program.
+pub fn template(text: &str) -> Box<Query> {
+    whole(text, |parser| Ok(parser.parse_query()?)).expect("a template is valid SQL").0
 }
 
 /// `sqlparser` gives the position only as the end of its message, and none for the end of the text.

@@ -13,6 +13,9 @@ use nilas_base::{HashMap, HashSet};
 use super::{located, walk};
 use crate::error::{ErrorKind, QueryError, Result};
 
+/// Ends the name under which a select item is planned. Results and messages leave it out.
+pub const HIDDEN: &str = "$alias";
+
 /// The spellings in one statement.
 #[derive(Debug, Default)]
 pub struct Spellings {

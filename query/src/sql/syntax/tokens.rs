@@ -143,6 +143,7 @@ pub fn tokenize(text: &str) -> Result<(Vec<TokenWithSpan>, usize)> {
     let mut visible: Vec<_> =
         tokens.iter_mut().filter(|token| !matches!(token.token, Token::Whitespace(_))).collect();
     check_depth(&visible)?;
+    refuse_frame_exclusion(&visible)?;
     let parameters = number_parameters(&mut visible)?;
     accept_time_travel(&mut visible);
     accept_materialized(&mut visible);
@@ -155,6 +156,20 @@ fn keyword(token: &Token) -> Keyword {
         Token::Word(word) => word.keyword,
         _ => Keyword::NoKeyword,
     }
+}
+
+/// The parser would only report an unexpected word.
+fn refuse_frame_exclusion(tokens: &[&mut TokenWithSpan]) -> Result<()> {
+    use Keyword::{EXCLUDE, FOLLOWING, PRECEDING, ROW};
+    let found = tokens.windows(3).find(|it| {
+        matches!(
+            [keyword(&it[0].token), keyword(&it[1].token)],
+            [PRECEDING | FOLLOWING | ROW, EXCLUDE]
+        ) && ["CURRENT", "GROUP", "TIES", "NO"].iter().any(|word| is_word(it[2], word))
+    });
+    let message =
+        "EXCLUDE in a window frame is not supported; use the frames before and after the row";
+    found.map_or(Ok(()), |it| Err(located(ErrorKind::Unsupported.error(message), it[1].span)))
 }
 
 /// Turns each `?` into `$1`, `$2`... and returns the highest number.

@@ -37,7 +37,7 @@ pub fn edit_expressions(node: &mut impl VisitMut, change: &mut dyn FnMut(&mut as
     let _ = edit(node, &mut Changes(change));
 }
 
-/// Calls `change` on each expression outside of subqueries and of those for which `is_skipped` holds, outer ones first.
+/// Calls `change` on each expression outside of subqueries and of those for which `is_skipped` holds, inner ones first.
 pub fn edit_outside(
     node: &mut impl VisitMut,
     is_skipped: &dyn Fn(&ast::Expr) -> bool,
@@ -67,16 +67,15 @@ impl VisitorMut for Outside<'_> {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> Flow {
-        if self.depth > 0 || (self.is_skipped)(expr) {
-            self.depth += 1;
-        } else {
-            (self.change)(expr);
-        }
+        self.depth += usize::from(self.depth > 0 || (self.is_skipped)(expr));
         ControlFlow::Continue(())
     }
 
-    fn post_visit_expr(&mut self, _: &mut ast::Expr) -> Flow {
-        self.depth = self.depth.saturating_sub(1);
+    fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> Flow {
+        match self.depth {
+            0 => (self.change)(expr),
+            _ => self.depth -= 1,
+        }
         ControlFlow::Continue(())
     }
 }

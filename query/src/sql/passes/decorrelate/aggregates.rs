@@ -38,10 +38,12 @@ pub fn resolve_grouping(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(plan.data)
 }
 
-/// Gives `array_agg` and `string_agg` the order of a sorted input, which joins and grouping by a key would lose.
+/// Gives the order of a sorted input to the aggregates that show it. The optimiser would drop the sort.
 pub fn keep_order(rewriter: &Rewriter, node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let LogicalPlan::Aggregate(aggregate) = &node else { return Ok(Transformed::no(node)) };
-    let collects = |name: &str| matches!(name, "array_agg" | "string_agg");
+    let collects = |name: &str| {
+        matches!(name, "array_agg" | "string_agg" | "first_value" | "last_value" | "nth_value")
+    };
     if !aggregate.aggr_expr.iter().map(name_of).any(collects) {
         return Ok(Transformed::no(node));
     }

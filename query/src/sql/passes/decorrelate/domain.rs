@@ -12,14 +12,14 @@ use datafusion::datasource::provider_as_source;
 use datafusion::error::Result;
 use datafusion::functions::core::expr_fn::coalesce;
 use datafusion::logical_expr::{
-    AsOfJoin, Distinct, Expr, Join, JoinType, LogicalPlan, LogicalPlanBuilder, MaterializedCte,
+    AsOfJoin, Expr, Join, JoinType, LogicalPlan, LogicalPlanBuilder, MaterializedCte,
     MaterializedCtePlan, RecursiveQuery,
 };
 
 use super::{Rewriter, aggregates, build, equivalents, joins, scope};
 use crate::memory;
 use crate::sql::passes::convert::rewrite_expressions;
-use crate::sql::passes::materialized::Materialized;
+use crate::sql::passes::materialized::{Materialized, is_scan};
 use crate::sql::passes::subqueries::has_node;
 
 pub struct Domain<'a> {
@@ -76,9 +76,7 @@ impl Domain<'_> {
         }
         let needs_values = self.is_read_by(&plan)?;
         match plan {
-            LogicalPlan::Values(_)
-            | LogicalPlan::Limit(_)
-            | LogicalPlan::Distinct(Distinct::On(_)) => {
+            LogicalPlan::Values(_) | LogicalPlan::Limit(_) => {
                 self.push(equivalents::of(self.rewriter, plan)?)
             }
             LogicalPlan::Projection(_)
@@ -203,10 +201,8 @@ impl Domain<'_> {
             return Ok(LogicalPlan::MaterializedCte(MaterializedCtePlan::Cte(with)));
         }
         let stored = Materialized::new(with.name.clone(), self.input(&with.cte, false)?);
-        let rest = self.reading(&with.continuation, &stored.scan(), &|node| {
-            matches!(node, LogicalPlan::MaterializedCte(MaterializedCtePlan::Scan(scan))
-                if scan.id == with.id)
-        })?;
+        let rest =
+            self.reading(&with.continuation, &stored.scan(), &|node| is_scan(node, with.id))?;
         Ok(stored.around(rest))
     }
 

@@ -10,8 +10,8 @@ use datafusion::error::Result;
 use datafusion::functions::core::expr_fn::coalesce;
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{
-    Distinct, DistinctOn, Expr, Limit, LogicalPlan, LogicalPlanBuilder, Sort, SortExpr, Values,
-    cast, ident, lit,
+    DistinctOn, Expr, Limit, LogicalPlan, LogicalPlanBuilder, Sort, SortExpr, Values, cast, ident,
+    lit,
 };
 
 use super::{Rewriter, build, scope};
@@ -30,7 +30,6 @@ fn row_count(args: &[ArrayRef]) -> Result<ArrayRef> {
 pub fn of(rewriter: &Rewriter, node: LogicalPlan) -> Result<LogicalPlan> {
     match node {
         LogicalPlan::Limit(node) => limit(rewriter, node),
-        LogicalPlan::Distinct(Distinct::On(node)) => distinct_on(rewriter, node),
         LogicalPlan::Values(node) => values(rewriter, node),
         other => internal_err!("{} has no equivalent", other.display()),
     }
@@ -67,9 +66,6 @@ pub fn with_order(rewriter: &Rewriter, plan: LogicalPlan) -> Result<(LogicalPlan
                 expr.iter().map(|key| key.expr.clone().unalias().alias(rewriter.name("order")));
             (build::extend(Arc::unwrap_or_clone(input), keys)?, expr)
         }
-        LogicalPlan::Distinct(Distinct::On(node)) => {
-            return with_order(rewriter, distinct_on(rewriter, node)?);
-        }
         LogicalPlan::Projection(_)
         | LogicalPlan::Filter(_)
         | LogicalPlan::SubqueryAlias(_)
@@ -94,13 +90,18 @@ pub fn with_order(rewriter: &Rewriter, plan: LogicalPlan) -> Result<(LogicalPlan
     Ok((rows, order))
 }
 
-fn distinct_on(rewriter: &Rewriter, node: DistinctOn) -> Result<LogicalPlan> {
-    let rows = sort(Arc::unwrap_or_clone(node.input), node.sort_expr.unwrap_or_default());
+/// The order of a sorted input breaks the ties of the node's own.
+pub fn distinct_on(rewriter: &Rewriter, node: DistinctOn) -> Result<LogicalPlan> {
+    let (rows, earlier) = with_order(rewriter, Arc::unwrap_or_clone(node.input))?;
+    let rows = sort(rows, [node.sort_expr.unwrap_or_default(), earlier].concat());
     let ((rows, order), name) = (with_order(rewriter, rows)?, rewriter.name("row"));
     let keys = node.on_expr.into_iter().map(Expr::unalias).collect();
     let rows = build::number(rows, keys, order.clone(), &name)?;
     let rows = build::filter(rows, Some(ident(name).eq(lit(1_u64))))?;
-    build::project(sort(rows, order), build::named(node.select_expr, &node.schema))
+    let keys = order.iter().map(|key| key.expr.clone());
+    let rows =
+        build::project(rows, build::named(node.select_expr, &node.schema).into_iter().chain(keys))?;
+    build::project(sort(rows, order), build::columns(&node.schema))
 }
 
 fn values(rewriter: &Rewriter, Values { schema, values }: Values) -> Result<LogicalPlan> {

@@ -1,16 +1,13 @@
 //! A join with the `UNNEST` of a column. DataFusion plans it as a lateral subquery over one empty row. Putting the
 //! join's left side in the place of that row needs no domain, so the rows stream and no list is hashed.
 
-use std::sync::Arc;
-
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{Column, DFSchema, NullHandling};
 use datafusion::error::Result;
 use datafusion::logical_expr::utils::conjunction;
-use datafusion::logical_expr::{
-    Expr, Filter, Join, JoinType, LogicalPlan, LogicalPlanBuilder, Projection, lit,
-};
+use datafusion::logical_expr::{Expr, Join, JoinType, LogicalPlan, LogicalPlanBuilder, lit};
 
+use super::build::{self, columns};
 use crate::sql::passes::subqueries::has_subquery;
 
 fn has_unnest(plan: &LogicalPlan) -> Result<bool> {
@@ -32,15 +29,8 @@ pub fn unnest_join(join: &Join) -> Result<Option<LogicalPlan>> {
     let Some(rows) = (Left { plan: &join.left, is_outer }).put_under(&join.right)? else {
         return Ok(None);
     };
-    let rows = project(columns_of(&rows), join.schema.columns(), rows)?;
-    Ok(Some(match condition {
-        Some(condition) => LogicalPlan::Filter(Filter::try_new(condition, Arc::new(rows))?),
-        None => rows,
-    }))
-}
-
-fn columns_of(plan: &LogicalPlan) -> Vec<Expr> {
-    plan.schema().columns().into_iter().map(Expr::Column).collect()
+    let rows = project(columns(rows.schema()), join.schema.columns(), rows)?;
+    build::filter(rows, condition).map(Some)
 }
 
 fn project(exprs: Vec<Expr>, names: Vec<Column>, input: LogicalPlan) -> Result<LogicalPlan> {
@@ -48,7 +38,7 @@ fn project(exprs: Vec<Expr>, names: Vec<Column>, input: LogicalPlan) -> Result<L
         Expr::Column(column) if column == name => Expr::Column(column),
         other => other.alias_qualified(name.relation, name.name),
     });
-    Ok(LogicalPlan::Projection(Projection::try_new(named.collect(), Arc::new(input))?))
+    build::project(input, named)
 }
 
 /// The left side of a join. Its columns pass through the right side under names that cannot clash.
@@ -88,7 +78,7 @@ impl Left<'_> {
         let names = self.names(right.schema());
         let input = match (right, &right.inputs()[..]) {
             (LogicalPlan::EmptyRelation(empty), _) if empty.produce_one_row => {
-                return project(columns_of(self.plan), names, self.plan.clone()).map(Some);
+                return project(columns(self.plan.schema()), names, self.plan.clone()).map(Some);
             }
             (LogicalPlan::Subquery(lateral), _) => return self.put_under(&lateral.subquery),
             (_, [input]) => self.put_under(input)?,
@@ -99,9 +89,9 @@ impl Left<'_> {
         let only_renames = self.is_outer && has_unnest(right.inputs()[0])?;
         let is_column = |expr: &Expr| matches!(expr.clone().unalias_nested().data, Expr::Column(_));
         Ok(Some(match right {
-            LogicalPlan::SubqueryAlias(_) => project(columns_of(&input), names, input)?,
+            LogicalPlan::SubqueryAlias(_) => project(columns(input.schema()), names, input)?,
             LogicalPlan::Projection(own) if !only_renames || own.expr.iter().all(is_column) => {
-                let mut exprs = columns_of(&input);
+                let mut exprs = columns(input.schema());
                 exprs.truncate(self.plan.schema().fields().len());
                 for expr in &own.expr {
                     exprs.push(self.bind(expr)?);
@@ -109,7 +99,7 @@ impl Left<'_> {
                 project(exprs, names, input)?
             }
             LogicalPlan::Filter(own) if !self.is_outer => {
-                LogicalPlan::Filter(Filter::try_new(self.bind(&own.predicate)?, Arc::new(input))?)
+                build::filter(input, Some(self.bind(&own.predicate)?))?
             }
             LogicalPlan::Unnest(own) if !only_renames => {
                 let mut options = own.options.clone();

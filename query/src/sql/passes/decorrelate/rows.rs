@@ -15,7 +15,7 @@ use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Value};
 use super::scope;
 use crate::sql::builtins::kernel::Kernel;
 use crate::sql::passes::convert::rewrite_expressions;
-use crate::sql::syntax::function_calls::{arguments, call};
+use crate::sql::syntax::function_calls::{call, row_members};
 
 /// `(EXISTS subquery, operator, quantifier, members...)`.
 pub const ROW_COMPARISON: Kernel = Kernel {
@@ -44,21 +44,12 @@ fn operator(text: &str) -> Option<Operator> {
     })
 }
 
-/// Whether DataFusion accepts `row` before `IN`.
-fn is_plain(row: &ast::Expr) -> bool {
-    let ast::Expr::Tuple(members) = row else { return false };
-    match members.first() {
-        Some(ast::Expr::Value(it)) => !matches!(it.value, Value::Placeholder(_)),
-        first => matches!(first, Some(ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_))),
-    }
-}
-
 /// The replacement for `expr`, if that compares a row with a subquery.
 pub fn restate(expr: &ast::Expr) -> Option<ast::Expr> {
     use ast::Expr::{AllOp, AnyOp, BinaryOp, Subquery};
     let planned = |op: &BinaryOperator| operator(&op.to_string());
     let (row, op, quantifier, subquery) = match expr {
-        ast::Expr::InSubquery { expr: row, subquery, negated } if !is_plain(row) => {
+        ast::Expr::InSubquery { expr: row, subquery, negated } => {
             let (op, quantifier) =
                 if *negated { (Operator::NotEq, ALL) } else { (Operator::Eq, ANY) };
             (row, op, quantifier, subquery)
@@ -75,13 +66,7 @@ pub fn restate(expr: &ast::Expr) -> Option<ast::Expr> {
         },
         _ => return None,
     };
-    let members = match &**row {
-        ast::Expr::Tuple(members) => members.clone(),
-        ast::Expr::Function(it) if it.name.to_string().eq_ignore_ascii_case("row") => {
-            arguments(it)?
-        }
-        _ => return None,
-    };
+    let members = row_members(row)?;
     let mut args = vec![ast::Expr::Exists { subquery: subquery.clone(), negated: false }];
     let texts = [op.to_string(), quantifier.to_owned()];
     args.extend(texts.map(|text| ast::Expr::value(Value::SingleQuotedString(text))));

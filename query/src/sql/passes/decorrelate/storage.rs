@@ -11,7 +11,8 @@ use nilas_base::HashSet;
 use super::{Rewriter, build};
 use crate::scan::TableScan;
 use crate::sql::passes::materialized::Materialized;
-use crate::sql::passes::subqueries::has_node;
+use crate::sql::passes::repeatable;
+use crate::sql::passes::subqueries::{has_expression, has_node};
 
 /// Stored results, each of which may read earlier ones.
 #[derive(Default)]
@@ -28,7 +29,7 @@ impl Storage {
 
     /// A form of `plan` whose copies all have the same rows.
     pub fn repeatable(&mut self, rewriter: &Rewriter, plan: LogicalPlan) -> Result<LogicalPlan> {
-        if !has_node(&plan, &may_vary)? && !is_volatile(&plan)? {
+        if !has_node(&plan, &|node| !is_cheap(node))? && repeatable::is_proved(&plan)? {
             return Ok(plan);
         }
         // The optimiser removes no columns from a stored result. Nulls stand in for those that nothing reads.
@@ -55,25 +56,20 @@ impl Storage {
     }
 }
 
-/// Limits, windows and even sums of floats depend on the order in which rows arrive. Only a snapshot cannot change.
-fn may_vary(node: &LogicalPlan) -> bool {
+/// Whether a copy costs about as much as storing the rows would. The rows of a recursive step can be read only once.
+fn is_cheap(node: &LogicalPlan) -> bool {
+    use LogicalPlan::{Aggregate, Distinct, MaterializedCte, Subquery, Window};
     match node {
-        LogicalPlan::TableScan(scan) => !source_as_provider(&scan.source)
-            .is_ok_and(|provider| provider.downcast_ref::<TableScan>().is_some()),
-        LogicalPlan::Projection(_)
-        | LogicalPlan::Filter(_)
-        | LogicalPlan::Join(_)
-        | LogicalPlan::Union(_)
-        | LogicalPlan::Unnest(_)
-        | LogicalPlan::Values(_)
-        | LogicalPlan::EmptyRelation(_)
-        | LogicalPlan::SubqueryAlias(_) => false,
+        LogicalPlan::TableScan(scan) => {
+            source_as_provider(&scan.source).is_ok_and(|it| it.is::<TableScan>())
+        }
+        Aggregate(_) | Distinct(_) | Window(_) | Subquery(_) | MaterializedCte(_) => false,
         _ => true,
     }
 }
 
 pub fn is_volatile(plan: &LogicalPlan) -> Result<bool> {
-    has_node(plan, &|node| node.expressions().iter().any(Expr::is_volatile))
+    has_node(plan, &|node| has_expression(node, &Expr::is_volatile_node))
 }
 
 /// The names of the columns that a statement returns, or reads by name or by position.

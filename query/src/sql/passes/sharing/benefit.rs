@@ -7,6 +7,7 @@ use datafusion::logical_expr::{
 };
 
 use crate::sql::passes::joins::Estimator;
+use crate::sql::passes::materialized::is_scan;
 use crate::sql::passes::subqueries::has_subquery;
 
 /// Storing rows costs about as much as reading them again, so a query must reduce most of its input.
@@ -17,7 +18,9 @@ const LOOKED_UP_SHARE_MAX: f64 = 0.001;
 /// `plan` is a result of [`super::apply`].
 pub fn is_worthwhile(mut plan: &LogicalPlan, estimator: &Estimator) -> Result<bool> {
     let (mut needs_subquery, root) = (false, plan);
-    while let LogicalPlan::MaterializedCte(MaterializedCtePlan::Cte(shared)) = plan {
+    while let LogicalPlan::MaterializedCte(MaterializedCtePlan::Cte(shared)) = plan
+        && shared.name != super::REPEATED
+    {
         let rows = input_rows(&shared.cte, estimator);
         if rows.unreduced > UNREDUCED_SHARE_MAX * rows.all || is_looked_up(shared, estimator)? {
             return Ok(false);
@@ -83,10 +86,9 @@ fn is_looked_up(shared: &MaterializedCte, estimator: &Estimator) -> Result<bool>
 
 fn is_scan_of(plan: &LogicalPlan, id: MaterializedCteId) -> bool {
     match plan {
-        LogicalPlan::MaterializedCte(MaterializedCtePlan::Scan(scan)) => scan.id == id,
         LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_) => {
             plan.inputs().into_iter().all(|input| is_scan_of(input, id))
         }
-        _ => false,
+        _ => is_scan(plan, id),
     }
 }

@@ -1,12 +1,13 @@
 //! Finds the copies of `WITH` queries in an analysed plan. Each mention of a table in the text has a scan with a name
 //! of its own, so equal subplans that read tables are copies of the same text.
 
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::datasource::source_as_provider;
 use datafusion::error::Result;
-use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, SubqueryAlias};
+use datafusion::logical_expr::{LogicalPlan, SubqueryAlias};
 
 use crate::scan::TableScan;
+use crate::sql::passes::subqueries::{count_nodes, has_node};
 
 pub(super) fn are_copies(one: &SubqueryAlias, other: &SubqueryAlias) -> bool {
     one.alias == other.alias && one.input == other.input
@@ -41,27 +42,20 @@ pub(super) fn find(plan: &LogicalPlan) -> Result<Vec<SubqueryAlias>> {
 
 /// The size of `query`, if it aggregates Iceberg tables and its result is the same wherever it is used.
 fn shareable_nodes(query: &LogicalPlan) -> Result<Option<usize>> {
-    let (mut nodes, mut aggregates, mut reads_table) = (0, false, false);
-    let stop_if =
-        |stops: bool| Ok(if stops { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
-    let varies =
-        |expr: &Expr| Ok(expr.is_volatile_node() || matches!(expr, Expr::OuterReferenceColumn(..)));
-    let outcome = query.apply_with_subqueries(|node| {
-        nodes += 1;
-        match node {
-            LogicalPlan::Aggregate(_) | LogicalPlan::Distinct(Distinct::All(_)) => {
-                aggregates = true;
-            }
-            // A use may rely on the order, which a materialised result does not keep.
-            LogicalPlan::Sort(_) | LogicalPlan::Distinct(Distinct::On(_)) => return stop_if(true),
-            LogicalPlan::TableScan(scan) => {
-                reads_table = true;
-                let provider = source_as_provider(&scan.source)?;
-                return stop_if(provider.downcast_ref::<TableScan>().is_none());
-            }
-            _ => {}
-        }
-        node.apply_expressions(|expr| stop_if(expr.exists(varies)?))
-    })?;
-    Ok((outcome != TreeNodeRecursion::Stop && aggregates && reads_table).then_some(nodes))
+    let is_table = |node: &LogicalPlan| {
+        matches!(node, LogicalPlan::TableScan(scan)
+            if source_as_provider(&scan.source).is_ok_and(|it| it.is::<TableScan>()))
+    };
+    let is_local = |node: &LogicalPlan| {
+        matches!(node, LogicalPlan::TableScan(_) | LogicalPlan::MaterializedCte(_))
+            && !is_table(node)
+            || node.contains_outer_reference()
+    };
+    let aggregates =
+        |node: &LogicalPlan| matches!(node, LogicalPlan::Aggregate(_) | LogicalPlan::Distinct(_));
+    if has_node(query, &is_local)? || !has_node(query, &aggregates)? || !has_node(query, &is_table)?
+    {
+        return Ok(None);
+    }
+    count_nodes(query, usize::MAX).map(Some)
 }

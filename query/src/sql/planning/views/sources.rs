@@ -5,11 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use datafusion::catalog::TableProvider;
-use datafusion::common::TableReference;
-use datafusion::datasource::{ViewTable, provider_as_source};
-use datafusion::logical_expr::{LogicalPlanBuilder, ident};
 use futures::future::try_join_all;
 
+use super::StoredColumns;
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, NameDefaults, Table, TableName, ViewDefinition};
 use crate::service::Query;
@@ -24,8 +22,6 @@ const USES_MAX: usize = 1000;
 pub struct Sources {
     /// The snapshots that they read.
     pub snapshots: Vec<(TableName, Option<i64>)>,
-    /// Whether one of the views so far can give other rows each time, as with `random`.
-    pub views_vary: bool,
     loaded: BTreeMap<TableName, Source>,
     request_defaults: NameDefaults,
     /// The views that are being planned, outermost first.
@@ -42,15 +38,13 @@ struct ViewUse {
     name: TableName,
     defaults: NameDefaults,
     number: usize,
-    /// See [`ViewDefinition::source_columns`].
-    source_columns: Vec<Vec<String>>,
+    stored: StoredColumns,
 }
 
 impl Sources {
     pub fn new(query: &Query) -> Self {
         Self {
             snapshots: Vec::new(),
-            views_vary: false,
             loaded: BTreeMap::new(),
             request_defaults: query.options.defaults.clone(),
             open: Vec::new(),
@@ -111,7 +105,6 @@ impl Sources {
     }
 
     /// Shows a view its sources with the columns that they had when it was defined, or notes those of a new view.
-    /// Leaving a new column out of the result would not undo its effect on `DISTINCT *`, `UNION` or `NATURAL JOIN`.
     pub fn adapt_to_view(
         &mut self,
         providers: &mut [(TableName, Arc<dyn TableProvider>)],
@@ -120,23 +113,7 @@ impl Sources {
         for (index, (name, provider)) in providers.iter_mut().enumerate() {
             // DataFusion takes scans with the same name for the same rows, and each text numbers its scans from 1.
             name.table += &format!(" in view {}", view.number);
-            let current: Vec<String> =
-                provider.schema().fields().iter().map(|it| it.name().clone()).collect();
-            let Some(stored) = view.source_columns.get(index) else {
-                view.source_columns.push(current);
-                continue;
-            };
-            // If a column is missing, one that seems new may be the same under another name.
-            if *stored != current && stored.iter().all(|it| current.contains(it)) {
-                let scanned = TableReference::bare(format!("{name} #{}", index + 1));
-                let scan = LogicalPlanBuilder::scan(
-                    scanned,
-                    provider_as_source(Arc::clone(provider)),
-                    None,
-                )?;
-                let plan = scan.project(stored.iter().map(ident))?.build()?;
-                *provider = Arc::new(ViewTable::new(plan, None));
-            }
+            view.stored.adapt(index, name, provider)?;
         }
         Ok(())
     }
@@ -145,7 +122,7 @@ impl Sources {
         &mut self,
         name: &TableName,
         defaults: &NameDefaults,
-        source_columns: Vec<Vec<String>>,
+        stored: StoredColumns,
     ) -> Result<()> {
         self.uses += 1;
         if self.open.len() >= DEPTH_MAX || self.uses > USES_MAX {
@@ -158,14 +135,13 @@ impl Sources {
             name: name.clone(),
             defaults: defaults.clone(),
             number: self.uses,
-            source_columns,
+            stored,
         });
         Ok(())
     }
 
-    /// Returns the view's [`ViewDefinition::source_columns`].
-    pub fn leave(&mut self) -> Vec<Vec<String>> {
-        self.open.pop().map(|view| view.source_columns).unwrap_or_default()
+    pub fn leave(&mut self) -> StoredColumns {
+        self.open.pop().map(|view| view.stored).unwrap_or_default()
     }
 }
 
