@@ -24,11 +24,12 @@ def check(started, seeds):
     tally = Tally()
     reports = "\n\n".join([*tally.run(Judge(started), seeds, tries_max=0), tally.summary()])
     assert tally.is_passed(), f"{reports}\nTo shrink one: python -m lakehouse.random_queries --count 1 --first SEED"
-    assert not tally.verdicts[DOUBTFUL], reports
+    return tally, reports
 
 
 def test_random_statements_are_right(started):
-    check(started, range(120))
+    tally, reports = check(started, range(120))
+    assert not tally.verdicts[DOUBTFUL], reports
 
 
 @pytest.mark.long

@@ -59,6 +59,8 @@ class Judge:
             return Outcome(REFUSED if is_accepted else UNJUDGED, _kind_of(ours), is_accepted, results)
         is_agreed = is_accepted and is_same(theirs[0], theirs[1], is_sorted)
         if not any(is_same(ours, result, is_sorted) for result in theirs):
+            if case.compares_rows and isinstance(results["PostgreSQL"], Refusal):
+                return Outcome(UNJUDGED, "only DuckDB runs it, which takes the nulls in rows for values", False, results)
             return Outcome(WRONG if is_agreed else DOUBTFUL, USUAL, is_accepted, results)
         if variant:
             process, text = (USUAL, case.split) if variant == SPLIT else (variant, case.query.text)

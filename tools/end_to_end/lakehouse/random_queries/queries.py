@@ -240,7 +240,7 @@ class Queries:
             (2, lambda: two("{} = {} AND {} = {}", shared)),
             (1, lambda: "({} IS NOT DISTINCT FROM {})".format(*pair(shared))),
             (0.7, lambda: two("({} = {} OR {} = {})", shared)),
-            (2.5 * bool(integers), lambda: two("({0}, {2}) = ({1}, {3})", integers)),
+            (2.5 * bool(integers), lambda: two(self.values.row("{0}", "{2}") + " = ({1}, {3})", integers)),
             (0.5 * bool(integers), lambda: two("ARRAY[{0}::INT, {2}::INT] = ARRAY[{1}::INT, {3}::INT]", integers)),
             (1.5 * bool(integers), lambda: choose.pick("{} < {}", "{} >= {}", "{} <> {}", "{} + 1 = {}").format(*pair(integers))),
         )

@@ -37,6 +37,7 @@ class Case:
     steps: list[str]
     query: Query
     split: str
+    compares_rows: bool
     choices: Choice
 
     @property
@@ -49,13 +50,14 @@ def generate(source: int | Choice) -> Case:
     choices = Choices(source)
     generator = _Generator(choices)
     query = generator.any_case()
-    return Case(generator.steps, query, generator.split(query), choices.tree)
+    compares_rows = generator.values.has_rows
+    return Case(generator.steps, query, generator.split(query), compares_rows, choices.tree)
 
 
 class _Generator:
     def __init__(self, choices: Choices) -> None:
         self._choose, self._queries = choices, Queries(choices)
-        self._values = self._queries.values
+        self.values = self._queries.values
         self.steps: list[str] = []
 
     def any_case(self) -> Query:
@@ -70,7 +72,7 @@ class _Generator:
 
     def split(self, query: Query) -> str:
         columns = [Value(f"q.q{at}", kind) for at, kind in enumerate(query.kinds)]
-        condition = self._values.condition(Scope(columns))
+        condition = self.values.condition(Scope(columns))
         rows = f"SELECT * FROM ({query.text}) q({', '.join(f'q{at}' for at in range(len(columns)))})"
         return " UNION ALL ".join(f"{rows} WHERE {test}" for test in (condition, f"NOT {condition}", f"{condition} IS NULL"))
 
@@ -133,7 +135,7 @@ class _Generator:
         return self._choose.shuffled(list(WRITTEN))[: self._choose.pick(1, 2, 3)]
 
     def _new_values(self, names: list[str], scope: Scope) -> list[str]:
-        return [self._choose.maybe(0.1, "NULL", lambda name=name: self._values.value(WRITTEN[name], scope)) for name in names]
+        return [self._choose.maybe(0.1, "NULL", lambda name=name: self.values.value(WRITTEN[name], scope)) for name in names]
 
     def _insert(self, mode: str = "INTO") -> str:
         names = self._written()
@@ -165,7 +167,7 @@ class _Generator:
         ours, theirs = ([f"{alias}.{key}" for key in keys] for alias in "tn")
         condition = choose.weighted(
             (3, " AND ".join(map("{} = {}".format, ours, theirs))),
-            (2 * (len(keys) > 1), f"({', '.join(ours)}) = ({', '.join(theirs)})"),
+            (2 * (len(keys) > 1), lambda: f"{self.values.row(*ours)} = ({', '.join(theirs)})"),
             (1, " AND ".join(map("({} IS NOT DISTINCT FROM {})".format, ours, theirs))),
         )
         return f"(SELECT {listed} FROM {table.text} GROUP BY {', '.join(keys)}) n", condition, columns
@@ -203,10 +205,10 @@ class _Generator:
             return f"INSERT ({', '.join(names)}) VALUES ({', '.join(self._new_values(names, Scope(columns)))})"
 
         def guard(scope: Scope, share: float) -> str:
-            return choose.maybe(share, lambda: f" AND {self._values.condition(scope)}")
+            return choose.maybe(share, lambda: f" AND {self.values.condition(scope)}")
 
         clauses = [
-            choose.maybe(0.35, lambda: f" WHEN MATCHED AND {self._values.condition(both)} THEN {change(both)}"),
+            choose.maybe(0.35, lambda: f" WHEN MATCHED AND {self.values.condition(both)} THEN {change(both)}"),
             f" WHEN MATCHED{guard(both, 0.2)} THEN {change(both)}",
             choose.maybe(0.7, lambda: f" WHEN NOT MATCHED{guard(Scope(columns), 0.25)} THEN {insert()}"),
             choose.maybe(0.1, lambda: f" WHEN NOT MATCHED BY SOURCE{guard(Scope(TARGET), 0.5)} THEN {change(Scope(TARGET))}"),

@@ -65,6 +65,12 @@ class Values:
 
     def __init__(self, choices: Choices, subquery: Subquery) -> None:
         self._choose, self._subquery = choices, subquery
+        self.has_rows = False
+
+    def row(self, *members: str) -> str:
+        """The left side of a comparison of rows."""
+        self.has_rows = True
+        return f"({', '.join(members)})"
 
     def any_value(self, scope: Scope, size: int = 2) -> Value:
         def of_any_kind() -> Value:
@@ -160,12 +166,12 @@ class Values:
         )
         return f"({left.text} {test})"
 
-    def _row(self, scope: Scope) -> tuple[str, list[str]]:
+    def _any_row(self, scope: Scope) -> tuple[str, list[str]]:
         members = [self.sort_key(scope.columns), self.sort_key(scope.columns)]
-        return f"({members[0].text}, {members[1].text})", [member.kind for member in members]
+        return self.row(members[0].text, members[1].text), [member.kind for member in members]
 
     def _row_test(self, scope: Scope) -> str:
-        row, kinds = self._row(scope)
+        row, kinds = self._any_row(scope)
 
         def other() -> str:
             return f"({', '.join(self.value(kind, scope, 0) for kind in kinds)})"
@@ -186,7 +192,7 @@ class Values:
             return f"{left.text} {test}", [left.kind]
 
         def of_row() -> tuple[str, list[str]]:
-            row, kinds = self._row(scope)
+            row, kinds = self._any_row(scope)
             return f"{row} {choose.pick('IN', 'NOT IN')}", kinds
 
         test, kinds = choose.weighted((2, ("EXISTS", [INTEGER])), (2, ("NOT EXISTS", [INTEGER])), (5, of_value), (1, of_row))
