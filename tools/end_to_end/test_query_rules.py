@@ -29,6 +29,7 @@ SAME_AS_BOTH = {
         "SELECT n, sum(k) - sum(id) FROM t GROUP BY 1 ORDER BY 2 DESC",
         "SELECT n, k AS gross, id - k AS k FROM (SELECT n, sum(k) AS k, sum(id) AS id FROM t GROUP BY 1) v ORDER BY 3 DESC",
         "SELECT id, k FROM t ORDER BY (2)",
+        "SELECT DISTINCT (k % 3) AS rest, id FROM t ORDER BY (k % 3), 2",
         "SELECT id, -k AS k FROM t ORDER BY (k)",
         "SELECT 2026 AS year_of, n, count(*) FROM t GROUP BY year_of, n",
         "SELECT 2 AS two, -1 AS minus, count(*) FROM t GROUP BY two, minus",

@@ -127,7 +127,8 @@ fn number_in(literal: &Expr) -> Option<Expr> {
     };
     let digits =
         u8::try_from(text.len()).ok().filter(|digits| *digits <= DECIMAL128_MAX_PRECISION)?;
-    let unscaled = format!("{whole}{fraction}").parse().ok()?;
+    let unscaled =
+        format!("{whole}{fraction}").parse().ok().filter(|_| !fraction.starts_with(['+', '-']))?;
     Some(lit(ScalarValue::Decimal128(Some(unscaled), digits, fraction.len() as i8)))
 }
 

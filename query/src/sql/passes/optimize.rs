@@ -32,9 +32,12 @@ pub fn select_rules(state: &mut SessionState, plan: &LogicalPlan) -> Result<()> 
     let is_access =
         |expr: &Expr| matches!(expr, Expr::ScalarFunction(call) if call.name() == "get_field");
     let reads_members = has_node(plan, &|node| has_expression(node, &is_access))?;
-    // DataFusion loses columns when it moves the access to a struct's member towards an `UNNEST`.
+    // DataFusion loses columns when it moves the access to a struct's member towards an `UNNEST` or a stored result.
+    let is_barrier = |node: &LogicalPlan| {
+        matches!(node, LogicalPlan::Unnest(_) | LogicalPlan::MaterializedCte(_))
+    };
     state.config_mut().options_mut().optimizer.enable_leaf_expression_pushdown =
-        reads_members && !has_node(plan, &|node| matches!(node, LogicalPlan::Unnest(_)))?;
+        reads_members && !has_node(plan, &is_barrier)?;
     Ok(())
 }
 

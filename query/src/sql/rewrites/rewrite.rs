@@ -198,7 +198,7 @@ fn name_item(item: &mut SelectItem) {
     }
 }
 
-/// `expr` with its unquoted names in lower case.
+/// `expr` without brackets, and with its unquoted names in lower case.
 fn folded(expr: &Expr) -> Expr {
     let fold = |name: &mut Ident| {
         if name.quote_style.is_none() {
@@ -207,6 +207,7 @@ fn folded(expr: &Expr) -> Expr {
     };
     let mut folded = expr.clone();
     walk::edit_expressions(&mut folded, &mut |expr| match expr {
+        Expr::Nested(inner) => *expr = take(inner),
         Expr::Identifier(name) => fold(name),
         Expr::CompoundIdentifier(names) => names.iter_mut().for_each(fold),
         Expr::Function(call) => {
