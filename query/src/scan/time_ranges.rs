@@ -53,7 +53,7 @@ impl<'a> DerivedTime<'a> {
             }
             Expr::ScalarFunction(call) => match (call.name(), &call.args[..]) {
                 ("to_date", [time]) => Self::of(time, schema)?.cast(&DataType::Date32),
-                ("timezone", [_, time]) => Some(Self::of(time, schema)?.then(ANY_ZONE)),
+                ("at_time_zone", [time, _]) => Some(Self::of(time, schema)?.then(ANY_ZONE)),
                 ("date_trunc", [Expr::Literal(period, _), time]) => {
                     let least = 1 - longest(period.try_as_str()??)?;
                     Some(Self::of(time, schema)?.then(Step::Shift { least, most: 0 }))
