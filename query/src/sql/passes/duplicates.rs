@@ -19,7 +19,14 @@ pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
         }
         LogicalPlan::Union(ref union) => {
             let names = Arc::clone(&union.schema);
-            plan.map_children(|input| build::rename(input, &names).map(Transformed::yes))
+            plan.map_children(|input| {
+                // A needless projection would keep the optimiser from merging nested unions.
+                let mut pairs = input.schema().fields().iter().zip(names.fields());
+                if pairs.all(|(own, wanted)| own.name() == wanted.name()) {
+                    return Ok(Transformed::no(input));
+                }
+                build::rename(input, &names).map(Transformed::yes)
+            })
         }
         other => Ok(Transformed::no(other)),
     })?;
