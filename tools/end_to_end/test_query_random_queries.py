@@ -39,6 +39,30 @@ def test_many_random_statements_are_right(started, first):
     check(started, range(first, first + 1000))
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "{pairs} ORDER BY 1, 2 DESC",
+        "SELECT DISTINCT b FROM ({pairs}) x ORDER BY 1",
+        "SELECT b, count(*) FROM ({pairs}) x GROUP BY b ORDER BY 1",
+        "SELECT count(*) FROM (SELECT b FROM ({pairs}) x GROUP BY b, id) y",
+        "SELECT count(*) FROM (SELECT DISTINCT s.id FROM small s JOIN ({pairs}) x ON s.id = x.b) y",
+        "SELECT s.id FROM small s JOIN ({pairs}) x ON s.id = x.b ORDER BY 1",
+        "WITH w AS ({pairs}) SELECT b, count(*) FROM w GROUP BY b ORDER BY 1",
+        "WITH w AS MATERIALIZED ({pairs}) SELECT DISTINCT b FROM w ORDER BY 1",
+        "WITH w AS MATERIALIZED ({pairs}) SELECT b, count(*) FROM w GROUP BY b ORDER BY 1",
+        "WITH w AS ({pairs}) SELECT b, id FROM w WHERE n <= (SELECT max(n) FROM w) ORDER BY 1, 2 DESC",
+        "WITH w AS ({pairs} LIMIT 99) SELECT b, id FROM w WHERE n <= (SELECT max(n) FROM w) ORDER BY 1, 2 DESC",
+        "SELECT (SELECT count(*) FROM (SELECT DISTINCT b FROM ({pairs}) x WHERE x.b >= s.id) y) FROM small s ORDER BY 1",
+    ],
+)
+def test_a_joined_key_is_no_key_of_a_finer_grouping(started, text):
+    pairs = "SELECT g.b, u.id, count(*) AS n FROM (SELECT b FROM dense GROUP BY b) g JOIN large u ON g.b = u.b GROUP BY g.b, u.id"
+    started.load(seeded_tables(0))
+    statements = [text.format(pairs=pairs)]
+    assert started.nilas[USUAL].run(statements) == started.oracles["PostgreSQL"].run(statements)
+
+
 def test_each_variant_takes_effect(started):
     started.load(seeded_tables(0))
     plans, hits = {}, {}

@@ -17,6 +17,7 @@ use nilas_config::QueryConfig;
 use super::Control;
 use super::budget::Budget;
 use super::checkpoints::AddCheckpoints;
+use super::dependencies::guarded;
 use super::growth;
 use super::interrupt::InterruptJoins;
 use super::join_keys::optimizer_rules;
@@ -56,11 +57,10 @@ impl Sessions {
             .with_mode(DiskManagerMode::Directories(vec![spill_directory.path.clone()]))
             .with_max_spill_merge_fan_in(MERGED_FILES_MAX)
             .with_max_temp_directory_size(config.spill_bytes);
+        let rules = without_skipped(optimizer_rules(), |it| it.name());
         let template = SessionStateBuilder::new_with_default_features()
             .with_config(settings(query_bytes_max.min(size(config.memory_bytes)))?)
-            .with_optimizer_rules(growth::bounded(without_skipped(optimizer_rules(), |it| {
-                it.name()
-            })))
+            .with_optimizer_rules(growth::bounded(guarded(rules)))
             .with_physical_optimizer_rules(without_skipped(physical_rules(), |it| it.name()))
             .with_runtime_env(RuntimeEnvBuilder::new().with_disk_manager_builder(disk).build_arc()?)
             // `sql` has its own registry, and every session would copy these. The optimiser needs the aggregates.

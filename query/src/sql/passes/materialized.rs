@@ -16,6 +16,7 @@ use datafusion::physical_plan::materialized_cte::MaterializedCteScanExec;
 use datafusion::physical_plan::scalar_subquery::{ScalarSubqueryExec, ScalarSubqueryLink};
 
 use super::subqueries::{has_node, has_subquery};
+use crate::service::true_schema;
 
 /// One such result.
 #[derive(Debug)]
@@ -33,7 +34,7 @@ impl Materialized {
 
     /// Reads the result.
     pub fn scan(&self) -> LogicalPlan {
-        let scan = MaterializedCteScan::new(self.id, &self.name, Arc::clone(self.body.schema()));
+        let scan = MaterializedCteScan::new(self.id, &self.name, true_schema(&self.body));
         LogicalPlan::MaterializedCte(MaterializedCtePlan::Scan(scan))
     }
 

@@ -23,7 +23,7 @@ use super::{
     materialized, overflow,
 };
 use crate::error::{ErrorKind, QueryError, Result};
-use crate::service::limit_batches;
+use crate::service::{limit_batches, without_false_dependencies};
 use crate::sql::syntax::spelling::HIDDEN;
 
 /// Output of a plan that is held back for a retry. One partition can yield rows while another still builds
@@ -48,6 +48,8 @@ pub fn analyze(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
         .and_then(overflow::apply)
         .and_then(frames::apply)
         .and_then(checked_calls::apply)
+        // Sharing replaces a query by a table, which would hide where false dependencies above it came from.
+        .and_then(without_false_dependencies)
         .map_err(plan_error)
 }
 

@@ -31,6 +31,7 @@ use super::files;
 use super::information_schema::InformationSchema;
 use super::names::{Reference, View, take_references};
 use super::relations::Relations;
+use super::true_keys::TrueKeys;
 use super::views::{self, Sources};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Table, TableName};
@@ -216,7 +217,8 @@ impl Planner {
         let spellings = Spellings::apply(&columns, node);
         planner.mark(query, node)?;
         let (parts, results) = (selects::Parts::default(), Arc::clone(&planner.results));
-        planner.relations = vec![Arc::new(Relations { providers, spellings, parts, results })];
+        let relations = Relations { providers, spellings, parts, results };
+        planner.relations = vec![Arc::new(TrueKeys::default()), Arc::new(relations)];
         Ok(planner)
     }
 
