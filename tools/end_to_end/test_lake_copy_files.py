@@ -5,6 +5,7 @@ import os
 import random
 import shutil
 import sys
+import time
 
 import pytest
 
@@ -278,7 +279,10 @@ def test_the_files_that_a_folder_had_before_its_table_are_copied(lake):
     lake.put(f"{lake.root}/shared/notes.txt", b"older")
     lake.table("t", f"{lake.root}/shared")
     lake.run("copy", lake.root, lake.copy)
-    assert lake.get(f"{lake.copy}/shared/notes.txt") == b"older" and lake.members["t"].items() <= lake.copied()["t"].items()
+    copied_ms, entry = time.time() * 1000, lake.copied()["t"]
+    assert lake.get(f"{lake.copy}/shared/notes.txt") == b"older" and entry["registered"]
+    # The catalog deletes no file up to this time, and the copies have new times.
+    assert entry["prior_content"][0]["files_until_ms"] > copied_ms
 
 
 def test_a_path_with_an_empty_segment_survives_a_store_that_lists_it_without(lake):

@@ -182,6 +182,17 @@ def test_nodes_that_stop_during_an_outage_leave_their_logs_with_the_one_that_sta
     assert missing(objects, fleet.at_origin) == []
 
 
+def test_one_of_three_releases_its_store_during_an_outage_once_its_fragments_have_moved(fleet, folder):
+    launch(fleet, "abc", {"write_back.stop_timeout": "8s"})
+    with fleet.faults(*refused_uploads(folder)):
+        objects = write_dirty(fleet, folder, [LARGE] * 6)
+        fleet.proxy.play({"fault": "status", "status": 503, "code": "ServiceUnavailable", "prefix": "/"})
+        stop_and_erase(fleet, "c")
+    fleet.wait_for(lambda report: not report["unavailable_partitions"])
+    fleet.flush()
+    assert missing(objects, fleet.at_origin) == []
+
+
 @pytest.mark.long
 def test_an_unresolved_attempt_outlives_all_stores(origin, tmp_path, folder):
     with WriteBackCluster(origin, tmp_path, KEYS) as cluster:

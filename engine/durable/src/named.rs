@@ -364,7 +364,8 @@ fn describe_obstacle(view: &View, name: &LogName, entry: &LogEntry, can_recover:
             )
         }
         _ if view.directory.nodes.iter().any(|node| node.is_self && node.is_draining) => {
-            "this node is draining; use another one".to_owned()
+            "this node is draining or cannot work (see `nilas write-back status`); use another one"
+                .to_owned()
         }
         _ if stores <= entry.tolerate.into() => format!(
             "it needs {} nodes with working stores, and the cluster has {stores}; start more \

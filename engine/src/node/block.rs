@@ -43,7 +43,7 @@ impl Node {
                 if std::mem::replace(&mut uploaded_bytes, now) == now {
                     tracing::warn!(
                         "the origin does not take the last writes of the block devices; they stay \
-                         in the write-back store, so keep it and start this node again"
+                         in the write-back store, so keep it unless this node releases it"
                     );
                     return;
                 }

@@ -39,6 +39,8 @@ struct Partitions {
     backlog: Backlog,
     stuck: Vec<Stuck>,
     unavailable: Vec<StreamId>,
+    /// Whether any of them may need a fragment in this node's store.
+    may_have_blobs_here: bool,
 }
 
 impl Partitions {
@@ -73,11 +75,11 @@ async fn try_to_retire(service: &Service) -> Result<(), Partitions> {
         && (holder.is_some_and(|it| view.directory.presence(&it) == Presence::Present)
             || !local.is_drain_known());
     let had_logs = local.has_logs();
-    let partitions = Partitions::ask(service).await;
-    let may_have_blobs =
+    let mut partitions = Partitions::ask(service).await;
+    partitions.may_have_blobs_here =
         takes_blobs || !partitions.unavailable.is_empty() || partitions.backlog.degraded_blobs > 0;
     // This node may have taken a log over while the others were asked.
-    if had_logs || may_have_blobs || !local.end_takeovers() {
+    if had_logs || partitions.may_have_blobs_here || !local.end_takeovers() {
         return Err(partitions);
     }
     Ok(())
@@ -120,7 +122,8 @@ pub(crate) async fn leave(service: &Service, limit: Duration, then: Afterwards) 
         let deposit_time = if deposits { DEPOSIT_TIME.min(limit / 5) } else { Duration::ZERO };
         if is_unused || is_idle || now.since(started) >= limit - deposit_time {
             let dependents = describe(service, &partitions);
-            if !deposit_time.is_zero() && local.deposit_copies(deposit_time).await {
+            let has_blobs = partitions.may_have_blobs_here;
+            if !deposit_time.is_zero() && local.deposit_copies(deposit_time, has_blobs).await {
                 tracing::warn!(
                     "the logs could not move in time, so members that stay now have this node's \
                      copies of them"

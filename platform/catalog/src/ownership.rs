@@ -33,8 +33,6 @@ use crate::{Catalog, names};
 
 /// One page of a listing.
 const LISTED_FILES_MAX: usize = 1000;
-/// Some origins round the time of a file down to the second.
-const ROUNDING_MS: i64 = 1000;
 
 impl Entry {
     /// What each of its folders held when it got it. `metadata` is absent if the table is damaged.
@@ -70,14 +68,14 @@ impl Entry {
     }
 }
 
-/// What a table's history shows about a folder. No file of a table is older than its UUID.
+/// What a table's history shows about a folder. No file of a table is older than its UUID. Where the origin rounds times
+/// down to the second, the table's first files may seem to be, and then stay.
 fn derive(folder: &Location, metadata: Option<&Metadata>) -> PriorContent {
     let Some(metadata) = metadata else { return PriorContent::UNKNOWN };
     if is_named_after(folder, metadata) {
         return PriorContent::Empty;
     }
-    let until_ms = metadata.created_ms().map(|it| (it - ROUNDING_MS).max(0));
-    until_ms.map_or(PriorContent::UNKNOWN, PriorContent::FilesUntilMs)
+    metadata.created_ms().map_or(PriorContent::UNKNOWN, PriorContent::FilesUntilMs)
 }
 
 /// Whether a catalog has made up the folder's name for this table.

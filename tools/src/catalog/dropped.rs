@@ -9,13 +9,13 @@ use futures_util::{StreamExt, stream};
 use jiff::Timestamp;
 use nilas_base::{Clock, counted};
 use nilas_engine::catalog::{CatalogSession, Trouble};
-use nilas_engine::config::parse_duration;
 use nilas_iceberg::catalog::{Answer, CatalogError, Question};
 use serde_json::{Value, json};
 
 use super::{ConnectionArguments, failure};
 use crate::exit::{Exit, Failure, Report};
 use crate::output::{self, escape, json_text, size_text};
+use crate::period::parse_period;
 
 /// The platform lists or deletes whole folders.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3600);
@@ -230,11 +230,13 @@ pub(super) fn name(table: &Value) -> String {
 
 /// An age or a time, as milliseconds since 1970.
 pub(super) fn parse_time_ms(text: &str) -> Result<u64, &'static str> {
-    if let Some(age) = parse_duration(text) {
+    if let Some(age) = parse_period(text) {
         return Ok(Clock::system().wall().0.saturating_sub(age.as_millis() as u64));
     }
     let time = text.parse::<Timestamp>().map(|it| it.as_millisecond().max(0).cast_unsigned());
-    time.map_err(|_| "expected an age such as 2h or 7d, or a time such as 2027-01-04T09:00:00Z")
+    time.map_err(
+        |_| "expected an age such as 30m, 2h or 90d, or a time such as 2027-01-04T09:00:00Z",
+    )
 }
 
 fn request(action: &str, query: &str) -> Question {

@@ -34,6 +34,7 @@ impl JournalArguments {
         let (session, limit) = (self.connection.patient_session()?, self.limit as usize);
         // One more than the limit shows that there are more.
         let mut selection = format!("page-size={}&since-ms={}", limit + 1, self.since.unwrap_or(0));
+        let has_table = self.table.is_some();
         for (name, value) in [("table", self.table), ("find", self.find)] {
             selection.extend(value.map(|it| format!("&{name}={}", encode(&it))));
         }
@@ -50,6 +51,12 @@ impl JournalArguments {
         if entries.len() > limit {
             entries.truncate(limit);
             output::warn("nilas: there are earlier entries; raise --limit, or select fewer");
+        }
+        if entries.is_empty() && has_table {
+            output::warn(
+                "nilas: no entry matches; --table takes NAMESPACE.NAME, without the catalog and \
+                 without quotes",
+            );
         }
         if json {
             return Ok(json_text(&json!({"entries": entries})).into());

@@ -1,4 +1,5 @@
 //! `nilas lake backups`, and the choice of the backup that a restore copies.
+//! Both read the inventories, and write nothing.
 
 use clap::Args;
 use jiff::Timestamp;

@@ -132,7 +132,9 @@ async fn write_archive(copier: &Copier, state: &State) -> Result<Vec<Entry>> {
     let mut entries = Vec::new();
     let by_id = BTreeMap::from_iter(state.archived.iter().filter_map(|it| Some((it.id()?, it))));
     for (id, record) in by_id {
-        let json = serde_json::to_vec(record).expect("all keys are strings");
+        let mut record = record.clone();
+        record.protect_copied_files();
+        let json = serde_json::to_vec(&record).expect("all keys are strings");
         let (name, version) = (format!("{ARCHIVE}{id}.json"), Version::of(&json));
         entries.push(copier.destination.put(&name, json, version, true).await?);
     }

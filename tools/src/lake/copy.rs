@@ -168,5 +168,5 @@ fn resolved(path: &Path) -> PathBuf {
 }
 
 fn parse_keep(text: &str) -> std::result::Result<Duration, &'static str> {
-    nilas_engine::config::parse_duration(text).ok_or("expected a duration with a unit: 12h, 90d")
+    crate::period::parse_period(text).ok_or("expected a duration with a unit: 12h, 90d")
 }

@@ -86,12 +86,13 @@ pub(super) fn copy_local_files(original: &Lake, copy: &Lake, outcome: &mut Outco
         let mut others = Vec::new();
         for segment in without_scheme(&original.location).split('/') {
             let names = names_in(&folder).filter(|name| name != segment && name != "lost+found");
-            others.extend(
-                names.take(EXAMPLES_MAX).map(|name| folder.join(name).display().to_string()),
-            );
+            others.extend(names.map(|name| folder.join(name).display().to_string()));
             folder.push(segment);
         }
         if !others.is_empty() {
+            let omitted = others.len().saturating_sub(EXAMPLES_MAX);
+            others.truncate(EXAMPLES_MAX);
+            others.extend((omitted > 0).then(|| format!("and {omitted} more")));
             outcome.notes.push(format!(
                 "outside {}, only files of tables are copied; check {}",
                 original.location,
@@ -99,7 +100,7 @@ pub(super) fn copy_local_files(original: &Lake, copy: &Lake, outcome: &mut Outco
             ));
         }
     }
-    outcome.notes.push("keys, settings, containers' volumes, and workers' queues and state are not copied; workers start paused, and maintenance is off until you set platform.maintenance".to_owned());
+    outcome.notes.push("keys, settings, containers' volumes, and workers' queues and state are not copied; workers start paused, and maintenance is off unless the configuration that starts the copy sets platform.maintenance".to_owned());
     Ok(())
 }
 

@@ -1,4 +1,5 @@
 //! What a copy reads: a lake as it is now, or exactly the objects of one inventory.
+//! It is never written to, so it may be read-only.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,5 +1,6 @@
 //! The catalog's state, as far as a copy must understand it. All other members are carried over as they are.
 
+use nilas_base::Clock;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -12,6 +13,8 @@ pub(super) const OBJECT: &str = "_nilas/catalog.json";
 pub(super) const VERSION_MAX: u64 = VERSION_WITH_VIEWS;
 const VERSION_WITH_VIEWS: u64 = 2;
 const MARKER_OBJECT: &str = "_nilas/catalog.created";
+/// How far an origin's clock can be ahead of this one, and still accept its requests.
+const CLOCK_SKEW_MS_MAX: u64 = 15 * 60 * 1000;
 
 /// docs/FORMATS.md describes it.
 #[derive(Clone, Deserialize, Serialize)]
@@ -61,8 +64,11 @@ impl State {
         })
     }
 
+    /// Makes it the state of a copy, whose files must be in place.
     pub(super) async fn write(&self, store: &Store, condition: &Condition) -> Result<()> {
-        store.put_json(OBJECT, self, condition).await?;
+        let mut state = self.clone();
+        state.tables.iter_mut().chain(&mut state.dropped).for_each(Table::protect_copied_files);
+        store.put_json(OBJECT, &state, condition).await?;
         store.put(&store.path(MARKER_OBJECT), Default::default(), &Condition::Any).await.map(drop)
     }
 
@@ -104,6 +110,17 @@ impl Table {
             metadata: paths.moved(&self.metadata),
             lake: self.lake.as_ref().map(|it| paths.moved_folder(it.trim_end_matches('/'))),
             ..self.clone()
+        }
+    }
+
+    /// The catalog knows the files that were in a folder before the table by their times, which a copy does not keep. So
+    /// all that such a folder has now counts as earlier than the table.
+    pub(super) fn protect_copied_files(&mut self) {
+        let folders = self.rest.get_mut("prior_content").and_then(Value::as_array_mut);
+        for until in folders.into_iter().flatten().filter_map(|it| it.get_mut("files_until_ms")) {
+            if let Some(until_ms @ 1..) = until.as_u64() {
+                *until = until_ms.max(Clock::system().wall().0 + CLOCK_SKEW_MS_MAX).into();
+            }
         }
     }
 

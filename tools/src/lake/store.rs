@@ -1,4 +1,5 @@
 //! The objects at a lake's origin, named by their `s3://` paths.
+//! They are read and written there directly, without a node.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -78,29 +78,35 @@ impl Local {
     }
 
     /// Makes this node's copies final, and sends them to members that stay. Returns whether nothing depends on the store
-    /// afterwards. Either way the node must then exit. Only for the first shard.
-    pub async fn deposit_copies(self: &Rc<Self>, limit: Duration) -> bool {
+    /// afterwards; its chunks count if they `may_be_named` by a log. Either way the node must then exit. Only for the first
+    /// shard.
+    pub async fn deposit_copies(self: &Rc<Self>, limit: Duration, may_be_named: bool) -> bool {
+        // The fragments that a fallback names may be in any store.
+        let document = self.node.document();
+        let may_be_named =
+            may_be_named || document.guards.fallbacks.values().any(|it| it.copies().is_some());
         self.is_stopping.set(true);
         self.node.set_retired(true);
         self.node.advance(Stage::Retired);
         let shards = (0..self.node.mailboxes.shards()).map(|shard| {
-            self.node.mailboxes.run(shard, |local| async move {
+            self.node.mailboxes.run(shard, move |local| async move {
                 let lanes: Vec<Rc<Lane>> = local.lanes.borrow().values().cloned().collect();
-                let emptied = join_all(lanes.iter().map(|lane| local.deposit_lane(lane))).await;
-                !emptied.contains(&false)
+                let placed = join_all(lanes.iter().map(|lane| local.deposit_lane(lane))).await;
+                let has_blobs = may_be_named && lanes.iter().any(|lane| lane.has_chunks());
+                !placed.contains(&false) && !has_blobs
             })
         });
         let results = self.shard.reactor.timeout(limit, join_all(shards)).await;
         results.is_ok_and(|all| all.iter().all(|it| *it == Some(true)))
     }
 
-    /// Returns whether nothing depends on the lane afterwards.
+    /// Returns whether all its copies have a recipient.
     async fn deposit_lane(self: &Rc<Self>, lane: &Lane) -> bool {
         let Ok(copies) = lane.make_copies_final().await else { return false };
         let deposits = copies.into_iter().map(|(copy, start)| self.deposit(copy, start));
         let placed: Vec<bool> =
             stream::iter(deposits).buffer_unordered(COPIES_AT_ONCE).collect().await;
-        !placed.contains(&false) && !lane.has_chunks()
+        !placed.contains(&false)
     }
 
     /// Returns whether any recipient has the copy, which starts at `start`.

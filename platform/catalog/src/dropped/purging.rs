@@ -1,4 +1,5 @@
 //! Deletes the files of dropped tables and views: because the owner asks, or because their grace is over.
+//! `purge` finds the files of one table.
 
 use std::sync::Arc;
 use std::time::Duration;

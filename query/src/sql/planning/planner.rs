@@ -166,13 +166,8 @@ impl Planner {
         sources.load(query, &references).await?;
         let mut providers: Vec<(TableName, Arc<dyn TableProvider>)> = Vec::new();
         for Reference { name, view, span, call } in references {
-            if let View::Listing(listing) = view {
-                let provider = InformationSchema::new(query, listing, &name.catalog);
-                providers.push((name, Arc::new(provider)));
-                continue;
-            }
-            if view == View::Journal {
-                providers.push((name.clone(), crate::scan::journal_table(query, &name.catalog)?));
+            if let Some(provider) = system_table(query, &view, &name.catalog)? {
+                providers.push((name, provider));
                 continue;
             }
             if let Some(view) = sources.view(&name) {
@@ -453,4 +448,17 @@ pub async fn plan_select(
     planner.bare_names.check(&plan)?;
     query.uuids.set_traced(uuid_columns::trace(&plan)?);
     Ok((planner, plan))
+}
+
+/// The provider of a table that lists what a catalog has, or has retired.
+fn system_table(
+    query: &Arc<Query>,
+    view: &View,
+    catalog: &str,
+) -> Result<Option<Arc<dyn TableProvider>>> {
+    Ok(match view {
+        View::Listing(listing) => Some(Arc::new(InformationSchema::new(query, *listing, catalog))),
+        View::Journal => Some(crate::scan::journal_table(query, catalog)?),
+        _ => None,
+    })
 }
