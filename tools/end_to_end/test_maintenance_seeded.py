@@ -18,7 +18,7 @@ from lakehouse.spark_session import SparkSession
 from lakehouse.wrong_clock import DAY_SECONDS, WrongClock, probation_seconds
 
 STEPS_PER_KILL = 10
-# The lake would believe such a jump after 400 intervals.
+# The lake would accept such a jump after 400 intervals.
 JUMP_SECONDS = 400 * DAY_SECONDS
 
 

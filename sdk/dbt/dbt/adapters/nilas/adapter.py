@@ -78,7 +78,7 @@ class NilasAdapter(SQLAdapter):
 
     @available
     def is_disposable(self, relation: BaseRelation) -> bool:
-        """Whether each run makes the table anew, so that a drop need not be recoverable: temporary tables and tests' failures."""
+        """Whether each run recreates the table, so that a drop need not be recoverable: temporary tables and tests' failures."""
         is_own_table = get_node_info().get("node_relation", {}).get("alias") == relation.identifier
         return TEMPORARY_MARK in relation.identifier or (is_own_table and get_node_info()["resource_type"] == "test")
 
