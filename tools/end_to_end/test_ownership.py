@@ -6,14 +6,17 @@ import shutil
 import uuid
 
 import pyarrow
+import pyarrow.parquet
 import pytest
 
 from lakehouse import cli, raw_commits
 from lakehouse.maintenance import SETTINGS, status, until
+from lakehouse.maintenance.backups import NO_POSTGRES
 from lakehouse.mount import tmpfs
 from lakehouse.platform import Lake
 from lakehouse.query import QueryFailed
 from lakehouse.rest import STATE_KEY, refusal, set_properties, succeeded
+from lakehouse.up import Up
 from lakehouse.vectors import VectorIndex, vectors_client
 from test_expiry import ADMIN, AT_ONCE, NO_GRACE, Table, other_catalog
 
@@ -238,3 +241,18 @@ def test_compaction_waits_while_the_origins_disk_is_short(tmp_path):
         assert len(table.files()) == SMALL_FILES and shutil.disk_usage(disk).free > 4 << 20
         (disk / "other").unlink()
         until("it is compacted", lambda: len(table.files()) == SMALL_FILES + 1)
+
+
+def test_a_copy_of_a_lake_keeps_the_files_that_were_in_a_folder_before_its_table(tmp_path):
+    key = "lake/nilas/exports/data/old.parquet"
+    with Up(tmp_path / "original", variables=NO_POSTGRES) as up:
+        export = tmp_path / "original" / "data" / key
+        export.parent.mkdir(parents=True)
+        pyarrow.parquet.write_table(ROW, export)
+        catalog = up.catalog()
+        catalog.create_namespace("shop")
+        catalog.create_table("shop.exports", ROW.schema, "s3://lake/nilas/exports").add_files([f"s3://{key}"])
+    cli.nilas("lake", "copy", tmp_path / "original", tmp_path / "copy")
+    with Up(tmp_path / "copy", variables=NO_POSTGRES) as up:
+        up.sql("DROP TABLE shop.exports PURGE")
+    assert pyarrow.parquet.read_table(tmp_path / "copy" / "data" / key) == ROW

@@ -216,8 +216,11 @@ async fn list(
              its files in {folder} yourself"
         )));
     }
-    let earlier =
-        files.iter().filter(|(_, is_earlier)| *is_earlier).map(|it| it.0.clone()).collect();
+    // The table's first metadata file can seem as old as the table. Only the metadata files that it names are deleted.
+    let earlier = files
+        .iter()
+        .filter(|(file, is_earlier)| *is_earlier && !file.as_ref().ends_with(".metadata.json"));
+    let earlier = earlier.map(|it| it.0.clone()).collect();
     // A folder marker is listed without its slash, which names an object outside the folder.
     Ok((files.into_iter().map(|it| it.0).filter(|file| file != folder.path()).collect(), earlier))
 }

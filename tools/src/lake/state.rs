@@ -1,4 +1,5 @@
 //! The catalog's state, as far as a copy must understand it. All other members are carried over as they are.
+//! `docs/FORMATS.md` describes them.
 
 use nilas_base::Clock;
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,6 @@ const MARKER_OBJECT: &str = "_nilas/catalog.created";
 /// How far an origin's clock can be ahead of this one, and still accept its requests.
 const CLOCK_SKEW_MS_MAX: u64 = 15 * 60 * 1000;
 
-/// docs/FORMATS.md describes it.
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct State {
     pub(super) counter: u64,

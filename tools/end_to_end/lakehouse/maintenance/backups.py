@@ -4,6 +4,7 @@ import contextlib
 import dataclasses
 import pathlib
 import random
+import re
 import subprocess
 from collections.abc import Sequence
 
@@ -70,4 +71,11 @@ def _check(directory: pathlib.Path, expected: dict[str, Expected]) -> None:
         rows = up.sql(" UNION ALL ".join(f"SELECT '{name}' AS name, id FROM {NAMESPACE}.{name}" for name in expected))
         for name, table in expected.items():
             assert sorted(row[1] for row in rows if row[0] == name) == table.ids, name
-            assert ownership({"config": catalog.load_table((NAMESPACE, name)).config}) == table.ownership, name
+            found = ownership({"config": catalog.load_table((NAMESPACE, name)).config})
+            assert _without_times(found) == _without_times(table.ownership), name
+
+
+def _without_times(facts: tuple[bool, list[str]]) -> tuple[bool, list[str]]:
+    """A copy's files have new times, so the time up to which a folder had files moves. 0 stands for no time, and stays."""
+    needs_adoption, folders = facts
+    return needs_adoption, [re.sub(r"\d{2,}", "TIME", folder) for folder in folders]
