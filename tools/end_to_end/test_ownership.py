@@ -3,6 +3,7 @@
 import json
 import random
 import shutil
+import time
 import uuid
 
 import pyarrow
@@ -140,11 +141,14 @@ def test_tables_of_earlier_releases_own_only_the_folders_that_the_catalog_made(t
     with Lake(tmp_path) as lake:
         lake.s3, lake.catalog = lake.endpoint.boto3(), lake.pyiceberg()
         made, chosen = Table(lake, AT_ONCE | NO_GRACE), Table(lake, AT_ONCE | NO_GRACE, location="s3://lake/chosen")
+        created_second = int(time.time())
         lake.platform.stop()
         state = json.loads((lake.data / "lake" / STATE_KEY).read_text())
         assert [it["location"] for it in state["tables"] if it.pop("prior_content", None)] == [chosen.location]
         lake.s3.put_object(Bucket="lake", Key=STATE_KEY, Body=json.dumps(state))
         lake.platform.start()
+        # A file of the table's first second could be older than the table, and would stay.
+        until("that second has ended", lambda: time.time() > created_second + 1.1)
         for table in (made, chosen):
             table.set({"nilas.maintenance.orphan-age-ms": "0"})
             listed, imported, unnamed = table.plant(), table.plant(), table.plant(days=1 / 86_400)
