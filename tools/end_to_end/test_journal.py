@@ -13,10 +13,10 @@ from lakehouse.maintenance import SETTINGS, status, until
 from lakehouse.node import Node
 from lakehouse.platform import ADMIN, Lake
 from lakehouse.query import QueryFailed
-from lakehouse.recorder import Recorder
 from lakehouse.rest import STATE_KEY, Namespace, set_properties, succeeded
 from lakehouse.up import Up
 from lakehouse.wrong_clock import CLOCK_KEY, DAY_SECONDS, WrongClock, probation_seconds
+from test_built_in_catalog_faults import recorder_before
 
 SECRET = "a secret of sufficient length"
 CLIENTS = [
@@ -57,15 +57,6 @@ def files(lake, location):
 
 def put(lake, key, content):
     lake.endpoint.boto3().put_object(Bucket="lake", Key=key.removeprefix("s3://lake/"), Body=content)
-
-
-@contextlib.contextmanager
-def recorder_before(endpoint, folder):
-    recorder = Recorder(endpoint, folder)
-    try:
-        yield recorder
-    finally:
-        recorder.stop()
 
 
 def snapshots(space, table="t"):
