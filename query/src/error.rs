@@ -13,6 +13,20 @@ use serde::Serialize;
 /// The result of everything that can fail a request.
 pub type Result<T, E = QueryError> = std::result::Result<T, E>;
 
+/// Parts of DataFusion's messages that do not say what to change, and the advice that they get.
+const ADVICE: [(&str, &str); 4] = [
+    ("wildcard, column \"outer_ref(", "give the outer column an alias in the select list"),
+    (
+        "Cannot access field at argument",
+        "if a table has the name of a column, give the table another alias",
+    ),
+    ("Invalid window frame: start bound", "swap the bounds, since this frame has no rows"),
+    (
+        "must match initial ORDER BY",
+        "list the keys of DISTINCT ON first in ORDER BY, in the same order",
+    ),
+];
+
 /// What went wrong, as the `kind` of an error response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -164,7 +178,11 @@ impl From<DataFusionError> for QueryError {
         {
             return error;
         }
-        let converted = kind.error(root.message());
+        let message = root.message();
+        let converted = match ADVICE.iter().find(|(part, _)| message.contains(part)) {
+            Some((_, advice)) => kind.error(format!("{message}; {advice}")),
+            None => kind.error(message),
+        };
         match error.diagnostic().and_then(|diagnostic| diagnostic.span) {
             Some(span) => converted.at(span.start.line, span.start.column),
             None => converted,

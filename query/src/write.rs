@@ -64,6 +64,7 @@ pub use self::alter::{
 };
 pub(crate) use self::alter::{alter_table, rename_table};
 pub use self::cast::parse_uuids;
+pub(crate) use self::columns::is_row;
 pub use self::columns::{assign, assign_to, cast, default_value};
 use self::commit::{Statement, Work};
 pub(crate) use self::compaction::{

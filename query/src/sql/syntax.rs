@@ -1,5 +1,6 @@
 //! Tokens, identifiers and walks of syntax trees.
 
+mod brackets;
 pub mod function_calls;
 pub mod grammar;
 pub mod spelling;

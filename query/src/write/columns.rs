@@ -41,7 +41,8 @@ pub fn assign_to(array: &ArrayRef, column: &NestedFieldRef) -> Result<ArrayRef> 
         return Ok(array.clone());
     }
     let table = Arc::new(Schema::builder().with_fields([Arc::clone(column)]).build()?);
-    Columns { table, rows_before: None, cast: cast_rounding }.values(array, column, &to)
+    Columns { table, rows_before: None, cast: cast_rounding, takes_rows: true }
+        .values(array, column, &to)
 }
 
 /// The one value that a column gets if a write leaves it out.
@@ -58,7 +59,7 @@ fn convert(array: &ArrayRef, to: &DataType, column: &str, cast: Cast) -> Result<
     }
     let fields = schema::struct_fields(&[Arc::new(Field::new(column, to.clone(), true))], &mut 0)?;
     let table = Arc::new(Schema::builder().with_fields(fields.clone()).build()?);
-    Columns { table, rows_before: None, cast }.values(array, &fields[0], to)
+    Columns { table, rows_before: None, cast, takes_rows: false }.values(array, &fields[0], to)
 }
 
 /// Fits the consecutive batches of one statement.
@@ -67,12 +68,19 @@ pub struct Columns {
     /// The rows of earlier batches, unless rows have no order that the caller knows.
     rows_before: Option<usize>,
     cast: Cast,
+    /// Whether `ROW(...)` fills a struct by position. In an upload, the names of its members could be real ones.
+    takes_rows: bool,
+}
+
+/// Whether these are the members of `ROW(...)`, which DataFusion names `c0`, `c1`...
+pub fn is_row(members: &Fields) -> bool {
+    members.iter().enumerate().all(|(at, member)| *member.name() == format!("c{at}"))
 }
 
 impl Columns {
     /// Fits batches to `table`.
     pub fn new(table: iceberg::spec::SchemaRef) -> Self {
-        Self { table, rows_before: Some(0), cast: cast_exactly }
+        Self { table, rows_before: Some(0), cast: cast_exactly, takes_rows: false }
     }
 
     /// The schema of the table's data files.
@@ -101,7 +109,12 @@ impl Columns {
         let mut found = vec![None; fields.len()];
         let indexes: HashMap<&String, usize> =
             targets.iter().map(|it| it.name()).zip(0..).collect();
-        for (given, array) in source.fields().iter().zip(source.columns()) {
+        let is_positional = self.takes_rows
+            && is_row(source.fields())
+            && source.fields().len() == targets.len()
+            && !source.fields().iter().any(|given| indexes.contains_key(given.name()));
+        let names = if is_positional { targets } else { source.fields() };
+        for (given, array) in names.iter().zip(source.columns()) {
             let name = given.name();
             let Some(&index) = indexes.get(name) else {
                 let known: Vec<&str> = fields.iter().map(|field| self.name(field)).collect();

@@ -1,6 +1,5 @@
 //! DataFusion plans `INTERSECT ALL` and `EXCEPT ALL` as semi and anti joins, which do not count duplicates.
 //! This pass, which runs after type coercion, numbers the copies of each row on both sides and joins on that too.
-//! It also gives all inputs of a union its names, because the optimiser may remove the first one.
 
 use std::sync::Arc;
 
@@ -17,6 +16,14 @@ pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
         LogicalPlan::Join(join) if counts_duplicates(&join) => {
             match_copies(join).map(Transformed::yes)
         }
+        other => Ok(Transformed::no(other)),
+    })?;
+    Ok(rewritten.data)
+}
+
+/// Gives all inputs of a union its names. Type coercion would mix them with their own, and the optimiser may remove the first input.
+pub fn name_inputs(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let rewritten = plan.transform_up_with_subqueries(|plan| match plan {
         LogicalPlan::Union(ref union) => {
             let names = Arc::clone(&union.schema);
             plan.map_children(|input| {

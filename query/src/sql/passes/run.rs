@@ -41,6 +41,7 @@ const RELEASE_PAUSES_MAX: usize = 400;
 pub fn analyze(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
     let options = state.config_options();
     decorrelate::apply(plan)
+        .and_then(duplicates::name_inputs)
         .and_then(convert::apply)
         .and_then(|plan| state.analyzer().execute_and_check(plan, options, |_, _| {}))
         .and_then(duplicates::apply)
@@ -194,12 +195,6 @@ pub fn plan_error(error: DataFusionError) -> QueryError {
     };
     let mut error = QueryError::from(error);
     error.message = error.message.replace(HIDDEN, "");
-    // In `a.b`, DataFusion prefers a column `a` of any type to a table `a` of an outer query.
-    if error.message.contains("Cannot access field at argument") {
-        error
-            .message
-            .push_str("; if a table has the name of a column, give the table another alias");
-    }
     match (error, span) {
         (error, Some(span)) if error.position.is_none() => {
             error.at(span.start.line, span.start.column)

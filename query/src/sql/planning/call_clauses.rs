@@ -54,9 +54,10 @@ pub fn aggregate(call: RawAggregateExpr, calls: &Calls) -> Result<Expr> {
 pub fn window(mut call: RawWindowExpr, calls: &Calls) -> Result<Expr> {
     check_window(&mut call)?;
     let name = call.func_def.name().to_owned();
-    // DataFusion takes only a constant as the default, and casts it to the type of the value, which may have no fraction.
+    // DataFusion takes only a constant as the default, and casts it to the type of the value, which may have too few digits.
     if let ("lag" | "lead", [value, offset, default]) = (&*name, &call.args[..])
-        && constant(default).is_none_or(|it| has_fraction(&it))
+        && constant(default)
+            .is_none_or(|it| it.data_type().is_decimal() || it.data_type().is_floating())
     {
         let shifted = |value| {
             window(RawWindowExpr { args: vec![value, offset.clone()], ..call.clone() }, calls)
@@ -118,12 +119,6 @@ fn check_window(call: &mut RawWindowExpr) -> Result<()> {
         }
     }
     Ok(())
-}
-
-fn has_fraction(number: &ScalarValue) -> bool {
-    let kind = number.data_type();
-    let whole = number.cast_to(&DataType::Int64).and_then(|whole| whole.cast_to(&kind));
-    kind.is_numeric() && !whole.is_ok_and(|whole| whole == *number)
 }
 
 fn constant(expr: &Expr) -> Option<ScalarValue> {

@@ -164,11 +164,13 @@ impl Marker {
 }
 
 fn repeats_name(operand: &SetExpr) -> bool {
-    let SetExpr::Select(select) = operand else { return false };
+    let select = match operand {
+        SetExpr::Select(select) => select,
+        SetExpr::Query(query) => return repeats_name(&query.body),
+        _ => return false,
+    };
+    // A wildcard may stand for any names.
     let mut seen = HashSet::default();
-    select
-        .projection
-        .iter()
-        .filter_map(select_items::name_of)
-        .any(|(_, name)| !seen.insert(&name.value))
+    let mut names = select.projection.iter().map(select_items::name_of);
+    names.any(|name| name.is_none_or(|(_, name)| !seen.insert(&name.value)))
 }

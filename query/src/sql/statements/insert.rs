@@ -21,7 +21,7 @@ use crate::sql::rewrites::labels::Labels;
 use crate::sql::syntax::located;
 use crate::sql::syntax::spelling::column_index;
 use crate::text::uuids::UUID;
-use crate::write::default_value;
+use crate::write::{default_value, is_row};
 
 /// Which columns get the values of an `INSERT`.
 pub enum Filled {
@@ -194,7 +194,8 @@ fn assign_all(
     let mut values = Vec::new();
     for (given, &position) in rows.schema().iter().zip(positions) {
         let (mut value, field) = (Expr::Column(given.into()), &columns.fields[position]);
-        if is_rounded(field.data_type()) || *given.1.data_type() == UUID {
+        let is_row = matches!(given.1.data_type(), DataType::Struct(members) if is_row(members));
+        if is_row || is_rounded(field.data_type()) || *given.1.data_type() == UUID {
             value = columns.assign(value, position)?;
         }
         values.push(value.alias(field.name()));

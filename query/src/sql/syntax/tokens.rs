@@ -12,8 +12,8 @@ use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan, Tokenizer, Whitespace};
 
-use super::located;
-use super::words::is_word;
+use super::words::{is_word, keyword};
+use super::{brackets, located};
 use crate::error::{ErrorKind, Result};
 
 /// Operators and keywords on one path through the syntax tree. Lists, such as `IN` and `VALUES`, add no depth.
@@ -62,6 +62,10 @@ impl Dialect for Sql {
             }
             _ => None,
         }
+    }
+
+    fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+        brackets::parse(parser)
     }
 
     /// `x ISNULL` and `x NOTNULL`, as in PostgreSQL, DuckDB and SQLite.
@@ -148,14 +152,8 @@ pub fn tokenize(text: &str) -> Result<(Vec<TokenWithSpan>, usize)> {
     accept_time_travel(&mut visible);
     accept_materialized(&mut visible);
     mark_json_arrows(&mut visible);
+    brackets::mark_operands(&mut visible);
     Ok((tokens, parameters))
-}
-
-fn keyword(token: &Token) -> Keyword {
-    match token {
-        Token::Word(word) => word.keyword,
-        _ => Keyword::NoKeyword,
-    }
 }
 
 /// The parser would only report an unexpected word.

@@ -1,10 +1,18 @@
 //! Small steps of the grammars that are written here, for words that `sqlparser` has no keyword for.
 
 use datafusion::sql::sqlparser::ast::Ident;
+use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::grammar::Parsed;
+
+pub fn keyword(token: &Token) -> Keyword {
+    match token {
+        Token::Word(word) => word.keyword,
+        _ => Keyword::NoKeyword,
+    }
+}
 
 /// Whether a token is this word, without quotes and in any letter case.
 pub fn is_word(token: &TokenWithSpan, word: &str) -> bool {
