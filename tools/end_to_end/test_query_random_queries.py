@@ -4,8 +4,8 @@ import pytest
 
 from lakehouse.cli import NILAS
 from lakehouse.random_queries import engines
-from lakehouse.random_queries.engines import PROCESSES, USUAL
-from lakehouse.random_queries.judge import DOUBTFUL, WRONG, Judge
+from lakehouse.random_queries.engines import PROCESSES, USUAL, Refusal, is_same
+from lakehouse.random_queries.judge import ADVICE, DOUBTFUL, UNEXPLAINED, WRONG, Judge
 from lakehouse.random_queries.statements import generate
 from lakehouse.random_queries.tables import seeded_tables
 from lakehouse.random_queries.tally import Tally
@@ -61,6 +61,77 @@ def test_a_joined_key_is_no_key_of_a_finer_grouping(started, text):
     started.load(seeded_tables(0))
     statements = [text.format(pairs=pairs)]
     assert started.nilas[USUAL].run(statements) == started.oracles["PostgreSQL"].run(statements)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "SELECT id FROM large WHERE id IN ((SELECT count(*) FROM small), 1)",
+        "SELECT id FROM large WHERE id NOT IN ((SELECT count(*) FROM small) + 1)",
+        "SELECT id FROM large WHERE id IN (((SELECT 1) INTERSECT (SELECT 1)), (2) * 2)",
+        "SELECT id FROM large WHERE (id, b) IN ((1, 2), (2, 3), ((SELECT 4), 1))",
+        "SELECT id FROM large WHERE id IN ((SELECT id FROM small) ORDER BY 1 LIMIT 2)",
+        "SELECT id FROM large WHERE id < ALL ((SELECT 9) UNION (SELECT b + 3 FROM dense) ORDER BY 1)",
+        "SELECT id, ((SELECT s.id) EXCEPT (SELECT 2)) FROM small s",
+        "SELECT (p).x, (a + 1) * 2, count(*) FROM large GROUP BY ROLLUP ((p).x, (a + 1) * 2)",
+        "SELECT (p).x, a, count(*) FROM large GROUP BY GROUPING SETS ((p).x, ((p).x, a), (a), (), CUBE ((p).x, a))",
+        "SELECT s.a, s.b, s.id FROM small s UNION SELECT x.id, x.b, y.b FROM dense x JOIN small y ON x.a = y.a",
+        "(SELECT x.a, y.a FROM small x JOIN large y USING (b)) INTERSECT ALL (SELECT id AS c, b FROM large)",
+        "SELECT * FROM (SELECT a FROM small) x, (SELECT a FROM dense) y EXCEPT SELECT id, b FROM large",
+        "CREATE OR REPLACE TABLE target AS SELECT * FROM small; INSERT INTO target (p) VALUES (ROW(1, 2)); SELECT * FROM target",
+        "CREATE OR REPLACE TABLE target AS SELECT * FROM small; UPDATE target SET p = ROW(b, id) WHERE id = 1; SELECT * FROM target",
+        "CREATE OR REPLACE TABLE target AS SELECT lag(-0.75, 2, 2.00) OVER (ORDER BY id) AS v FROM small; SELECT * FROM target",
+    ],
+)
+def test_rare_forms_are_right(started, text):
+    started.load(seeded_tables(0))
+    ours, theirs = (engine.run(text.split("; ")) for engine in (started.nilas[USUAL], started.oracles["PostgreSQL"]))
+    assert is_same(ours, theirs, is_sorted=False), (ours, theirs)
+
+
+def test_a_selected_row_fills_a_struct_by_position(started):
+    statements = ["CREATE OR REPLACE TABLE target (p STRUCT(y INT, x INT))", "INSERT INTO target SELECT ROW(1, 2)"]
+    assert started.nilas[USUAL].run([*statements, "SELECT p.x, p.y FROM target"]) == [(2, 1)]
+
+
+@pytest.mark.parametrize(
+    ("refused", "advised"),
+    [
+        ("SELECT DISTINCT ON (a, b) a, b FROM large ORDER BY b, a", "SELECT DISTINCT ON (a, b) a, b FROM large ORDER BY a, b"),
+        (
+            "SELECT sum(b) OVER (ORDER BY id ROWS BETWEEN 1 PRECEDING AND 2 PRECEDING) FROM small",
+            "SELECT sum(b) OVER (ORDER BY id ROWS BETWEEN 2 PRECEDING AND 1 PRECEDING) FROM small",
+        ),
+        (
+            "SELECT id FROM large x WHERE id IN (SELECT x.a FROM small GROUP BY b ORDER BY 1)",
+            "SELECT id FROM large x WHERE id IN (SELECT x.a AS a FROM small GROUP BY b ORDER BY 1)",
+        ),
+    ],
+)
+def test_a_refusal_has_advice_that_works(started, refused, advised):
+    started.load(seeded_tables(0))
+    assert ADVICE.match(started.nilas[USUAL].run([refused]).message)
+    assert is_same(started.nilas[USUAL].run([advised]), started.oracles["PostgreSQL"].run([advised]), is_sorted=False)
+
+
+@pytest.mark.parametrize("message", ["invalid_sql: No field named a", "internal: a bug; use another statement"])
+def test_a_refusal_without_advice_fails_the_run(started, monkeypatch, message):
+    tally = Tally()
+    assert not list(tally.run(Judge(started), range(1), tries_max=0))
+    tally.verdicts["right"] = tally._accepted = 1000
+    monkeypatch.setattr(started.nilas[USUAL], "run", lambda _: Refusal(message))
+    [report] = tally.run(Judge(started), range(1), tries_max=0)
+    assert report.startswith(f"-- {UNEXPLAINED}")
+    assert not tally.is_passed()
+
+
+def test_a_crashed_oracle_fails_only_one_statement(started):
+    started.load(seeded_tables(0))
+    duck, postgres = started.oracles.values()
+    duck.process.kill()
+    assert isinstance(duck.run(["SELECT 1"]), Refusal)
+    assert isinstance(postgres.run(["SELECT pg_terminate_backend(pg_backend_pid())"]), Refusal)
+    assert duck.run(["SELECT count(*) FROM small"]) == postgres.run(["SELECT count(*) FROM small"]) == [(4,)]
 
 
 def test_each_variant_takes_effect(started):

@@ -8,7 +8,11 @@ from .engines import PROCESSES, USUAL, Engines, Refusal, Result, is_same
 from .statements import Case, generate
 from .tables import seeded_tables
 
-RIGHT, WRONG, REFUSED, DOUBTFUL, UNJUDGED = VERDICTS = ("right", "wrong", "refused", "doubtful", "unjudged")
+VERDICTS = ("right", "wrong", "refused", "unexplained", "doubtful", "unjudged")
+RIGHT, WRONG, REFUSED, UNEXPLAINED, DOUBTFUL, UNJUDGED = VERDICTS
+REFUSALS = (REFUSED, UNEXPLAINED)
+# Nilas's own refusals end with an instruction. DataFusion's errors do not, and an internal error is never a refusal.
+ADVICE = re.compile(r"(?!internal).*; (add|cast|choose|give|list|move|name|rewrite|swap|use|write) ", re.DOTALL)
 SPLIT = "with a split filter"
 VARIANTS = [SPLIT, *(name for name in PROCESSES if name != USUAL)]
 # So many consecutive seeds share their tables.
@@ -56,7 +60,8 @@ class Judge:
             return Outcome(UNJUDGED, "no oracle runs it", False, results)
         ours = results["Nilas"] = self._engines.nilas[USUAL].run([*case.steps, case.query.text])
         if isinstance(ours, Refusal):
-            return Outcome(REFUSED if is_accepted else UNJUDGED, _kind_of(ours), is_accepted, results)
+            verdict = REFUSED if ADVICE.match(ours.message) else UNEXPLAINED
+            return Outcome(verdict if is_accepted else UNJUDGED, _kind_of(ours), is_accepted, results)
         is_agreed = is_accepted and is_same(theirs[0], theirs[1], is_sorted)
         if not any(is_same(ours, result, is_sorted) for result in theirs):
             if case.compares_rows and isinstance(results["PostgreSQL"], Refusal):
@@ -76,7 +81,7 @@ class Judge:
         shrinker = _Shrinker(self._engines, generate(seed), outcome, self._outcome)
         shrinker.shrink(tries_max)
         case, lines = shrinker.case, [f"-- {outcome.verdict}, seed {seed}: {outcome.kind}"]
-        if outcome.verdict != REFUSED:
+        if outcome.verdict not in REFUSALS:
             lines += [f"{text};" for name in shrinker.table_names() for text in self._engines.tables[name].statements()]
         lines += [f"{text};" for text in [*case.steps, case.query.text, *[case.split] * (outcome.kind == SPLIT)]]
         return "\n".join([*lines, shrinker.outcome.describe()])
@@ -98,13 +103,13 @@ class _Shrinker:
     def shrink(self, tries_max: int) -> None:
         if not tries_max:
             return
-        if self.outcome.verdict != REFUSED and not (self._fails(self.case) and self._fails(self.case)):
+        if self.outcome.verdict not in REFUSALS and not (self._fails(self.case) and self._fails(self.case)):
             self._attempts = ATTEMPTS_MAX
         self._tries_left = tries_max
         tried = {self._text(self.case)}
         while self._shrink_statements(tried):
             pass
-        if self.outcome.verdict != REFUSED:
+        if self.outcome.verdict not in REFUSALS:
             # Loading a table takes several commits.
             self._tries_left = tries_max // 8
             for name in self.table_names():

@@ -1,6 +1,7 @@
 """The seeded tables. Their values are few and often null, so that joins match, groups repeat and sorts have ties."""
 
 import dataclasses
+import functools
 import random
 
 INTEGER, DECIMAL, REAL, TEXT, DATE, BOOLEAN = "integer", "decimal", "real", "text", "date", "boolean"
@@ -47,6 +48,7 @@ class Table:
         return statements + ["DELETE FROM large WHERE a + b = 5"] * (self.name == "large")
 
 
+@functools.lru_cache(maxsize=1)
 def seeded_tables(seed: int) -> list[Table]:
     source, tables = random.Random(seed), []
     for name, sizes in COMMITS.items():
