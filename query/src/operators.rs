@@ -6,6 +6,7 @@ mod grouping;
 mod keys;
 mod replacement;
 mod sort;
+mod source;
 mod spill;
 mod window;
 
@@ -22,6 +23,7 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitioning};
 
 use self::replacement::replace;
+pub use self::source::{RowSource, SourceExec};
 
 type Plan = Arc<dyn ExecutionPlan>;
 type Expression = Arc<dyn PhysicalExpr>;

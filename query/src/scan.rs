@@ -50,6 +50,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use futures::future::BoxFuture;
 use iceberg::spec::SnapshotRef;
 
+pub use self::conversion::with_positive_nan;
 pub use self::file_rows::FileRows;
 pub use self::journal_table::journal_table;
 pub use self::lineage::lineage_fields;

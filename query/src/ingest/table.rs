@@ -4,33 +4,27 @@
 use std::fmt;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{
-    ArrayRef, AsArray, RecordBatch, RecordBatchOptions, new_null_array,
-};
-use datafusion::arrow::datatypes::{Float32Type, Float64Type, SchemaRef};
+use datafusion::arrow::array::{RecordBatch, RecordBatchOptions, new_null_array};
+use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::stats::Precision;
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{DFSchema, ScalarValue, Statistics};
+use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::error::Result as PlanResult;
-use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::execution::TaskContext;
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
+use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
-use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
-use datafusion::physical_plan::coop::make_cooperative;
-use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType, SchedulingType};
-use datafusion::physical_plan::statistics::StatisticsArgs;
-use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{
-    DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties,
-};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::execution_plan::EmissionType;
 use futures::future::{self, BoxFuture};
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use nilas_base::MIB;
 
 use super::options::Format;
 use super::source::{Part, Source, Wanted};
 use super::{folders, spool};
+use crate::operators::{RowSource, SourceExec};
+use crate::scan::with_positive_nan;
 
 /// Files or pieces of them that are read at a time.
 const PARTITIONS_MAX: usize = 8;
@@ -78,14 +72,9 @@ impl FilesTable {
                 (part.clone(), Wanted { columns, filters, share, shares })
             }));
         }
-        let properties = PlanProperties::new(
-            EquivalenceProperties::new(schema),
-            Partitioning::UnknownPartitioning(partitions_max.min(pieces.len()).max(1)),
-            EmissionType::Incremental,
-            Boundedness::Bounded,
-        );
-        let properties = Arc::new(properties.with_scheduling_type(SchedulingType::Cooperative));
-        Ok(Arc::new(FilesExec { table: self.clone(), files: parts.len(), pieces, properties }))
+        let partitions = partitions_max.min(pieces.len()).max(1);
+        let rows = FileRows { table: self.clone(), schema, files: parts.len(), pieces, partitions };
+        Ok(SourceExec::plan(rows.schema.clone(), rows))
     }
 
     /// Text is read on several threads within each file.
@@ -157,24 +146,19 @@ impl TableProvider for FilesTable {
     }
 }
 
-struct FilesExec {
+struct FileRows {
     table: FilesTable,
+    schema: SchemaRef,
     /// Those that the filters have left.
     files: usize,
     /// Dealt to the partitions in turn.
     pieces: Vec<(Part, Wanted)>,
-    properties: Arc<PlanProperties>,
+    partitions: usize,
 }
 
-impl fmt::Debug for FilesExec {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.fmt_as(DisplayFormatType::Default, formatter)
-    }
-}
-
-impl DisplayAs for FilesExec {
+impl fmt::Display for FileRows {
     /// This is where SQL shows what an upload says in its response.
-    fn fmt_as(&self, _: DisplayFormatType, formatter: &mut fmt::Formatter) -> fmt::Result {
+    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
         let FilesTable { location, source } = &self.table;
         let (files, all) = (self.files, source.parts.len());
         write!(formatter, "FileScan: {location}, {files} of {all} files")?;
@@ -182,51 +166,31 @@ impl DisplayAs for FilesExec {
     }
 }
 
-impl ExecutionPlan for FilesExec {
+impl RowSource for FileRows {
     fn name(&self) -> &str {
         "FileScan"
     }
 
-    fn properties(&self) -> &Arc<PlanProperties> {
-        &self.properties
+    fn estimated_rows(&self) -> usize {
+        self.table.source.rows as usize
     }
 
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        Vec::new()
+    fn emission(&self) -> EmissionType {
+        EmissionType::Incremental
     }
 
-    fn apply_expressions(
-        &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> PlanResult<TreeNodeRecursion>,
-    ) -> PlanResult<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
+    fn partitions(&self) -> usize {
+        self.partitions
     }
 
-    fn with_new_children(
-        self: Arc<Self>,
-        _: Vec<Arc<dyn ExecutionPlan>>,
-    ) -> PlanResult<Arc<dyn ExecutionPlan>> {
-        Ok(self)
-    }
-
-    fn statistics_from_inputs(
-        &self,
-        _: &[Arc<Statistics>],
-        _: &StatisticsArgs,
-    ) -> PlanResult<Arc<Statistics>> {
-        let rows = Precision::Inexact(self.table.source.rows as usize);
-        Ok(Arc::new(Statistics::new_unknown(&self.schema()).with_num_rows(rows)))
-    }
-
-    fn execute(
+    fn rows(
         &self,
         partition: usize,
-        context: Arc<TaskContext>,
-    ) -> PlanResult<SendableRecordBatchStream> {
-        let partitions = self.properties.output_partitioning().partition_count();
+        context: &TaskContext,
+    ) -> BoxStream<'static, PlanResult<RecordBatch>> {
         let pieces =
-            Vec::from_iter(self.pieces.iter().skip(partition).step_by(partitions).cloned());
-        let (schema, batch_rows) = (self.schema(), context.session_config().batch_size());
+            Vec::from_iter(self.pieces.iter().skip(partition).step_by(self.partitions).cloned());
+        let (schema, batch_rows) = (self.schema.clone(), context.session_config().batch_size());
         let table = self.table.clone();
         let batches = stream::iter(pieces).flat_map(|(part, wanted)| part.read(wanted, true));
         let batches = batches.err_into().and_then(move |batch| {
@@ -234,8 +198,7 @@ impl ExecutionPlan for FilesExec {
             let _until_dropped = &table;
             future::ready(slices(&batch, &schema, batch_rows))
         });
-        let batches = batches.map_ok(|slices| stream::iter(slices).map(Ok)).try_flatten();
-        Ok(make_cooperative(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches))))
+        batches.map_ok(|slices| stream::iter(slices).map(Ok)).try_flatten().boxed()
     }
 }
 
@@ -245,20 +208,9 @@ fn slices(
     schema: &SchemaRef,
     rows_max: usize,
 ) -> PlanResult<Vec<RecordBatch>> {
-    let (rows, arrays) = (batch.num_rows(), batch.columns().iter().map(with_positive_nan));
+    let (rows, arrays) = (batch.num_rows(), batch.columns().iter().cloned().map(with_positive_nan));
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
     let batch = RecordBatch::try_new_with_options(schema.clone(), arrays.collect(), &options)?;
     let starts = (0..rows).step_by(rows_max);
     Ok(starts.map(|start| batch.slice(start, rows_max.min(rows - start))).collect())
-}
-
-/// As in a table, NaN sorts above all numbers, even if it has a sign bit.
-fn with_positive_nan(array: &ArrayRef) -> ArrayRef {
-    if let Some(floats) = array.as_primitive_opt::<Float64Type>() {
-        Arc::new(floats.unary::<_, Float64Type>(|x| if x.is_nan() { f64::NAN } else { x }))
-    } else if let Some(floats) = array.as_primitive_opt::<Float32Type>() {
-        Arc::new(floats.unary::<_, Float32Type>(|x| if x.is_nan() { f32::NAN } else { x }))
-    } else {
-        array.clone()
-    }
 }

@@ -74,10 +74,14 @@ impl Conversion {
 }
 
 /// Iceberg has one NaN, above all numbers. DataFusion would sort one with a sign bit below them.
-fn with_positive_nan(array: ArrayRef) -> ArrayRef {
-    if let Some(floats) = array.as_primitive_opt::<Float64Type>() {
+pub fn with_positive_nan(array: ArrayRef) -> ArrayRef {
+    if let Some(floats) = array.as_primitive_opt::<Float64Type>()
+        && floats.values().iter().any(|x| x.is_nan())
+    {
         Arc::new(floats.unary::<_, Float64Type>(|x| if x.is_nan() { f64::NAN } else { x }))
-    } else if let Some(floats) = array.as_primitive_opt::<Float32Type>() {
+    } else if let Some(floats) = array.as_primitive_opt::<Float32Type>()
+        && floats.values().iter().any(|x| x.is_nan())
+    {
         Arc::new(floats.unary::<_, Float32Type>(|x| if x.is_nan() { f32::NAN } else { x }))
     } else {
         array
