@@ -18,7 +18,7 @@ use datafusion::common::ScalarValue;
 
 pub(crate) use self::background::build_in_background;
 pub(crate) use self::build::{create_index, drop_index};
-pub use self::deferred::{Deferred, in_batches};
+pub use self::deferred::{Deferred, Wanted, in_batches};
 pub use self::definition::Definition;
 pub(crate) use self::nearest::{Request, nearest};
 pub use self::selection::Filter;

@@ -108,7 +108,7 @@ async fn read(
             if output.snapshots.is_empty() {
                 return Ok(output);
             }
-            Ok(Output { rows: run::hold_back_briefly(output.rows).await?, ..output })
+            Ok(Output { rows: run::hold_back(output.rows, Some(run::HOLD_TIME)).await?, ..output })
         }
         .boxed()
     };
@@ -130,9 +130,7 @@ async fn start_select(
         run::start(state, LogicalPlanBuilder::from(plan).explain(verbose, analyze)?.build()?)
             .await?
     } else {
-        let rows = run::start(state, plan).await?;
-        let schema = select.labels.apply(&rows.schema());
-        run::rename(rows, schema)
+        select.labels.rename(run::start(state, plan).await?)
     };
     Ok(Output { rows, snapshots, rows_changed: None })
 }

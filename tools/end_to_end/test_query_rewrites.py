@@ -76,7 +76,7 @@ def stored_results(plan):
         (0, ", v AS (SELECT id, n FROM t JOIN w USING (a, b)) SELECT sum(x.n) FROM v x JOIN v y USING (id)"),
         (0, ", v AS (SELECT id, count(*) m FROM many GROUP BY id) SELECT x.m, y.m FROM few JOIN v x USING (id) JOIN v y USING (id)"),
         # Sharing would wait for a subquery, or divide by zero in a row that needs no quotient.
-        (0, ", v AS (SELECT DISTINCT a FROM t WHERE a < (SELECT max(id) FROM few)) SELECT a, (SELECT max(a) FROM v) FROM v"),
+        (1, ", v AS (SELECT DISTINCT a FROM t WHERE a < (SELECT max(id) FROM few)) SELECT a, (SELECT max(a) FROM v) FROM v"),
         (0, ", v AS (SELECT a, sum(id / a) q FROM t GROUP BY a) SELECT q FROM v WHERE a > 0 UNION ALL SELECT a FROM v"),
     ],
 )

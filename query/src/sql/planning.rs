@@ -10,6 +10,6 @@ pub mod information_schema;
 pub mod names;
 pub mod planner;
 pub mod relations;
-mod true_keys;
+
 pub mod vector_search;
 pub mod views;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Field};
+use datafusion::arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, ScalarValue, plan_err};
 use datafusion::error::Result;
@@ -17,8 +17,9 @@ use datafusion::logical_expr::{
     Cast, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, TryCast, Union,
     cast, lit,
 };
+use iceberg::spec::{NestedField, PrimitiveType};
 
-use super::functions::Function;
+use super::functions::{Function, TableColumn};
 use super::kernel::Kernel;
 use super::temporal::{self, cast_in_place};
 use super::{day_counts, json};
@@ -156,7 +157,8 @@ pub fn spell_uuids<'a>(parts: impl IntoIterator<Item = &'a mut Expr>, schema: &D
 }
 
 fn parse_uuid(text: &mut Expr) {
-    let uuid = Arc::new(Field::new("UUID", UUID, true));
+    let uuid =
+        TableColumn(NestedField::optional(0, "UUID", PrimitiveType::Uuid.into()).into(), UUID);
     *text = Function::Assign(uuid).call(vec![std::mem::take(text)]);
 }
 

@@ -1,6 +1,9 @@
 //! Scalar functions that planning inserts into expressions, such as checked arithmetic and the conversion of a value
 //! to its column. SQL cannot call them by name.
 
+// Each `Function::Typed` is made in one place, so its copies have one address.
+#![expect(unpredictable_function_pointer_comparisons)]
+
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, LazyLock};
 
@@ -19,8 +22,25 @@ use datafusion::logical_expr::{
 use datafusion::physical_expr_common::datum::apply;
 use iceberg::spec::NestedFieldRef;
 
-use crate::scan::arrow_type;
 use crate::write;
+
+/// The methods by which a wrapper has the name and types of the function in one of its fields.
+macro_rules! same_signature {
+    ($inner:tt) => {
+        fn name(&self) -> &str {
+            self.$inner.name()
+        }
+
+        fn signature(&self) -> &datafusion::logical_expr::Signature {
+            self.$inner.signature()
+        }
+
+        fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+            self.$inner.return_type(types)
+        }
+    };
+}
+pub(crate) use same_signature;
 
 /// One of the functions.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -32,27 +52,35 @@ pub enum Function {
     /// A number as a double, and any other value unchanged.
     Inexact,
     /// A value as the type of a column, or an error if it does not fit.
-    Assign(FieldRef),
-    /// The same for a column whose members can have defaults.
-    AssignNested(NestedColumn),
+    Assign(TableColumn),
+    /// Any function that is null for a null argument, with the name, type and metadata of its result.
+    Typed(FieldRef, fn(ScalarFunctionArgs) -> Result<ColumnarValue>),
     /// A call that an expression planner replaces.
     Marker(&'static str),
 }
 
-/// A table's column that is a struct, list or map.
+/// A column of a table, and its type in a plan.
 #[derive(Debug, PartialEq, Eq)]
-pub struct NestedColumn(pub NestedFieldRef);
+pub struct TableColumn(pub NestedFieldRef, pub DataType);
 
-impl Hash for NestedColumn {
+impl Hash for TableColumn {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.0.id.hash(state);
     }
 }
 
-impl NestedColumn {
+impl TableColumn {
     /// A constant as the type of this column.
-    pub fn assign(&self, value: &ScalarValue) -> crate::error::Result<ScalarValue> {
-        Ok(ScalarValue::try_from_array(&write::assign_to(&value.to_array()?, &self.0)?, 0)?)
+    pub fn assign_value(&self, value: &ScalarValue) -> crate::error::Result<ScalarValue> {
+        Ok(ScalarValue::try_from_array(&self.assign(&value.to_array()?)?, 0)?)
+    }
+
+    /// The members of a nested column can have defaults.
+    fn assign(&self, values: &ArrayRef) -> crate::error::Result<ArrayRef> {
+        if self.1.is_nested() {
+            return write::assign_to(values, &self.0);
+        }
+        write::assign(values, &self.1, &self.0.name)
     }
 }
 
@@ -64,12 +92,6 @@ impl Function {
     pub fn call(self, args: Vec<Expr>) -> Expr {
         Expr::ScalarFunction(ScalarFunction::new_udf(self.udf(), args))
     }
-}
-
-/// A constant as the type of `column`.
-pub fn assign_value(value: &ScalarValue, column: &Field) -> crate::error::Result<ScalarValue> {
-    let array = write::assign(&value.to_array()?, column.data_type(), column.name())?;
-    Ok(ScalarValue::try_from_array(&array, 0)?)
 }
 
 fn quotient(dividend: &dyn Datum, divisor: &dyn Datum) -> Result<ArrayRef, ArrowError> {
@@ -93,7 +115,8 @@ impl ScalarUDFImpl for Function {
             Self::Checked(_) => "multiply",
             Self::Quotient => "divide",
             Self::Inexact => "inexact",
-            Self::Assign(_) | Self::AssignNested(_) => "assign",
+            Self::Assign(_) => "assign",
+            Self::Typed(result, _) => result.name(),
             Self::Marker(name) => name,
         }
     }
@@ -119,8 +142,8 @@ impl ScalarUDFImpl for Function {
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
         match (self, types.first()) {
-            (Self::Assign(column), _) => Ok(column.data_type().clone()),
-            (Self::AssignNested(column), _) => Ok(arrow_type(&column.0.field_type)?),
+            (Self::Typed(result, _), _) => Ok(result.data_type().clone()),
+            (Self::Assign(column), _) => Ok(column.1.clone()),
             (Self::Marker(name), _) => plan_err!("there is no function {name}"),
             (_, Some(first)) => Ok(first.clone()),
             (_, None) => internal_err!("{} has no argument", self.name()),
@@ -128,8 +151,11 @@ impl ScalarUDFImpl for Function {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        let types: Vec<_> = args.arg_fields.iter().map(|field| field.data_type().clone()).collect();
         let is_nullable = args.arg_fields.iter().any(|field| field.is_nullable());
+        if let Self::Typed(result, _) = self {
+            return Ok(Arc::new(Field::clone(result).with_nullable(is_nullable)));
+        }
+        let types: Vec<_> = args.arg_fields.iter().map(|field| field.data_type().clone()).collect();
         Ok(Arc::new(Field::new(self.name(), self.return_type(&types)?, is_nullable)))
     }
 
@@ -153,17 +179,12 @@ impl ScalarUDFImpl for Function {
             (Self::Quotient, [left, right]) => apply(left, right, quotient),
             (Self::Inexact, [value]) => Ok(value.clone()),
             (Self::Assign(column), [ColumnarValue::Scalar(value)]) => {
-                Ok(ColumnarValue::Scalar(assign_value(value, column)?))
+                Ok(column.assign_value(value)?.into())
             }
             (Self::Assign(column), [ColumnarValue::Array(values)]) => {
-                Ok(ColumnarValue::Array(write::assign(values, column.data_type(), column.name())?))
+                Ok(column.assign(values)?.into())
             }
-            (Self::AssignNested(column), [ColumnarValue::Scalar(value)]) => {
-                Ok(ColumnarValue::Scalar(column.assign(value)?))
-            }
-            (Self::AssignNested(column), [ColumnarValue::Array(values)]) => {
-                Ok(ColumnarValue::Array(write::assign_to(values, &column.0)?))
-            }
+            (Self::Typed(_, compute), _) => compute(call),
             _ => internal_err!("{} was called with {} arguments", self.name(), call.args.len()),
         }
     }

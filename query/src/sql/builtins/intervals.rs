@@ -14,6 +14,7 @@ use datafusion::common::{exec_datafusion_err, internal_err};
 use datafusion::error::Result;
 
 use super::kernel::Kernel;
+use super::nested;
 
 pub const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 pub const PACKED: DataType = DataType::Decimal256(Decimal256Type::MAX_PRECISION, 0);
@@ -42,14 +43,7 @@ pub const DIVIDE: Kernel = Kernel {
 
 /// Whether values of the type are intervals or have some within them.
 pub fn has_intervals(data_type: &DataType) -> bool {
-    match data_type {
-        DataType::List(item)
-        | DataType::LargeList(item)
-        | DataType::FixedSizeList(item, _)
-        | DataType::Map(item, _) => has_intervals(item.data_type()),
-        DataType::Struct(fields) => fields.iter().any(|field| has_intervals(field.data_type())),
-        other => *other == INTERVAL,
-    }
+    nested::contains(data_type, &INTERVAL)
 }
 
 fn length_nanoseconds(interval: IntervalMonthDayNano) -> i128 {

@@ -1,25 +1,21 @@
 //! Functions and aggregates that build JSON objects and arrays. JSON is text, so they must tell a nested document
 //! from a string. An argument is a document if it is written as a call or operator that returns JSON, or if its field
-//! has the mark of [`Document`], which a built value keeps as a column of a subquery.
+//! has the mark of [`document`], which a built value keeps as a column of a subquery.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use datafusion::arrow::array::{Array, ArrayRef, AsArray, StringArray};
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::{DFSchema, exec_err, plan_err};
 use datafusion::error::Result;
-use datafusion::logical_expr::{
-    ColumnarValue, Expr, ExprSchemable, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
-    ScalarUDFImpl, Signature, Volatility, cast, lit,
-};
-use datafusion::sql::sqlparser::ast::{
-    self, BinaryOperator, FunctionArg, FunctionArgExpr, FunctionArguments, SelectItem,
-};
+use datafusion::logical_expr::{Expr, ExprSchemable, cast, lit};
+use datafusion::sql::sqlparser::ast::{self, BinaryOperator, SelectItem};
 
 use super::conversions::type_of;
+use super::functions::Function;
 use super::kernel::Kernel;
 use super::shorthands;
-use crate::sql::syntax::function_calls::{CASE, arguments, as_array_agg, call};
+use crate::sql::syntax::function_calls::{CASE, arguments, arguments_mut, as_array_agg, call};
 use crate::sql::syntax::tokens::JSON_ARROW;
 
 /// The functions that [`expand`] plans. Those with a `$` come from restating.
@@ -37,13 +33,8 @@ const ENCLOSE: Kernel =
 
 /// Marks the arguments of a call that are documents by their syntax.
 pub fn mark_arguments(function: &mut ast::Function) {
-    let FunctionArguments::List(list) = &mut function.args else { return };
-    for argument in &mut list.args {
-        if let FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) = argument
-            && returns_json(value)
-        {
-            *value = call("$json", vec![value.clone()]);
-        }
+    for value in arguments_mut(function).into_iter().filter(|value| returns_json(value)) {
+        *value = call("$json", vec![value.clone()]);
     }
 }
 
@@ -118,7 +109,7 @@ pub fn expand(name: &str, args: &[Expr], schema: &DFSchema) -> Result<Expr> {
             return plan_err!("json_object takes keys and values in turn, as in ('id', 1, 'n', 2)");
         }
     };
-    Ok(ScalarUDF::new_from_impl(Document).call(vec![built]))
+    Ok(document(built))
 }
 
 /// Marks a `CASE` that chooses among documents, as DataFusion does not pass their mark on.
@@ -126,7 +117,7 @@ pub fn keep_mark(case: Expr, schema: &DFSchema) -> Expr {
     if !is_document(&case, schema) {
         return case;
     }
-    ScalarUDF::new_from_impl(Document).call(vec![cast(case, DataType::Utf8)])
+    document(case)
 }
 
 fn is_marked(value: &Expr, schema: &DFSchema) -> bool {
@@ -200,30 +191,9 @@ fn join<'a>(parts: impl Iterator<Item = Option<&'a str>>, is_object: bool) -> Re
     Ok(text)
 }
 
-/// Returns its argument, in a field that is marked as JSON.
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct Document;
-
-impl ScalarUDFImpl for Document {
-    fn name(&self) -> &str {
-        "json_document"
-    }
-
-    fn signature(&self) -> &Signature {
-        static TEXT: LazyLock<Signature> =
-            LazyLock::new(|| Signature::exact(vec![DataType::Utf8], Volatility::Immutable));
-        &TEXT
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(DataType::Utf8)
-    }
-
-    fn return_field_from_args(&self, _: ReturnFieldArgs) -> Result<FieldRef> {
-        Ok(Arc::new(Field::new(self.name(), DataType::Utf8, true).with_metadata([(MARK, "")])))
-    }
-
-    fn invoke_with_args(&self, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        Ok(call.args.remove(0))
-    }
+/// `text`, in a field that is marked as JSON.
+fn document(text: Expr) -> Expr {
+    let field = Field::new("json_document", DataType::Utf8, true).with_metadata([(MARK, "")]);
+    let marked = Function::Typed(Arc::new(field), |mut call| Ok(call.args.remove(0)));
+    marked.call(vec![cast(text, DataType::Utf8)])
 }

@@ -1,20 +1,20 @@
 //! SQL has one NaN, above all numbers. Processors give the NaN of `0e0 / 0e0` a sign bit, and DataFusion puts such a
 //! NaN below all numbers. So the bit is cleared where a computation may have set it, as `scan` does for files.
 
-use std::sync::Arc;
-
-use datafusion::arrow::array::{ArrayRef, AsArray};
-use datafusion::arrow::datatypes::{DataType, Float32Type, Float64Type};
+use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{Column, DFSchema};
-use datafusion::error::Result;
 use datafusion::logical_expr::Expr;
 
 use super::conversions::type_of;
 use super::kernel::Kernel;
+use crate::scan::with_positive_nan;
 use crate::sql::syntax::spelling::HIDDEN;
 
-const POSITIVE_NAN: Kernel =
-    Kernel { name: "positive_nan", returns: DataType::clone, compute: positive_nan };
+const POSITIVE_NAN: Kernel = Kernel {
+    name: "positive_nan",
+    returns: DataType::clone,
+    compute: |args| Ok(with_positive_nan(args[0].clone())),
+};
 /// Functions that are undefined for some numbers.
 const PARTIAL: [&str; 14] = [
     "sqrt", "power", "ln", "log", "log2", "log10", "sin", "cos", "tan", "cot", "asin", "acos",
@@ -48,20 +48,4 @@ pub fn make_positive(expr: &mut Expr, schema: &DFSchema) -> bool {
     }
     POSITIVE_NAN.wrap(expr);
     true
-}
-
-fn positive_nan(args: &[ArrayRef]) -> Result<ArrayRef> {
-    if let Some(floats) = args[0].as_primitive_opt::<Float64Type>()
-        && floats.values().iter().any(|x| x.is_nan())
-    {
-        let positive = |x: f64| if x.is_nan() { f64::NAN } else { x };
-        return Ok(Arc::new(floats.unary::<_, Float64Type>(positive)));
-    }
-    if let Some(floats) = args[0].as_primitive_opt::<Float32Type>()
-        && floats.values().iter().any(|x| x.is_nan())
-    {
-        let positive = |x: f32| if x.is_nan() { f32::NAN } else { x };
-        return Ok(Arc::new(floats.unary::<_, Float32Type>(positive)));
-    }
-    Ok(Arc::clone(&args[0]))
 }

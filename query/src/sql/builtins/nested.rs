@@ -13,6 +13,18 @@ use datafusion::logical_expr::{Expr, ExprSchemable, TypeSignature, cast};
 
 use super::conversions::type_of;
 
+/// Whether values of the type are of the type `wanted`, or have such values within them.
+pub fn contains(data_type: &DataType, wanted: &DataType) -> bool {
+    match data_type {
+        DataType::List(item)
+        | DataType::LargeList(item)
+        | DataType::FixedSizeList(item, _)
+        | DataType::Map(item, _) => contains(item.data_type(), wanted),
+        DataType::Struct(fields) => fields.iter().any(|field| contains(field.data_type(), wanted)),
+        other => other == wanted,
+    }
+}
+
 /// The replacement for a call of one of DataFusion's functions, if it needs one.
 pub fn plan(call: &RawScalarExpr, schema: &DFSchema) -> Result<Option<Expr>> {
     let types: Vec<DataType> = call.args.iter().map(|arg| type_of(arg, schema)).collect();

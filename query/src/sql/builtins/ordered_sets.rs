@@ -5,14 +5,17 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{Array, ArrayRef, AsArray, ListArray, UInt32Array};
 use datafusion::arrow::buffer::OffsetBuffer;
-use datafusion::arrow::compute::{self, SortOptions, partition, sort_to_indices, take};
+use datafusion::arrow::compute::{SortOptions, partition, sort_to_indices, take};
 use datafusion::arrow::datatypes::{DataType, Field, Float64Type};
+use datafusion::common::float_semantics::normalize_floats;
 use datafusion::common::{DFSchema, exec_err, plan_err};
 use datafusion::error::Result;
-use datafusion::logical_expr::{Expr, ExprSchemable, cast};
+use datafusion::functions_nested::expr_fn::{array_element, make_array};
+use datafusion::logical_expr::{Expr, ExprSchemable, cast, lit};
 use datafusion::sql::sqlparser::ast::{self, FunctionArguments, OrderBySort, Value};
 
 use super::kernel::Kernel;
+use crate::scan::with_positive_nan;
 use crate::sql::syntax::function_calls::{arguments, as_array_agg, call};
 
 pub const AGGREGATES: [&str; 3] = ["mode", "percentile_disc", "quantile_disc"];
@@ -20,8 +23,7 @@ pub const AGGREGATES: [&str; 3] = ["mode", "percentile_disc", "quantile_disc"];
 pub const PICK: &str = "$pick";
 
 const MODE: Kernel = Kernel { name: "mode", returns: element_type, compute: modes };
-const PERCENTILE: Kernel =
-    Kernel { name: "percentile_disc", returns: element_type, compute: percentiles };
+
 const PERCENTILE_LIST: Kernel = Kernel {
     name: "percentile_disc_list",
     returns: |list| DataType::new_list(element_type(list), true),
@@ -59,18 +61,21 @@ pub fn restate(name: &str, function: &ast::Function) -> Result<ast::Expr, &'stat
 /// Plans a call of [`PICK`].
 pub fn expand(args: &[Expr], schema: &DFSchema) -> Result<Expr> {
     let types = args.iter().map(|arg| arg.get_type(schema)).collect::<Result<Vec<_>>>()?;
-    let (kernel, fractions) = match &types[..] {
+    let picked = |fractions: Expr| {
+        let fractions = cast(fractions, DataType::new_list(DataType::Float64, true));
+        PERCENTILE_LIST.call([args[0].clone(), args[1].clone(), fractions])
+    };
+    Ok(match &types[..] {
         [list, ..] if matches!(element_type(list), DataType::Interval(_)) => {
             return plan_err!("mode and percentile_disc cannot sort intervals; use their epoch");
         }
-        [DataType::List(_), DataType::Boolean] => return Ok(MODE.call(args)),
-        [DataType::List(_), DataType::Boolean, fractions] if fractions.is_list() => {
-            (PERCENTILE_LIST, DataType::new_list(DataType::Float64, true))
+        [DataType::List(_), DataType::Boolean] => MODE.call(args),
+        [DataType::List(_), DataType::Boolean, many] if many.is_list() => picked(args[2].clone()),
+        [DataType::List(_), DataType::Boolean, _] => {
+            array_element(picked(make_array(vec![args[2].clone()])), lit(1_i64))
         }
-        [DataType::List(_), DataType::Boolean, _] => (PERCENTILE, DataType::Float64),
         _ => return plan_err!("there is no function {PICK}"),
-    };
-    Ok(kernel.call([args[0].clone(), args[1].clone(), cast(args[2].clone(), fractions)]))
+    })
 }
 
 fn element_type(list: &DataType) -> DataType {
@@ -100,10 +105,7 @@ impl Group {
         }
         // Arrow tells zeros and NaNs apart by their signs, and SQL does not.
         if keys.data_type().is_floating() {
-            let doubles = compute::cast(&keys, &DataType::Float64)?;
-            let unsigned = |value: f64| if value.is_nan() { f64::NAN } else { value + 0.0 };
-            keys =
-                Arc::new(doubles.as_primitive::<Float64Type>().unary::<_, Float64Type>(unsigned));
+            keys = normalize_floats(&with_positive_nan(keys));
         }
         let options =
             SortOptions { descending: args[1].as_boolean().value(row), nulls_first: false };
@@ -138,15 +140,6 @@ fn modes(args: &[ArrayRef]) -> Result<ArrayRef> {
     let mut indexes = Vec::new();
     for row in 0..args[0].len() {
         indexes.push(Group::sort(args, row)?.map(|group| group.mode()).transpose()?);
-    }
-    values_at(&args[0], indexes)
-}
-
-fn percentiles(args: &[ArrayRef]) -> Result<ArrayRef> {
-    let mut indexes = Vec::new();
-    for (row, fraction) in args[2].as_primitive::<Float64Type>().iter().enumerate() {
-        let both = Group::sort(args, row)?.zip(fraction);
-        indexes.push(both.map(|(group, fraction)| group.percentile(fraction)).transpose()?);
     }
     values_at(&args[0], indexes)
 }

@@ -10,8 +10,10 @@ use datafusion::common::{ScalarValue, exec_datafusion_err, exec_err};
 use datafusion::error::Result;
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature,
+    Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator,
 };
+
+use super::functions::same_signature;
 
 /// The fraction 1 in the fixed-point arithmetic for decimals. A double holds 15 digits exactly.
 const ONE: i128 = 1_000_000_000_000_000;
@@ -28,17 +30,7 @@ pub fn corrected(function: &Arc<AggregateUDF>) -> Arc<AggregateUDF> {
 struct Percentile(Arc<AggregateUDF>);
 
 impl AggregateUDFImpl for Percentile {
-    fn name(&self) -> &str {
-        self.0.name()
-    }
-
-    fn signature(&self) -> &Signature {
-        self.0.signature()
-    }
-
-    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        self.0.return_type(types)
-    }
+    same_signature!(0);
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
         self.0.state_fields(args)

@@ -2,13 +2,14 @@
 //! can be far larger than its arguments. So a call that may return much is made for a few rows at a time, and a single
 //! row's result is compared with the limits before it is built. This pass changes no column's name or type.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, RecordBatch, RecordBatchOptions, UInt64Array};
+use datafusion::arrow::array::{Array, ArrayRef, UInt64Array};
+use datafusion::arrow::compute::kernels::concat_elements::concat_elements_dyn;
 use datafusion::arrow::compute::{concat, take};
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Schema};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::common::{DFSchema, ScalarValue, internal_err};
+use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::config::ConfigOptions;
 use datafusion::error::Result;
 use datafusion::logical_expr::expr::ScalarFunction;
@@ -16,14 +17,15 @@ use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::sort_properties::{ExprProperties, SortProperties};
 use datafusion::logical_expr::{
     BinaryExpr, ColumnarValue, Expr, ExprSchemable, ExpressionPlacement, LogicalPlan, Operator,
-    ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, StructFieldMapping,
-    Volatility,
+    ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
 };
-use datafusion::physical_expr::{PhysicalExpr, expressions};
 
 use super::convert::rewrite_expressions;
+use super::large_values;
 use crate::memory::{self, expanded_bytes};
 use crate::service::check_growth;
+use crate::sql::builtins::functions::{Function, same_signature};
+use crate::sql::builtins::kernel::Kernel;
 
 /// The most that a call for several rows may return.
 const CALL_BYTES_MAX: usize = 32 << 20;
@@ -33,9 +35,9 @@ const CONCATENATION: &str = "||";
 /// What an element of a list counts as.
 const ELEMENT_BYTES: usize = 8;
 
-/// Rewrites a plan and its subqueries.
-pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
-    Ok(plan.transform_up_with_subqueries(|plan| rewrite_expressions(plan, check_call))?.data)
+/// Rewrites one node.
+pub fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    rewrite_expressions(plan, check_call)
 }
 
 /// Rewrites one expression whose types have been coerced, and fails if simplifying it would take too much memory.
@@ -61,7 +63,11 @@ fn check_call(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
                 left => vec![left],
             };
             operands.push(*right);
-            checked(Arc::new(Concatenation(result).into()), operands)
+            let result = Arc::new(Field::new(CONCATENATION, result, true));
+            checked(
+                Function::Typed(result, |call| CONCATENATE.invoke_with_args(call)).udf(),
+                operands,
+            )
         }
         other => other,
     }))
@@ -159,6 +165,11 @@ impl Checked {
         fits.then_some(result_bytes.unwrap_or(0))
     }
 
+    fn invoke(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        large_values::check_call(self.name(), &call)?;
+        self.0.invoke_with_args(call)
+    }
+
     fn invoke_in_pieces(&self, call: &ScalarFunctionArgs) -> Result<ColumnarValue> {
         let (mut results, mut start, mut rows) = (Vec::new(), 0, call.number_rows / 2);
         while start < call.number_rows {
@@ -176,7 +187,7 @@ impl Checked {
                 return_field: Arc::clone(&call.return_field),
                 config_options: Arc::clone(&call.config_options),
             };
-            results.push(self.0.invoke_with_args(piece)?.into_array(rows)?);
+            results.push(self.invoke(piece)?.into_array(rows)?);
             (start, rows) = (start + rows, 2 * rows);
         }
         let results: Vec<&dyn Array> = results.iter().map(AsRef::as_ref).collect();
@@ -185,6 +196,8 @@ impl Checked {
 }
 
 impl ScalarUDFImpl for Checked {
+    same_signature!(0);
+
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let is_constant = call.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
         let rows = if is_constant { 1 } else { call.number_rows };
@@ -192,7 +205,7 @@ impl ScalarUDFImpl for Checked {
             return self.invoke_in_pieces(&call);
         };
         memory::expect(result_bytes)?;
-        self.0.invoke_with_args(call)
+        self.invoke(call)
     }
 
     fn simplify(&self, args: Vec<Expr>, context: &SimplifyContext) -> Result<ExprSimplifyResult> {
@@ -207,24 +220,12 @@ impl ScalarUDFImpl for Checked {
         })
     }
 
-    fn name(&self) -> &str {
-        self.0.name()
-    }
-
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         self.0.schema_name(args)
     }
 
-    fn signature(&self) -> &Signature {
-        self.0.signature()
-    }
-
     fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
         self.0.coerce_types(types)
-    }
-
-    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        self.0.return_type(types)
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
@@ -243,16 +244,8 @@ impl ScalarUDFImpl for Checked {
         self.0.inner().should_evaluate_const(args)
     }
 
-    fn short_circuits(&self) -> bool {
-        self.0.short_circuits()
-    }
-
     fn output_ordering(&self, inputs: &[ExprProperties]) -> Result<SortProperties> {
         self.0.output_ordering(inputs)
-    }
-
-    fn struct_field_mapping(&self, args: &[Option<ScalarValue>]) -> Option<StructFieldMapping> {
-        self.0.inner().struct_field_mapping(args)
     }
 
     fn placement(&self, args: &[ExpressionPlacement]) -> ExpressionPlacement {
@@ -260,63 +253,15 @@ impl ScalarUDFImpl for Checked {
     }
 }
 
-/// A chain of the operator `||` as a function with this result.
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct Concatenation(DataType);
-
-impl ScalarUDFImpl for Concatenation {
-    fn name(&self) -> &str {
-        CONCATENATION
-    }
-
-    fn signature(&self) -> &Signature {
-        static ANY: LazyLock<Signature> =
-            LazyLock::new(|| Signature::variadic_any(Volatility::Immutable));
-        &ANY
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(self.0.clone())
-    }
-
-    fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        let is_nullable = args.arg_fields.iter().any(|field| field.is_nullable());
-        Ok(Arc::new(Field::new(self.name(), self.0.clone(), is_nullable)))
-    }
-
-    fn is_strict(&self) -> bool {
-        true
-    }
-
-    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let (mut fields, mut columns) = (Vec::new(), Vec::new());
-        let operands = call.args.into_iter().map(|arg| -> Arc<dyn PhysicalExpr> {
-            match arg {
-                ColumnarValue::Scalar(value) => Arc::new(expressions::Literal::new(value)),
-                ColumnarValue::Array(array) => {
-                    fields.push(Field::new("", array.data_type().clone(), true));
-                    columns.push(array);
-                    Arc::new(expressions::Column::new("", columns.len() - 1))
-                }
-            }
-        });
-        let operands: Vec<_> = operands.collect();
-        if operands.is_empty() {
-            return internal_err!("|| has no operands");
-        }
-        let options = RecordBatchOptions::new().with_row_count(Some(call.number_rows));
-        let rows =
-            RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options)?;
-        concatenate(&operands).evaluate(&rows)
-    }
-}
+/// A chain of the operator `||`.
+const CONCATENATE: Kernel =
+    Kernel { name: CONCATENATION, returns: DataType::clone, compute: concatenate };
 
 /// A balanced tree, since a chain would copy the first operand once for each of the others.
-fn concatenate(operands: &[Arc<dyn PhysicalExpr>]) -> Arc<dyn PhysicalExpr> {
+fn concatenate(operands: &[ArrayRef]) -> Result<ArrayRef> {
     if let [only] = operands {
-        return Arc::clone(only);
+        return Ok(Arc::clone(only));
     }
     let (left, right) = operands.split_at(operands.len() / 2);
-    let (left, right) = (concatenate(left), concatenate(right));
-    Arc::new(expressions::BinaryExpr::new(left, Operator::StringConcat, right))
+    Ok(concat_elements_dyn(&concatenate(left)?, &concatenate(right)?)?)
 }

@@ -5,11 +5,20 @@ use datafusion::arrow::array::ArrayRef;
 use datafusion::common::ScalarValue;
 use datafusion::error::Result;
 use datafusion::logical_expr::Accumulator;
+use datafusion::logical_expr::function::AccumulatorArgs;
 
+use super::checked_calls::has_any_size;
 use crate::memory;
 
 /// `is_whole` tells whether the frame is the whole partition, so that one value is copied into all rows.
-pub fn checked(inner: Box<dyn Accumulator>, is_whole: bool) -> Box<dyn Accumulator> {
+pub fn checked(
+    inner: Box<dyn Accumulator>,
+    args: &AccumulatorArgs,
+    is_whole: bool,
+) -> Box<dyn Accumulator> {
+    if !has_any_size(args.return_field.data_type()) {
+        return inner;
+    }
     Box::new(CheckedAccumulator { inner, is_whole, copies: 1 })
 }
 

@@ -65,12 +65,9 @@ fn has_variants(data_type: &DataType) -> bool {
     has_intervals(data_type) || has_float_leaf(data_type)
 }
 
-/// Rewrites a plan and its subqueries.
-pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let rewritten = plan.transform_up_with_subqueries(|plan| {
-        rewrite_expressions(plan, rewrite)?.transform_data(rewrite_node)
-    })?;
-    Ok(rewritten.data)
+/// Rewrites one node.
+pub fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    rewrite_expressions(plan, rewrite)?.transform_data(rewrite_node)
 }
 
 /// Rewrites one expression, but not its operands.

@@ -1,10 +1,11 @@
-//! Applies the `conversions` to a plan, and any other rule to the expressions of a node.
+//! Applies the `conversions` to a plan, and any other rule to its nodes or their expressions.
 
 use std::sync::Arc;
 
 use datafusion::common::DFSchema;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::error::Result;
+use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Expr, LogicalPlan};
@@ -23,6 +24,14 @@ pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(rewritten.data)
 }
 
+/// Rewrites one node.
+pub type Rule = fn(LogicalPlan) -> Result<Transformed<LogicalPlan>>;
+
+/// Applies each rule in turn to all nodes of a plan and its subqueries, from the leaves up.
+pub fn each_node(plan: LogicalPlan, rules: &[Rule]) -> Result<LogicalPlan> {
+    rules.iter().try_fold(plan, |plan, rule| Ok(plan.transform_up_with_subqueries(rule)?.data))
+}
+
 /// Applies `rule` to the expressions of one node, from the leaves up, and keeps the node's column names.
 pub fn rewrite_expressions(
     plan: LogicalPlan,
@@ -36,17 +45,40 @@ pub fn rewrite_expressions(
         [input] => Arc::clone(input.schema()),
         inputs => Arc::new(merge_schema(inputs)),
     };
+    map_named(plan, |expr| expr.transform_up(|expr| rule(expr, &schema)))
+}
+
+/// Applies `rule` to each whole expression of one node, or key of a grouping set, and keeps the node's column names.
+pub fn map_named(
+    plan: LogicalPlan,
+    mut rule: impl FnMut(Expr) -> Result<Transformed<Expr>>,
+) -> Result<Transformed<LogicalPlan>> {
     let names = NamePreserver::new(&plan);
-    let rewrite = |expr: Expr| {
+    let mut rewrite = |expr: Expr| {
         let original = expr.clone();
-        let rewritten = expr.transform_up(|expr| rule(expr, &schema))?;
+        let rewritten = rule(expr)?;
         Ok(match rewritten.transformed {
             true => rewritten.update_data(|expr| names.save(&original).restore(expr)),
             false => rewritten,
         })
     };
     plan.map_expressions(|expr| match expr {
-        Expr::GroupingSet(_) => expr.map_children(rewrite),
+        Expr::GroupingSet(_) => expr.map_children(&mut rewrite),
         _ => rewrite(expr),
+    })
+}
+
+/// Lets `change` edit the calls of a node, if that is a window.
+pub fn rewrite_windows(
+    plan: LogicalPlan,
+    change: impl Fn(&mut WindowFunction, &DFSchema),
+) -> Result<Transformed<LogicalPlan>> {
+    if !matches!(plan, LogicalPlan::Window(_)) {
+        return Ok(Transformed::no(plan));
+    }
+    rewrite_expressions(plan, |mut expr, schema| {
+        let Expr::WindowFunction(call) = &mut expr else { return Ok(Transformed::no(expr)) };
+        change(call, schema);
+        Ok(Transformed::yes(expr))
     })
 }

@@ -2,36 +2,35 @@
 //! nearly all values fit into 64 bits, where no sum or product can overflow. A batch with a larger value goes to Arrow.
 //! This pass runs after the optimiser and leaves conditions alone, so it hides nothing from pruning.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, ArrayRef, AsArray, Datum, Decimal128Array};
+use datafusion::arrow::array::{Array, AsArray, Datum, Decimal128Array};
 use datafusion::arrow::buffer::NullBuffer;
 use datafusion::arrow::compute::kernels::numeric;
-use datafusion::arrow::datatypes::{DataType, Decimal128Type, Field, FieldRef, Float64Type};
+use datafusion::arrow::datatypes::{DataType, Decimal128Type, Field, Float64Type};
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, internal_err};
 use datafusion::error::Result;
 use datafusion::logical_expr::{
-    BinaryExpr, ColumnarValue, Expr, ExprSchemable, LogicalPlan, Operator, ReturnFieldArgs,
-    ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+    BinaryExpr, ColumnarValue, Expr, ExprSchemable, LogicalPlan, Operator, ScalarFunctionArgs,
 };
 use datafusion::physical_expr_common::datum::apply as apply_kernel;
 
 use super::convert::rewrite_expressions;
 use crate::sql::builtins::conversions::type_of;
+use crate::sql::builtins::functions::Function;
 
 /// Planning takes cubic time in the depth of calls, so deeper operands stay with their operators.
 const DEPTH_MAX: usize = 8;
 
-/// Rewrites an optimised plan and its subqueries.
-pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let rewritten = plan.transform_up_with_subqueries(|plan| match plan {
+/// Rewrites one node of an optimised plan.
+pub fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    match plan {
         LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) => {
             rewrite_expressions(plan, rewrite)
         }
         other => Ok(Transformed::no(other)),
-    });
-    Ok(rewritten?.data)
+    }
 }
 
 fn rewrite(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
@@ -60,7 +59,7 @@ fn rewrite(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     {
         return Ok(Transformed::no(expr));
     }
-    let function = ScalarUDF::from(Arithmetic { operation, result: expr.get_type(schema)? });
+    let function = operation.function(expr.get_type(schema)?);
     let operands = operands.into_iter().map(|operand| (**operand).clone());
     Ok(Transformed::yes(function.call(operands.collect())))
 }
@@ -74,7 +73,7 @@ fn is_shallow(expr: &Expr, levels: usize) -> bool {
     is_within
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 enum Operation {
     Add,
     Subtract,
@@ -82,28 +81,48 @@ enum Operation {
     ToDouble,
 }
 
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct Arithmetic {
-    operation: Operation,
-    result: DataType,
-}
+impl Operation {
+    fn function(self, result: DataType) -> Function {
+        let typed =
+            |name, compute| Function::Typed(Arc::new(Field::new(name, result, true)), compute);
+        match self {
+            Self::Add => typed("decimal_add", |call| Self::Add.compute(call)),
+            Self::Subtract => typed("decimal_subtract", |call| Self::Subtract.compute(call)),
+            Self::Multiply => typed("decimal_multiply", |call| Self::Multiply.compute(call)),
+            Self::ToDouble => typed("decimal_to_double", |call| Self::ToDouble.compute(call)),
+        }
+    }
 
-impl Arithmetic {
+    fn compute(self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let result = call.return_type();
+        match &call.args[..] {
+            [values] => to_double(values).map_or_else(|| values.cast_to(result, None), Ok),
+            [left, right] => apply_kernel(left, right, |left, right| {
+                match (self.in_64_bits(left, right), self) {
+                    (Some(values), _) => Ok(Arc::new(values.with_data_type(result.clone()))),
+                    (None, Self::Add) => numeric::add(left, right),
+                    (None, Self::Subtract) => numeric::sub(left, right),
+                    (None, _) => numeric::mul(left, right),
+                }
+            }),
+            args => internal_err!("{self:?} was called with {} arguments", args.len()),
+        }
+    }
+
     /// `None` if the operands are left to Arrow.
-    fn in_64_bits(&self, left: &dyn Datum, right: &dyn Datum) -> Option<ArrayRef> {
+    fn in_64_bits(self, left: &dyn Datum, right: &dyn Datum) -> Option<Decimal128Array> {
         let (left, right) = (Operand::new(left)?, Operand::new(right)?);
         let wide = |one: i64, other: i64| i128::from(one) * i128::from(other);
-        let result = if self.operation == Operation::Multiply {
+        Some(if self == Self::Multiply {
             combine(&left, &right, wide)
         } else {
             let scale = left.values.scale().max(right.values.scale());
             let factor = |side: &Operand<'_>| power_of_ten(scale.checked_sub(side.values.scale())?);
-            let sign = if self.operation == Operation::Subtract { -1 } else { 1 };
+            let sign = if self == Self::Subtract { -1 } else { 1 };
             let (left_factor, right_factor) = (factor(&left)?, sign * factor(&right)?);
             // The factors have at most 60 bits, so the sum has at most 124.
             combine(&left, &right, |one, other| wide(one, left_factor) + wide(other, right_factor))
-        };
-        Some(Arc::new(result.with_data_type(self.result.clone())))
+        })
     }
 }
 
@@ -165,49 +184,4 @@ fn to_double(values: &ColumnarValue) -> Option<ColumnarValue> {
     }
     let doubles = values.unary::<_, Float64Type>(|value| value as i64 as f64 / divisor);
     Some(ColumnarValue::Array(Arc::new(doubles)))
-}
-
-impl ScalarUDFImpl for Arithmetic {
-    fn name(&self) -> &str {
-        match self.operation {
-            Operation::Add => "decimal_add",
-            Operation::Subtract => "decimal_subtract",
-            Operation::Multiply => "decimal_multiply",
-            Operation::ToDouble => "decimal_to_double",
-        }
-    }
-
-    fn signature(&self) -> &Signature {
-        static ANY: LazyLock<Signature> =
-            LazyLock::new(|| Signature::variadic_any(Volatility::Immutable));
-        &ANY
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(self.result.clone())
-    }
-
-    fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        let is_nullable = args.arg_fields.iter().any(|field| field.is_nullable());
-        Ok(Arc::new(Field::new(self.name(), self.result.clone(), is_nullable)))
-    }
-
-    fn is_strict(&self) -> bool {
-        true
-    }
-
-    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        match &call.args[..] {
-            [values] => to_double(values).map_or_else(|| values.cast_to(&self.result, None), Ok),
-            [left, right] => apply_kernel(left, right, |left, right| {
-                match (self.in_64_bits(left, right), self.operation) {
-                    (Some(result), _) => Ok(result),
-                    (None, Operation::Add) => numeric::add(left, right),
-                    (None, Operation::Subtract) => numeric::sub(left, right),
-                    (None, _) => numeric::mul(left, right),
-                }
-            }),
-            args => internal_err!("{} was called with {} arguments", self.name(), args.len()),
-        }
-    }
 }

@@ -28,6 +28,7 @@ mod tables;
 mod values;
 
 use std::cell::Cell;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TreeNode};
@@ -40,16 +41,15 @@ use self::outer::Outer;
 pub use self::outer_aggregates::OUTER_AGGREGATE;
 pub use self::rows::ROW_COMPARISON;
 use self::simple::Place;
-pub use self::tables::plan_table;
+pub use self::tables::correct_table;
+use super::convert::{each_node, map_named};
 use super::subqueries::has_node;
 use crate::memory;
 
 /// Rewrites a plan and its subqueries.
 pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
     let plan = aggregates::resolve_grouping(plan)?;
-    let plan = plan.transform_up_with_subqueries(outer_aggregates::resolve)?.data;
-    let plan = plan.transform_up_with_subqueries(rows::resolve)?.data;
-    let plan = plan.transform_up_with_subqueries(scope::expose_to_sort)?.data;
+    let plan = each_node(plan, &[outer_aggregates::resolve, rows::resolve, scope::expose_to_sort])?;
     let rewriter = Rewriter { names_made: Cell::new(0), used_names: storage::used_names(&plan)? };
     let plan = plan.transform_up_with_subqueries(|node| match node {
         LogicalPlan::Distinct(Distinct::On(on)) => {
@@ -61,7 +61,7 @@ pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 /// `LATERAL` ones count too.
-fn has_subqueries(plan: &LogicalPlan) -> Result<bool> {
+fn has_subqueries(plan: &LogicalPlan) -> bool {
     has_node(plan, &|node| matches!(node, LogicalPlan::Subquery(_)))
 }
 
@@ -82,7 +82,7 @@ impl Rewriter {
     /// Rewrites a plan that reads no outer column. Its columns keep their names and order.
     fn plan(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
         memory::check()?;
-        if !has_subqueries(&plan)? {
+        if !has_subqueries(&plan) {
             return Ok(plan);
         }
         let exprs = plan.expressions();
@@ -154,15 +154,20 @@ impl Rewriter {
             _ => Place::Other,
         };
         let mut outer = Outer::new(self, input, place);
-        let mut replacements = Vec::new();
-        for expr in build::expressions(&node) {
-            replacements.push(outer.replace(expr, None)?);
-        }
+        // A node checks its expressions against its input, which is known only after all replacements.
+        let mut replacements = VecDeque::new();
+        let node = map_named(node, |expr| {
+            replacements.push_back(outer.replace(expr.clone(), None)?);
+            Ok(Transformed::no(expr))
+        })?
+        .data;
         if outer.rows.schema() == node.inputs()[0].schema() {
             return Ok(node);
         }
-        let schema = Arc::clone(node.schema());
-        let node = build::with_expressions(build::with_input(node, outer.finish())?, replacements)?;
-        build::project(node.recompute_schema()?, build::columns(&schema))
+        let (columns, node) =
+            (build::columns(node.schema()), build::with_input(node, outer.finish())?);
+        let node =
+            map_named(node, |old| Ok(Transformed::yes(replacements.pop_front().unwrap_or(old))))?;
+        build::project(node.data.recompute_schema()?, columns)
     }
 }

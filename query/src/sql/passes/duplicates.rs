@@ -10,34 +10,28 @@ use datafusion::logical_expr::{Join, JoinType, LogicalPlan};
 
 use super::decorrelate::build;
 
-/// Rewrites a plan and its subqueries.
-pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let rewritten = plan.transform_up_with_subqueries(|plan| match plan {
+/// Rewrites one node.
+pub fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    match plan {
         LogicalPlan::Join(join) if counts_duplicates(&join) => {
             match_copies(join).map(Transformed::yes)
         }
         other => Ok(Transformed::no(other)),
-    })?;
-    Ok(rewritten.data)
+    }
 }
 
 /// Gives all inputs of a union its names. Type coercion would mix them with their own, and the optimiser may remove the first input.
-pub fn name_inputs(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let rewritten = plan.transform_up_with_subqueries(|plan| match plan {
-        LogicalPlan::Union(ref union) => {
-            let names = Arc::clone(&union.schema);
-            plan.map_children(|input| {
-                // A needless projection would keep the optimiser from merging nested unions.
-                let mut pairs = input.schema().fields().iter().zip(names.fields());
-                if pairs.all(|(own, wanted)| own.name() == wanted.name()) {
-                    return Ok(Transformed::no(input));
-                }
-                build::rename(input, &names).map(Transformed::yes)
-            })
+pub fn name_inputs(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let LogicalPlan::Union(union) = &plan else { return Ok(Transformed::no(plan)) };
+    let names = Arc::clone(&union.schema);
+    plan.map_children(|input| {
+        // A needless projection would keep the optimiser from merging nested unions.
+        let mut pairs = input.schema().fields().iter().zip(names.fields());
+        if pairs.all(|(own, wanted)| own.name() == wanted.name()) {
+            return Ok(Transformed::no(input));
         }
-        other => Ok(Transformed::no(other)),
-    })?;
-    Ok(rewritten.data)
+        build::rename(input, &names).map(Transformed::yes)
+    })
 }
 
 /// Before optimisation, only set operations join nulls with nulls. Without `ALL`, their left side is distinct.

@@ -7,64 +7,48 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{Array, ArrayRef};
 use datafusion::arrow::compute::concat;
-use datafusion::arrow::datatypes::{DataType, FieldRef, Schema};
+use datafusion::arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, ScalarValue, internal_err};
 use datafusion::error::Result;
+use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::function::AccumulatorArgs;
 use datafusion::logical_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, Expr, ExprSchemable, LogicalPlan, Signature,
-    WindowFunctionDefinition,
+    Accumulator, AggregateUDF, AggregateUDFImpl, LogicalPlan, WindowFunctionDefinition,
 };
-use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
 
-use super::checked_calls::has_any_size;
 use super::checked_windows::checked;
-use super::convert::rewrite_expressions;
+use super::convert::rewrite_windows;
+use crate::sql::builtins::conversions::type_of;
+use crate::sql::builtins::functions::same_signature;
 
 /// Aggregates that take rows in any order, and whose states merge as accurately as rows are added.
 const MERGEABLE: [&str; 7] = ["sum", "avg", "bool_and", "bool_or", "bit_and", "bit_or", "bit_xor"];
 /// Prefixes of aggregates that take rows in any order, but whose merged states give equal values a variance.
 const STATISTICS: [&str; 5] = ["var", "stddev", "covar", "corr", "regr_"];
 
-/// Rewrites a plan and its subqueries, after type coercion. It changes no column's name or type.
-pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let rewritten = plan.transform_up_with_subqueries(|plan| match plan {
-        LogicalPlan::Window(_) => rewrite_expressions(plan, wrap),
-        _ => Ok(Transformed::no(plan)),
-    })?;
-    Ok(rewritten.data)
+/// Rewrites one node, after type coercion. It changes no column's name or type.
+pub fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    rewrite_windows(plan, wrap)
 }
 
 /// The optimiser gives a shared key an alias in only some calls of a window, and the planner asserts that their keys are equal.
-pub fn unalias_keys(plan: LogicalPlan) -> Result<LogicalPlan> {
-    fn unalias(mut expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
-        let Expr::WindowFunction(call) = &mut expr else { return Ok(Transformed::no(expr)) };
-        let (params, mut is_changed) = (&mut call.params, false);
-        let order = params.order_by.iter_mut().map(|key| &mut key.expr);
-        for key in params.partition_by.iter_mut().chain(order) {
-            let plain = std::mem::take(key).unalias_nested();
-            is_changed |= plain.transformed;
-            *key = plain.data;
+pub fn unalias_keys(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    rewrite_windows(plan, |call, _| {
+        let order = call.params.order_by.iter_mut().map(|key| &mut key.expr);
+        for key in call.params.partition_by.iter_mut().chain(order) {
+            *key = std::mem::take(key).unalias_nested().data;
         }
-        Ok(Transformed::new_transformed(expr, is_changed))
-    }
-    let rewritten = plan.transform_up_with_subqueries(|plan| match plan {
-        LogicalPlan::Window(_) => rewrite_expressions(plan, unalias),
-        _ => Ok(Transformed::no(plan)),
-    })?;
-    Ok(rewritten.data)
+    })
 }
 
-fn wrap(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
-    let Expr::WindowFunction(call) = &mut expr else { return Ok(Transformed::no(expr)) };
-    let WindowFunctionDefinition::AggregateUDF(inner) = &call.fun else {
-        return Ok(Transformed::no(expr));
-    };
+fn wrap(call: &mut WindowFunction, schema: &DFSchema) {
+    let WindowFunctionDefinition::AggregateUDF(inner) = &call.fun else { return };
     let subtracts_exactly = match (inner.name(), &call.params.args[..]) {
         ("count" | "min" | "max", _) => true,
         // `overflow` has turned integers into decimals.
-        ("sum", [value]) => !call.params.distinct && value.get_type(schema)?.is_decimal(),
+        ("sum", [value]) => !call.params.distinct && type_of(value, schema).is_decimal(),
         _ => false,
     };
     let frame = &call.params.window_frame;
@@ -72,7 +56,6 @@ fn wrap(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let is_whole = is_open_ended && frame.start_bound.is_unbounded();
     let framed = Framed { inner: Arc::clone(inner), subtracts_exactly, is_open_ended, is_whole };
     call.fun = WindowFunctionDefinition::AggregateUDF(Arc::new(framed.into()));
-    Ok(Transformed::yes(expr))
 }
 
 /// Stands in for an aggregate in a window. It declares no reverse, so the optimiser cannot turn a frame that
@@ -88,31 +71,11 @@ struct Framed {
     is_whole: bool,
 }
 
-impl Framed {
-    fn checked(&self, inner: Box<dyn Accumulator>, args: &AccumulatorArgs) -> Box<dyn Accumulator> {
-        if has_any_size(args.return_field.data_type()) {
-            checked(inner, self.is_whole)
-        } else {
-            inner
-        }
-    }
-}
-
 impl AggregateUDFImpl for Framed {
-    fn name(&self) -> &str {
-        self.inner.name()
-    }
-
-    fn signature(&self) -> &Signature {
-        self.inner.signature()
-    }
+    same_signature!(inner);
 
     fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
         self.inner.coerce_types(types)
-    }
-
-    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        self.inner.return_type(types)
     }
 
     fn return_field(&self, fields: &[FieldRef]) -> Result<FieldRef> {
@@ -124,64 +87,35 @@ impl AggregateUDFImpl for Framed {
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(self.checked(self.inner.accumulator(args.clone())?, &args))
+        Ok(checked(self.inner.accumulator(args.clone())?, &args, self.is_whole))
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         if self.subtracts_exactly {
-            return Ok(self.checked(self.inner.create_sliding_accumulator(args.clone())?, &args));
+            return Ok(checked(
+                self.inner.create_sliding_accumulator(args.clone())?,
+                &args,
+                self.is_whole,
+            ));
         }
-        let call = Call {
-            function: Arc::clone(&self.inner),
-            result: Arc::clone(&args.return_field),
-            schema: args.schema.clone(),
-            name: args.name.to_owned(),
-            exprs: args.exprs.to_vec(),
-            fields: args.expr_fields.to_vec(),
-            ignores_nulls: args.ignore_nulls,
-            is_distinct: args.is_distinct,
-        };
+        let call = AggregateExprBuilder::new(Arc::clone(&self.inner), args.exprs.to_vec())
+            .schema(Arc::new(args.schema.clone()))
+            .alias(args.name)
+            .with_ignore_nulls(args.ignore_nulls)
+            .with_distinct(args.is_distinct)
+            .build()?;
         let name = self.name();
         let is_statistic = STATISTICS.iter().any(|prefix| name.starts_with(prefix));
         let has_stacks =
-            !call.is_distinct && (MERGEABLE.contains(&name) || is_statistic && self.is_open_ended);
+            !args.is_distinct && (MERGEABLE.contains(&name) || is_statistic && self.is_open_ended);
         let frame = Frame {
-            total: has_stacks.then(|| call.accumulator()).transpose()?,
+            total: has_stacks.then(|| call.create_accumulator()).transpose()?,
             call,
             older: Vec::new(),
             newer: VecDeque::new(),
             is_open_ended: self.is_open_ended,
         };
-        Ok(self.checked(Box::new(frame), &args))
-    }
-}
-
-/// What it takes to make an empty accumulator.
-#[derive(Debug)]
-struct Call {
-    function: Arc<AggregateUDF>,
-    result: FieldRef,
-    schema: Schema,
-    name: String,
-    exprs: Vec<Arc<dyn PhysicalExpr>>,
-    fields: Vec<FieldRef>,
-    ignores_nulls: bool,
-    is_distinct: bool,
-}
-
-impl Call {
-    fn accumulator(&self) -> Result<Box<dyn Accumulator>> {
-        self.function.accumulator(AccumulatorArgs {
-            return_field: Arc::clone(&self.result),
-            schema: &self.schema,
-            ignore_nulls: self.ignores_nulls,
-            order_bys: &[],
-            is_reversed: false,
-            name: &self.name,
-            is_distinct: self.is_distinct,
-            exprs: &self.exprs,
-            expr_fields: &self.fields,
-        })
+        Ok(checked(Box::new(frame), &args, self.is_whole))
     }
 }
 
@@ -197,7 +131,7 @@ struct Suffix {
 /// Without one, all rows stay in `newer`, and are aggregated again for each result.
 #[derive(Debug)]
 struct Frame {
-    call: Call,
+    call: AggregateFunctionExpr,
     /// The row that leaves next is last.
     older: Vec<Suffix>,
     /// Runs of rows in their order, each with one array per argument.
@@ -213,7 +147,7 @@ fn slice(run: &[ArrayRef], start: usize, rows: usize) -> Vec<ArrayRef> {
 
 impl Frame {
     fn move_newer_to_older(&mut self) -> Result<()> {
-        let mut suffix = self.call.accumulator()?;
+        let mut suffix = self.call.create_accumulator()?;
         while let Some(run) = self.newer.pop_back() {
             for row in (0..run[0].len()).rev() {
                 suffix.update_batch(&slice(&run, row, 1))?;
@@ -221,20 +155,19 @@ impl Frame {
                 self.older.push(Suffix { result: suffix.evaluate()?, state });
             }
         }
-        self.total = Some(self.call.accumulator()?);
+        self.total = Some(self.call.create_accumulator()?);
         Ok(())
     }
 
     fn recompute(&mut self) -> Result<ScalarValue> {
         // One long run is faster than many short ones. Joined string views would keep every buffer they ever had.
-        let fields = &self.call.fields;
-        if self.newer.len() > 1 && fields.iter().all(|field| field.data_type().is_primitive()) {
-            let joined = (0..fields.len()).map(|argument| {
+        if self.newer.len() > 1 && self.newer[0].iter().all(|it| it.data_type().is_primitive()) {
+            let joined = (0..self.newer[0].len()).map(|argument| {
                 concat(&self.newer.iter().map(|run| run[argument].as_ref()).collect::<Vec<_>>())
             });
             self.newer = VecDeque::from([joined.collect::<Result<Vec<_>, _>>()?]);
         }
-        let mut all = self.call.accumulator()?;
+        let mut all = self.call.create_accumulator()?;
         self.newer.iter().try_for_each(|run| all.update_batch(run))?;
         all.evaluate()
     }
@@ -283,7 +216,7 @@ impl Accumulator for Frame {
         if self.newer.is_empty() {
             return Ok(older.result.clone());
         }
-        let mut all = self.call.accumulator()?;
+        let mut all = self.call.create_accumulator()?;
         for state in [&older.state, &total.state()?] {
             all.merge_batch(&state.iter().map(ScalarValue::to_array).collect::<Result<Vec<_>>>()?)?;
         }

@@ -12,10 +12,11 @@ use datafusion::functions_aggregate::count::count_udaf;
 use datafusion::functions_aggregate::sum::sum_udaf;
 use datafusion::logical_expr::expr::AggregateFunction;
 use datafusion::logical_expr::{
-    Aggregate, AggregateUDF, Expr, ExprSchemable, GroupingSet, LogicalPlan, Projection, Union,
-    cast, ident, lit, when,
+    Aggregate, AggregateUDF, Expr, ExprSchemable, GroupingSet, LogicalPlan, Union, cast, ident,
+    lit, when,
 };
 
+use super::decorrelate::build;
 use super::materialized::Materialized;
 use crate::sql::builtins::conversions::type_of;
 
@@ -149,19 +150,17 @@ impl<'a> Cascade<'a> {
             let finer = self.sets[..levels.len()].iter().rposition(|finer| finer & !set == 0);
             let keys = (0..self.keys.len()).filter(|index| self.has_key(set, *index));
             let groups = match finer {
-                Some(finer) => Aggregate::try_new(
-                    Arc::new(levels[finer].scan()),
-                    keys.map(|index| ident(key_name(index))).collect(),
-                    self.totals.of_groups.clone(),
-                ),
-                None => Aggregate::try_new(
-                    Arc::clone(&self.original.input),
-                    keys.map(|it| self.keys[it].clone().unalias().alias(key_name(it))).collect(),
-                    self.totals.of_rows.clone(),
-                ),
+                Some(finer) => {
+                    let keys = keys.map(|index| ident(key_name(index))).collect();
+                    build::aggregate(levels[finer].scan(), keys, self.totals.of_groups.clone())?
+                }
+                None => {
+                    let keys = keys.map(|it| self.keys[it].clone().unalias().alias(key_name(it)));
+                    let rows = LogicalPlan::clone(&self.original.input);
+                    build::aggregate(rows, keys.collect(), self.totals.of_rows.clone())?
+                }
             };
-            let level =
-                Materialized::new(format!("grouping set {set}"), LogicalPlan::Aggregate(groups?));
+            let level = Materialized::new(format!("grouping set {set}"), groups);
             outputs.push(Arc::new(self.output(set, level.scan())?));
             levels.push(level);
         }
@@ -184,6 +183,6 @@ impl<'a> Cascade<'a> {
             };
             columns.push(value.alias_qualified(table.cloned(), field.name()));
         }
-        Ok(LogicalPlan::Projection(Projection::try_new(columns, Arc::new(groups))?))
+        build::project(groups, columns)
     }
 }

@@ -8,30 +8,21 @@ mod sides;
 use std::sync::Arc;
 
 use datafusion::common::Column;
-use datafusion::common::tree_node::Transformed;
 use datafusion::error::Result;
 use datafusion::logical_expr::{Join, JoinType, LogicalPlan, Projection};
+
+use super::subqueries::replace_nodes;
 
 pub use self::estimate::Estimator;
 pub use self::sides::HashedSides;
 
 /// An optimised plan with the same rows and, by the estimates, smaller intermediate results.
 pub fn reorder(plan: LogicalPlan, estimator: &Estimator) -> Result<LogicalPlan> {
-    let plan = replace(plan, |node| match node {
+    let plan = replace_nodes(plan, |node| match node {
         LogicalPlan::Join(join) => Ok(lower_semi_join(join, estimator)),
         _ => Ok(None),
     })?;
-    replace(plan, |node| order::improve(node, estimator))
-}
-
-fn replace(
-    plan: LogicalPlan,
-    better: impl Fn(&LogicalPlan) -> Result<Option<LogicalPlan>>,
-) -> Result<LogicalPlan> {
-    let replaced = plan.transform_down_with_subqueries(|node| {
-        Ok(better(&node)?.map_or(Transformed::no(node), Transformed::yes))
-    });
-    Ok(replaced?.data)
+    replace_nodes(plan, |node| order::improve(node, estimator))
 }
 
 /// Applies `x IN (subquery)` to the table of `x` before it is joined, if the subquery is smaller than

@@ -8,16 +8,14 @@ use datafusion::arrow::array::{Array, ArrayRef, AsArray};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::compute::kernels::length::length;
 use datafusion::arrow::datatypes::{DataType, Float64Type, IntervalMonthDayNanoType, TimeUnit};
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::error::Result;
-use datafusion::logical_expr::{
-    ColumnarValue, Expr, LogicalPlan, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
-};
+use datafusion::logical_expr::{ColumnarValue, Expr, LogicalPlan, ScalarFunctionArgs};
 use datafusion::sql::sqlparser::ast::{self, Visit};
 use nilas_config::size_text;
 
+use super::subqueries::for_each_expression;
 use crate::error::ErrorKind;
-use crate::sql::syntax::walk;
+use crate::sql::syntax::walk::{self, Part};
 
 const VALUE_BYTES_MAX: usize = 16 << 20;
 const BATCH_BYTES_MAX: usize = 256 << 20;
@@ -25,6 +23,9 @@ const BATCH_BYTES_MAX: usize = 256 << 20;
 const CONSTANT_COPIES_BYTES_MAX: usize = 32 << 20;
 /// What an element of a list counts as, at least.
 const ELEMENT_BYTES: f64 = 8.0;
+/// The functions whose arguments decide the size of their results.
+const GROWING: [&str; 7] =
+    ["repeat", "array_repeat", "lpad", "rpad", "array_resize", "range", "generate_series"];
 const SECONDS_PER_DAY: f64 = 86_400.0;
 /// DataFusion accepts 4,096 grouping sets, but lists all sets of a cube before it counts them.
 const CUBE_ITEMS_MAX: usize = 16;
@@ -38,7 +39,7 @@ pub fn check_syntax(node: &impl Visit) -> crate::error::Result<()> {
             ast::Expr::Cube(items) if items.len() > CUBE_ITEMS_MAX => format!(
                 "CUBE takes at most {CUBE_ITEMS_MAX} columns; list the combinations that you need in GROUPING SETS"
             ),
-            _ if quantifies_list(expr) && quantifiers(expr)? > NESTED_QUANTIFIERS_MAX => format!(
+            _ if quantifies_list(expr) && quantifiers(expr) > NESTED_QUANTIFIERS_MAX => format!(
                 "at most {NESTED_QUANTIFIERS_MAX} comparisons with ANY or ALL of a list can be nested; use a subquery"
             ),
             _ => return Ok(()),
@@ -52,87 +53,77 @@ fn quantifies_list(expr: &ast::Expr) -> bool {
         if !matches!(**right, ast::Expr::Subquery(_)))
 }
 
-fn quantifiers(expr: &ast::Expr) -> crate::error::Result<usize> {
+fn quantifiers(expr: &ast::Expr) -> usize {
     let mut count = 0;
-    walk::expressions(expr, |inner| {
-        count += usize::from(quantifies_list(inner));
-        Ok(())
-    })?;
-    Ok(count)
+    walk::read(expr, |part| {
+        count += usize::from(matches!(part, Part::Expr(it) if quantifies_list(it)))
+    });
+    count
 }
 
 /// The most rows that a batch of `plan` should have.
 pub fn batch_rows_max(plan: &LogicalPlan) -> Result<usize> {
     let mut largest_bytes = 1;
-    plan.apply_with_subqueries(|node| {
-        if matches!(node, LogicalPlan::Values(_)) {
-            return Ok(TreeNodeRecursion::Continue);
+    for_each_expression(plan, &mut |node, expr| {
+        if let Expr::Literal(value, _) = expr
+            && !matches!(node, LogicalPlan::Values(_))
+        {
+            largest_bytes = largest_bytes.max(value.size());
         }
-        node.apply_expressions(|expr| {
-            expr.apply(|expr| {
-                if let Expr::Literal(value, _) = expr {
-                    largest_bytes = largest_bytes.max(value.size());
-                }
-                Ok(TreeNodeRecursion::Continue)
-            })
-        })
+        Ok(())
     })?;
     Ok((CONSTANT_COPIES_BYTES_MAX / largest_bytes).max(1))
 }
 
-/// `function`, with a check of its results' size if an argument decides that.
-pub fn bounded(function: &Arc<ScalarUDF>) -> Arc<ScalarUDF> {
-    let growth = match function.name() {
-        "repeat" => Growth::Repetition,
-        "array_repeat" => Growth::Listing,
-        "lpad" | "rpad" => Growth::Padding,
-        "array_resize" => Growth::Resizing,
-        "range" | "generate_series" => Growth::Series,
-        _ => return Arc::clone(function),
-    };
-    Arc::new(ScalarUDF::new_from_impl(Bounded { function: Arc::clone(function), growth }))
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Growth {
-    /// `(text, count)`
-    Repetition,
-    /// `(element, count)`
-    Listing,
-    /// `(text, length, ...)`
-    Padding,
-    /// `(list, length[, element])`
-    Resizing,
-    /// `([start, ]stop[, step])`
-    Series,
-}
-
-impl Growth {
-    /// About how many bytes the result has in each row. A null argument gives NaN.
-    fn sizes(self, args: &[ArrayRef]) -> Result<Vec<f64>> {
-        let times = |counts: Vec<f64>, sizes: Vec<f64>| {
-            counts.into_iter().zip(sizes).map(|(count, size)| count * size).collect()
-        };
-        let elements = |counts: Vec<f64>| counts.into_iter().map(|it| it * ELEMENT_BYTES).collect();
-        Ok(match (self, args) {
-            (Self::Repetition, [text, count]) => times(numbers(count)?, value_sizes(text, 1.0)?),
-            (Self::Listing, [value, count]) | (Self::Resizing, [_, count, value]) => {
-                times(numbers(count)?, value_sizes(value, ELEMENT_BYTES)?)
-            }
-            (Self::Padding, [_, length, ..]) => numbers(length)?,
-            (Self::Resizing, [_, count]) | (Self::Series, [count]) => elements(numbers(count)?),
-            (Self::Series, [start, stop, step @ ..]) => {
-                let steps = step.first().map(numbers).transpose()?;
-                let ends = numbers(start)?.into_iter().zip(numbers(stop)?).enumerate();
-                let counts = ends.map(|(row, (start, stop))| {
-                    (stop - start) / steps.as_ref().map_or(1.0, |steps| steps[row])
-                });
-                // The function itself refuses a step of zero.
-                elements(counts.filter(|count| count.is_finite()).collect())
-            }
-            _ => Vec::new(),
-        })
+/// Fails if a call asks for too much.
+pub fn check_call(function: &str, call: &ScalarFunctionArgs) -> Result<()> {
+    if !GROWING.contains(&function) {
+        return Ok(());
     }
+    let sizes = sizes(function, &ColumnarValue::values_to_arrays(&call.args)?)?;
+    let sizes = || sizes.iter().filter(|bytes| **bytes > 0.0);
+    // One result from constant arguments may be copied into every row.
+    let is_constant = call.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
+    let copies = if is_constant { call.number_rows } else { 1 };
+    if sizes().any(|bytes| *bytes > VALUE_BYTES_MAX as f64)
+        || sizes().sum::<f64>() * copies as f64 > BATCH_BYTES_MAX as f64
+    {
+        let [value, batch] = [VALUE_BYTES_MAX, BATCH_BYTES_MAX].map(|it| size_text(it as u64));
+        let message = format!(
+            "{function} would return more than {value} in one row or {batch} in one batch of rows; \
+                 ask for shorter values, or generate rows with FROM range(...)"
+        );
+        return Err(ErrorKind::LimitExceeded.error(message).into());
+    }
+    Ok(())
+}
+
+/// About how many bytes the result has in each row. A null argument gives NaN.
+fn sizes(function: &str, args: &[ArrayRef]) -> Result<Vec<f64>> {
+    let times = |counts: Vec<f64>, sizes: Vec<f64>| {
+        counts.into_iter().zip(sizes).map(|(count, size)| count * size).collect()
+    };
+    let elements = |counts: Vec<f64>| counts.into_iter().map(|it| it * ELEMENT_BYTES).collect();
+    Ok(match (function, args) {
+        ("repeat", [text, count]) => times(numbers(count)?, value_sizes(text, 1.0)?),
+        ("array_repeat", [value, count]) | ("array_resize", [_, count, value]) => {
+            times(numbers(count)?, value_sizes(value, ELEMENT_BYTES)?)
+        }
+        ("lpad" | "rpad", [_, length, ..]) => numbers(length)?,
+        ("array_resize", [_, count]) | ("range" | "generate_series", [count]) => {
+            elements(numbers(count)?)
+        }
+        ("range" | "generate_series", [start, stop, step @ ..]) => {
+            let steps = step.first().map(numbers).transpose()?;
+            let ends = numbers(start)?.into_iter().zip(numbers(stop)?).enumerate();
+            let counts = ends.map(|(row, (start, stop))| {
+                (stop - start) / steps.as_ref().map_or(1.0, |steps| steps[row])
+            });
+            // The function itself refuses a step of zero.
+            elements(counts.filter(|count| count.is_finite()).collect())
+        }
+        _ => Vec::new(),
+    })
 }
 
 /// Times and intervals are in seconds.
@@ -170,44 +161,4 @@ fn value_sizes(values: &ArrayRef, bytes_min: f64) -> Result<Vec<f64>> {
     }
     let average = values.to_data().get_slice_memory_size()? as f64 / values.len() as f64;
     Ok(vec![average.max(bytes_min); values.len()])
-}
-
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct Bounded {
-    function: Arc<ScalarUDF>,
-    growth: Growth,
-}
-
-impl ScalarUDFImpl for Bounded {
-    fn name(&self) -> &str {
-        self.function.name()
-    }
-
-    fn signature(&self) -> &Signature {
-        self.function.signature()
-    }
-
-    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        self.function.return_type(types)
-    }
-
-    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let sizes = self.growth.sizes(&ColumnarValue::values_to_arrays(&call.args)?)?;
-        let sizes = || sizes.iter().filter(|bytes| **bytes > 0.0);
-        // One result from constant arguments may be copied into every row.
-        let is_constant = call.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
-        let copies = if is_constant { call.number_rows } else { 1 };
-        if sizes().any(|bytes| *bytes > VALUE_BYTES_MAX as f64)
-            || sizes().sum::<f64>() * copies as f64 > BATCH_BYTES_MAX as f64
-        {
-            let [value, batch] = [VALUE_BYTES_MAX, BATCH_BYTES_MAX].map(|it| size_text(it as u64));
-            let message = format!(
-                "{} would return more than {value} in one row or {batch} in one batch of rows; \
-                 ask for shorter values, or generate rows with FROM range(...)",
-                self.name()
-            );
-            return Err(ErrorKind::LimitExceeded.error(message).into());
-        }
-        self.function.invoke_with_args(call)
-    }
 }

@@ -5,7 +5,7 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, DFSchemaRef};
 use datafusion::error::Result;
 use datafusion::logical_expr::{
@@ -15,7 +15,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::materialized_cte::MaterializedCteScanExec;
 use datafusion::physical_plan::scalar_subquery::{ScalarSubqueryExec, ScalarSubqueryLink};
 
-use super::subqueries::{has_node, has_subquery};
+use super::subqueries::{for_each_node, has_node, has_subquery};
 use crate::service::true_schema;
 
 /// One such result.
@@ -51,30 +51,34 @@ pub fn is_scan(node: &LogicalPlan, id: MaterializedCteId) -> bool {
 }
 
 /// The scans of a result. One in the step of a recursive query counts more than once.
-pub fn count_scans(plan: &LogicalPlan, id: MaterializedCteId) -> Result<usize> {
+pub fn count_scans(plan: &LogicalPlan, id: MaterializedCteId) -> usize {
     let mut count = 0;
-    plan.apply_with_subqueries(|node| {
+    for_each_node(plan, &mut |node| {
         count += usize::from(match node {
-            LogicalPlan::RecursiveQuery(it) => has_node(&it.recursive_term, &|it| is_scan(it, id))?,
+            LogicalPlan::RecursiveQuery(it) => has_node(&it.recursive_term, &|it| is_scan(it, id)),
             other => is_scan(other, id),
         });
-        Ok(TreeNodeRecursion::Continue)
-    })?;
-    Ok(count)
+    });
+    count
 }
 
-/// Puts `rows` in the place of each scan of a result. They may bring outer columns into a subquery.
+/// Puts `rows` in the place of each scan of a result.
+pub fn inline(plan: LogicalPlan, id: MaterializedCteId, rows: &LogicalPlan) -> Result<LogicalPlan> {
+    replace_scans(plan, &|node| is_scan(node, id), &|_| Ok(rows.clone()))
+}
+
+/// Puts `rows` in the place of some scans. They may bring outer columns into a subquery.
 pub fn replace_scans(
     plan: LogicalPlan,
-    id: MaterializedCteId,
-    rows: &LogicalPlan,
+    is_replaced: &dyn Fn(&LogicalPlan) -> bool,
+    rows: &dyn Fn(&LogicalPlan) -> Result<LogicalPlan>,
 ) -> Result<LogicalPlan> {
     let replaced = plan.transform_up_with_subqueries(|node| match node {
         LogicalPlan::Subquery(mut it) => {
             it.outer_ref_columns = it.subquery.all_out_ref_exprs();
             Ok(Transformed::yes(LogicalPlan::Subquery(it)))
         }
-        _ if is_scan(&node, id) => Ok(Transformed::yes(rows.clone())),
+        _ if is_replaced(&node) => rows(&node).map(Transformed::yes),
         _ => Ok(Transformed::no(node)),
     });
     Ok(replaced?.data)
@@ -126,10 +130,9 @@ pub fn order_subqueries(
     logical: &LogicalPlan,
     plan: Arc<dyn ExecutionPlan>,
 ) -> Result<Arc<dyn ExecutionPlan>> {
-    let needs_subquery = |node: &LogicalPlan| {
-        stored_by(node).is_some_and(|it| has_subquery(&it.cte, &|_| true).unwrap_or(true))
-    };
-    if !has_node(logical, &needs_subquery)? {
+    let needs_subquery =
+        |node: &LogicalPlan| stored_by(node).is_some_and(|it| has_subquery(&it.cte));
+    if !has_node(logical, &needs_subquery) {
         return Ok(plan);
     }
     let is_independent = |link: &ScalarSubqueryLink| {

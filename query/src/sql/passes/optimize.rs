@@ -6,6 +6,7 @@ use datafusion::error::Result;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
+use super::convert::each_node;
 use super::joins::{self, Estimator, HashedSides};
 use super::subqueries::{has_expression, has_node};
 use super::{decimals, frames, grouping_sets, sharing};
@@ -28,22 +29,21 @@ pub struct Optimized {
 }
 
 /// Turns off the rules that `plan` does not need or cannot take.
-pub fn select_rules(state: &mut SessionState, plan: &LogicalPlan) -> Result<()> {
+pub fn select_rules(state: &mut SessionState, plan: &LogicalPlan) {
     let is_access =
         |expr: &Expr| matches!(expr, Expr::ScalarFunction(call) if call.name() == "get_field");
-    let reads_members = has_node(plan, &|node| has_expression(node, &is_access))?;
+    let reads_members = has_node(plan, &|node| has_expression(node, &is_access));
     // DataFusion loses columns when it moves the access to a struct's member towards an `UNNEST` or a stored result.
     let is_barrier = |node: &LogicalPlan| {
         matches!(node, LogicalPlan::Unnest(_) | LogicalPlan::MaterializedCte(_))
     };
     state.config_mut().options_mut().optimizer.enable_leaf_expression_pushdown =
-        reads_members && !has_node(plan, &is_barrier)?;
-    Ok(())
+        reads_members && !has_node(plan, &is_barrier);
 }
 
 /// Whether an optimised plan joins or sorts by a list or struct. A dynamic filter would hold its least and greatest
 /// value by one order of nulls, and a scan would compare with those by another.
-pub fn has_nested_keys(plan: &LogicalPlan) -> Result<bool> {
+pub fn has_nested_keys(plan: &LogicalPlan) -> bool {
     let is_nested = |key: &Expr, rows: &LogicalPlan| type_of(key, rows.schema()).is_nested();
     has_node(plan, &|node| match node {
         LogicalPlan::Join(join) => join.on.iter().any(|(key, _)| is_nested(key, &join.left)),
@@ -77,20 +77,21 @@ pub(crate) async fn statement(
 async fn query(state: &SessionState, plan: &LogicalPlan, reuse: Reuse) -> Result<Optimized> {
     // The input of a recursive query changes from one step to the next.
     let is_recursive = |node: &LogicalPlan| matches!(node, LogicalPlan::RecursiveQuery(_));
-    let may_reuse = reuse == Reuse::Allowed && !has_node(plan, &is_recursive)?;
+    let may_reuse = reuse == Reuse::Allowed && !has_node(plan, &is_recursive);
     let shared = if may_reuse { with_sharing(state, plan).await? } else { None };
     let mut reuses_results = shared.is_some();
     let (mut plan, estimator) = match shared {
         Some(shared) => shared,
         None => without_sharing(state, plan).await?,
     };
-    let sides = Arc::new(HashedSides::new(&plan, &estimator)?);
+    let sides = Arc::new(HashedSides::new(&plan, &estimator));
     if may_reuse {
         let cascaded = grouping_sets::apply(plan)?;
         reuses_results |= cascaded.transformed;
         plan = cascaded.data;
     }
-    Ok(Optimized { plan: decimals::apply(frames::unalias_keys(plan)?)?, sides, reuses_results })
+    let plan = each_node(plan, &[frames::unalias_keys, decimals::apply])?;
+    Ok(Optimized { plan, sides, reuses_results })
 }
 
 fn with_rules(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
@@ -117,7 +118,7 @@ async fn without_sharing(
     plan: &LogicalPlan,
 ) -> Result<(LogicalPlan, Estimator)> {
     let plan = with_rules(state, plan.clone())?;
-    if !has_node(&plan, &|node| matches!(node, LogicalPlan::Join(_)))? {
+    if !has_node(&plan, &|node| matches!(node, LogicalPlan::Join(_))) {
         return Ok((plan, Estimator::default()));
     }
     let estimator = Estimator::load(&plan).await?;

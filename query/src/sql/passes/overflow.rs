@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::error::Result;
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, cast, lit};
@@ -19,24 +19,17 @@ const WIDE: DataType = DataType::Decimal128(20, 0);
 /// Decimals of up to so many digits leave room in 128 bits for ten billion rows.
 const NARROW_DIGITS_MAX: u8 = 28;
 
-/// Rewrites a plan and its subqueries.
-pub fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let rewritten = plan.transform_up_with_subqueries(|plan| {
-        rewrite_expressions(plan, check_arithmetic)?.transform_data(check_sums)
-    })?;
-    Ok(rewritten.data)
-}
-
-/// Rewrites one expression.
-pub fn check_expression(expr: Expr, schema: &DFSchema) -> Result<Expr> {
-    Ok(expr.transform_up(|expr| check_arithmetic(expr, schema))?.data)
+/// Rewrites one node.
+pub fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    rewrite_expressions(plan, check_arithmetic)?.transform_data(check_sums)
 }
 
 fn integer_type(expr: &Expr, schema: &DFSchema) -> Option<DataType> {
     expr.get_type(schema).ok().filter(DataType::is_integer)
 }
 
-fn check_arithmetic(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+/// Rewrites one expression, but not its operands.
+pub fn check_arithmetic(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     Ok(match expr {
         Expr::BinaryExpr(BinaryExpr {
             left,

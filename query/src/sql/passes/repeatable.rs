@@ -1,15 +1,15 @@
 //! Proves that every run of a plan yields the same rows. Rows arrive in any order, so a sum of floats varies, and so
 //! does whatever breaks ties: a sort, a limit, or `row_number`. Anything that is not listed here is taken to vary.
 
+use datafusion::common::tree_node::TreeNode;
 use datafusion::datasource::cte_worktable::CteWorkTable;
-use datafusion::datasource::source_as_provider;
 use datafusion::error::Result;
 use datafusion::functions_table::generate_series::GenerateSeriesTable;
 use datafusion::logical_expr::{
-    Distinct, Expr, LogicalPlan, MaterializedCtePlan, WindowFrameUnits,
+    Distinct, Expr, LogicalPlan, MaterializedCtePlan, Volatility, WindowFrameUnits,
 };
 
-use super::subqueries::{has_expression, has_node};
+use super::subqueries::{has_expression, has_node, scans};
 use crate::scan::TableScan;
 use crate::sql::builtins::conversions::type_of;
 
@@ -19,16 +19,27 @@ const AGGREGATES: [&str; 9] =
 const RANKS: [&str; 4] = ["rank", "dense_rank", "percent_rank", "cume_dist"];
 
 /// `plan` need not have been analysed.
-pub fn is_proved(plan: &LogicalPlan) -> Result<bool> {
-    Ok(!has_node(plan, &|node| !is_known(node) || has_expression(node, &|it| may_vary(it, node)))?)
+pub fn is_proved(plan: &LogicalPlan) -> bool {
+    !has_node(plan, &|node| !is_known(node) || has_expression(node, &|it| may_vary(it, node)))
+}
+
+/// Whether `expr` has the same value in later statements too, unlike `now()`.
+pub fn is_immutable(expr: &Expr) -> Result<bool> {
+    let varies = |part: &Expr| {
+        Ok(matches!(part, Expr::ScalarFunction(call)
+            if call.func.signature().volatility != Volatility::Immutable))
+    };
+    Ok(!expr.exists(varies)?)
 }
 
 fn is_known(node: &LogicalPlan) -> bool {
     match node {
         // A snapshot cannot change, but a file or a listing can.
-        LogicalPlan::TableScan(scan) => source_as_provider(&scan.source).is_ok_and(|it| {
-            it.is::<TableScan>() || it.is::<GenerateSeriesTable>() || it.is::<CteWorkTable>()
-        }),
+        LogicalPlan::TableScan(_) => {
+            scans::<TableScan>(node)
+                || scans::<GenerateSeriesTable>(node)
+                || scans::<CteWorkTable>(node)
+        }
         LogicalPlan::Projection(_)
         | LogicalPlan::Filter(_)
         | LogicalPlan::Join(_)
@@ -73,5 +84,5 @@ fn is_exact(sum: &Expr, input: &LogicalPlan) -> bool {
         other => matches!(other, LogicalPlan::MaterializedCte(_)),
     };
     let total = type_of(sum, input.schema());
-    (total.is_integer() || total.is_decimal()) && matches!(has_node(input, &may_change), Ok(false))
+    (total.is_integer() || total.is_decimal()) && !has_node(input, &may_change)
 }

@@ -5,22 +5,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
-use datafusion::arrow::datatypes::SchemaRef;
-use datafusion::common::SchemaError;
+use datafusion::arrow::array::RecordBatch;
 use datafusion::common::tree_node::TreeNode;
+use datafusion::common::{DFSchema, SchemaError};
 use datafusion::error::DataFusionError;
 use datafusion::execution::{SendableRecordBatchStream, SessionState};
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::optimizer::analyzer::type_coercion::TypeCoercionRewriter;
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use futures::{FutureExt, StreamExt, stream};
 
+use super::convert::{self, Rule, each_node};
 use super::optimize::{self, Optimized, Reuse};
 use super::{
-    checked_calls, comparisons, convert, decorrelate, duplicates, frames, large_values,
-    materialized, overflow,
+    checked_calls, comparisons, decorrelate, duplicates, frames, large_values, materialized,
+    overflow,
 };
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::service::{limit_batches, without_false_dependencies};
@@ -30,28 +31,36 @@ use crate::sql::syntax::spelling::HIDDEN;
 /// its table, and a plan whose rows have been passed on cannot be run again.
 const HELD_BYTES_MAX: usize = 4 << 20;
 /// How long the first rows of a table wait for further ones, whose files may turn out to be missing.
-const HOLD_TIME: Duration = Duration::from_millis(500);
+pub const HOLD_TIME: Duration = Duration::from_millis(500);
 /// A sort can spill only whole batches, and the retry divides the memory among many sorts.
 const RETRY_BATCH_ROWS_MAX: usize = 1024;
 /// The tasks of a dropped plan release their memory when they are next scheduled.
 const RELEASE_PAUSE: Duration = Duration::from_millis(5);
 const RELEASE_PAUSES_MAX: usize = 400;
 
+/// The passes that follow type coercion.
+const CORRECTIONS: [Rule; 5] =
+    [duplicates::apply, comparisons::apply, overflow::apply, frames::apply, checked_calls::apply];
+
 /// The plan with its final types.
 pub fn analyze(state: &SessionState, plan: LogicalPlan) -> Result<LogicalPlan> {
     let options = state.config_options();
     decorrelate::apply(plan)
-        .and_then(duplicates::name_inputs)
+        .and_then(|plan| each_node(plan, &[duplicates::name_inputs]))
         .and_then(convert::apply)
         .and_then(|plan| state.analyzer().execute_and_check(plan, options, |_, _| {}))
-        .and_then(duplicates::apply)
-        .and_then(comparisons::apply)
-        .and_then(overflow::apply)
-        .and_then(frames::apply)
-        .and_then(checked_calls::apply)
+        .and_then(|plan| each_node(plan, &CORRECTIONS))
         // Sharing replaces a query by a table, which would hide where false dependencies above it came from.
         .and_then(without_false_dependencies)
         .map_err(plan_error)
+}
+
+/// Coerces and corrects an expression that is evaluated outside of a plan.
+pub fn analyze_expression(expr: Expr, schema: &DFSchema) -> Result<Expr, DataFusionError> {
+    let expr = expr.rewrite(&mut TypeCoercionRewriter::new(schema))?.data;
+    let expr = expr.transform_up(|expr| comparisons::rewrite(expr, schema))?.data;
+    let expr = expr.transform_up(|expr| overflow::check_arithmetic(expr, schema))?.data;
+    checked_calls::check_expression(expr, schema)
 }
 
 /// Optimises and starts a plan that [`analyze`] returned.
@@ -59,7 +68,7 @@ pub(crate) async fn start(
     mut state: SessionState,
     plan: LogicalPlan,
 ) -> Result<SendableRecordBatchStream> {
-    optimize::select_rules(&mut state, &plan)?;
+    optimize::select_rules(&mut state, &plan);
     let reserved = state.runtime_env().memory_pool.reserved();
     let mut optimized = prepare(&mut state, &plan, Reuse::Allowed).await?;
     if optimized.reuses_results {
@@ -93,7 +102,7 @@ pub(crate) async fn start(
 async fn prepare(state: &mut SessionState, plan: &LogicalPlan, reuse: Reuse) -> Result<Optimized> {
     let optimized = optimize::statement(state, plan, reuse).boxed().await.map_err(plan_error)?;
     limit_batches(state.config_mut(), large_values::batch_rows_max(&optimized.plan)?);
-    if optimize::has_nested_keys(&optimized.plan)? {
+    if optimize::has_nested_keys(&optimized.plan) {
         let rules = &mut state.config_mut().options_mut().optimizer;
         rules.enable_join_dynamic_filter_pushdown = false;
         rules.enable_topk_dynamic_filter_pushdown = false;
@@ -138,15 +147,8 @@ async fn physical_plan(
     })
 }
 
-/// The same rows, once the first of them have been read without an error.
-pub(crate) async fn hold_back_briefly(
-    rows: SendableRecordBatchStream,
-) -> Result<SendableRecordBatchStream> {
-    Ok(hold_back(rows, Some(HOLD_TIME)).await?)
-}
-
-/// `time_max` counts from the first batch.
-async fn hold_back(
+/// The same rows, once the first of them have been read without an error. `time_max` counts from the first batch.
+pub(crate) async fn hold_back(
     rows: SendableRecordBatchStream,
     time_max: Option<Duration>,
 ) -> Result<SendableRecordBatchStream, DataFusionError> {
@@ -165,17 +167,6 @@ async fn hold_back(
     };
     tokio::time::timeout(time_max.unwrap_or(Duration::MAX), fill).await.unwrap_or(Ok(()))?;
     Ok(Box::pin(RecordBatchStreamAdapter::new(schema, stream::iter(held).map(Ok).chain(rows))))
-}
-
-/// The same rows under the names of `schema`.
-pub fn rename(rows: SendableRecordBatchStream, schema: SchemaRef) -> SendableRecordBatchStream {
-    let renamed = Arc::clone(&schema);
-    let rows = rows.map(move |batch| {
-        let (_, columns, count) = batch?.into_parts();
-        let options = RecordBatchOptions::new().with_row_count(Some(count));
-        Ok(RecordBatch::try_new_with_options(Arc::clone(&renamed), columns, &options)?)
-    });
-    Box::pin(RecordBatchStreamAdapter::new(schema, rows))
 }
 
 /// A stream of one batch.

@@ -20,7 +20,7 @@ use datafusion::logical_expr::{
 pub use self::benefit::is_worthwhile;
 use super::decorrelate::build;
 use super::materialized::{self, Materialized, stored_by};
-use super::subqueries::has_node;
+use super::subqueries::{for_each_node, has_node, replace_nodes};
 
 /// The name of a stored result whose rows and columns matter only if a use needs them.
 pub const REPEATED: &str = "repeated WITH query";
@@ -53,7 +53,7 @@ pub fn apply(plan: &LogicalPlan, optimize: Optimize) -> Result<Option<LogicalPla
     // A query can use only earlier ones, so all uses of the last one are known.
     for (number, query) in repeated.iter().enumerate().rev() {
         let table = format!("shared_{number}");
-        let scans = uses_of(&plan, &table)?;
+        let scans = uses_of(&plan, &table);
         if scans.is_empty() {
             continue;
         }
@@ -68,7 +68,7 @@ pub fn apply(plan: &LogicalPlan, optimize: Optimize) -> Result<Option<LogicalPla
 /// Optimises `plan`, and restricts its [`REPEATED`] results to what their uses need. Each moves to the root, so it must
 /// read neither a result that stays in place nor the rows of a recursive query. `depth` counts those that have moved.
 pub fn narrow(plan: LogicalPlan, depth: usize, optimize: Optimize) -> Result<LogicalPlan> {
-    let is_recursive = has_node(&plan, &|node| matches!(node, LogicalPlan::RecursiveQuery(_)))?;
+    let is_recursive = has_node(&plan, &|node| matches!(node, LogicalPlan::RecursiveQuery(_)));
     let mut taken = None;
     let rest = plan.transform_down_with_subqueries(|node| match stored_by(&node) {
         Some(stored)
@@ -77,7 +77,7 @@ pub fn narrow(plan: LogicalPlan, depth: usize, optimize: Optimize) -> Result<Log
                 && !is_recursive
                 && !has_node(&stored.cte, &|node| {
                     matches!(node, LogicalPlan::MaterializedCte(_))
-                })? =>
+                }) =>
         {
             taken = Some((stored.id, query.clone()));
             Ok(Transformed::new(
@@ -90,9 +90,9 @@ pub fn narrow(plan: LogicalPlan, depth: usize, optimize: Optimize) -> Result<Log
     })?;
     let Some((id, query)) = taken else { return optimize(rest.data) };
     let table = format!("stored_{depth}");
-    let rest = materialized::replace_scans(rest.data, id, &placeholder(&table, &query)?)?;
+    let rest = materialized::inline(rest.data, id, &placeholder(&table, &query)?)?;
     let rest = narrow(rest, depth + 1, optimize)?;
-    let scans = uses_of(&rest, &table)?;
+    let scans = uses_of(&rest, &table);
     if scans.is_empty() {
         return Ok(rest);
     }
@@ -107,14 +107,11 @@ fn placeholder(table: &str, query: &SubqueryAlias) -> Result<LogicalPlan> {
 }
 
 fn with_placeholders(plan: LogicalPlan, repeated: &[SubqueryAlias]) -> Result<LogicalPlan> {
-    let replaced = plan.transform_down_with_subqueries(|node| {
-        let LogicalPlan::SubqueryAlias(query) = &node else { return Ok(Transformed::no(node)) };
-        match repeated.iter().position(|it| repeats::are_copies(it, query)) {
-            Some(number) => placeholder(&format!("shared_{number}"), query).map(Transformed::yes),
-            None => Ok(Transformed::no(node)),
-        }
-    });
-    Ok(replaced?.data)
+    replace_nodes(plan, |node| {
+        let LogicalPlan::SubqueryAlias(query) = node else { return Ok(None) };
+        let number = repeated.iter().position(|it| repeats::are_copies(it, query));
+        number.map(|number| placeholder(&format!("shared_{number}"), query)).transpose()
+    })
 }
 
 fn as_use<'a>(plan: &'a LogicalPlan, table: &str) -> Option<&'a TableScan> {
@@ -122,13 +119,10 @@ fn as_use<'a>(plan: &'a LogicalPlan, table: &str) -> Option<&'a TableScan> {
     (scan.source.is::<Placeholder>() && scan.table_name.table() == table).then_some(scan)
 }
 
-fn uses_of(plan: &LogicalPlan, table: &str) -> Result<Vec<TableScan>> {
+fn uses_of(plan: &LogicalPlan, table: &str) -> Vec<TableScan> {
     let mut scans = Vec::new();
-    plan.apply_with_subqueries(|node| {
-        scans.extend(as_use(node, table).cloned());
-        Ok(TreeNodeRecursion::Continue)
-    })?;
-    Ok(scans)
+    for_each_node(plan, &mut |node| scans.extend(as_use(node, table).cloned()));
+    scans
 }
 
 /// Lets the scans of a placeholder read their columns from `result`.

@@ -1,44 +1,77 @@
-//! Searches a plan together with the subqueries in its expressions.
+//! Searches and rewrites a plan together with the subqueries in its expressions.
 //! DataFusion's `exists` visits only the inputs of each node.
 
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::catalog::TableProvider;
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::datasource::source_as_provider;
 use datafusion::error::Result;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
 /// Whether `plan` or any of its subqueries has such a node.
-pub fn has_node(plan: &LogicalPlan, is_wanted: &dyn Fn(&LogicalPlan) -> bool) -> Result<bool> {
-    Ok(stop_at(plan, is_wanted)? == TreeNodeRecursion::Stop)
+pub fn has_node(plan: &LogicalPlan, is_wanted: &dyn Fn(&LogicalPlan) -> bool) -> bool {
+    has_stopped(plan.apply_with_subqueries(|node| stop_if(is_wanted(node))))
 }
 
-/// Whether any subquery of `plan` has such a node.
-pub fn has_subquery(plan: &LogicalPlan, is_wanted: &dyn Fn(&LogicalPlan) -> bool) -> Result<bool> {
-    let outcome = plan.apply(|node| node.apply_subqueries(|it| stop_at(it, is_wanted)));
-    Ok(outcome? == TreeNodeRecursion::Stop)
+/// Whether an expression in `plan` has a subquery.
+pub fn has_subquery(plan: &LogicalPlan) -> bool {
+    has_stopped(plan.apply(|node| node.apply_subqueries(|_| stop_if(true))))
 }
 
 /// Whether one node has such an expression, outside its subqueries.
 pub fn has_expression(node: &LogicalPlan, is_wanted: &dyn Fn(&Expr) -> bool) -> bool {
-    let outcome = node.apply_expressions(|expr| expr.apply(|part| Ok(stop_if(is_wanted(part)))));
-    !matches!(outcome, Ok(TreeNodeRecursion::Continue))
+    has_stopped(node.apply_expressions(|expr| expr.apply(|part| stop_if(is_wanted(part)))))
+}
+
+/// Whether `node` is the scan of such a table.
+pub fn scans<T: TableProvider>(node: &LogicalPlan) -> bool {
+    matches!(node, LogicalPlan::TableScan(it) if source_as_provider(&it.source).is_ok_and(|it| it.is::<T>()))
 }
 
 /// The size of `plan` with its subqueries, or a number above `limit`.
-pub fn count_nodes(plan: &LogicalPlan, limit: usize) -> Result<usize> {
+pub fn count_nodes(plan: &LogicalPlan, limit: usize) -> usize {
     let mut nodes = 0;
-    plan.apply_with_subqueries(|_| {
+    let _ = plan.apply_with_subqueries(|_| {
         nodes += 1;
-        Ok(stop_if(nodes > limit))
-    })?;
-    Ok(nodes)
+        stop_if(nodes > limit)
+    });
+    nodes
 }
 
-fn stop_if(is_found: bool) -> TreeNodeRecursion {
-    if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }
+/// Shows each node to `visit`, from the root down.
+pub fn for_each_node(plan: &LogicalPlan, visit: &mut dyn FnMut(&LogicalPlan)) {
+    let _ = plan.apply_with_subqueries(|node| {
+        visit(node);
+        Ok(TreeNodeRecursion::Continue)
+    });
 }
 
-fn stop_at(
+/// Shows each expression and its parts to `visit`, with their node, up to the first error.
+pub fn for_each_expression(
     plan: &LogicalPlan,
-    is_wanted: &dyn Fn(&LogicalPlan) -> bool,
-) -> Result<TreeNodeRecursion> {
-    plan.apply_with_subqueries(|node| Ok(stop_if(is_wanted(node))))
+    visit: &mut dyn FnMut(&LogicalPlan, &Expr) -> Result<()>,
+) -> Result<()> {
+    let mut visit =
+        |node: &LogicalPlan, part: &Expr| visit(node, part).map(|()| TreeNodeRecursion::Continue);
+    plan.apply_with_subqueries(|node| node.apply_expressions(|it| it.apply(|it| visit(node, it))))
+        .map(drop)
+}
+
+/// Replaces the nodes for which `better` returns another, from the root down.
+pub fn replace_nodes(
+    plan: LogicalPlan,
+    better: impl Fn(&LogicalPlan) -> Result<Option<LogicalPlan>>,
+) -> Result<LogicalPlan> {
+    let replaced = plan.transform_down_with_subqueries(|node| {
+        Ok(better(&node)?.map_or(Transformed::no(node), Transformed::yes))
+    });
+    Ok(replaced?.data)
+}
+
+fn stop_if(is_found: bool) -> Result<TreeNodeRecursion> {
+    Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+}
+
+/// A search cannot fail, since none of its steps does.
+fn has_stopped(search: Result<TreeNodeRecursion>) -> bool {
+    matches!(search, Ok(TreeNodeRecursion::Stop))
 }

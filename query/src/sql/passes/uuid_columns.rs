@@ -1,7 +1,6 @@
 //! Follows a result's values of 16 bytes back to the columns that they come from.
 //! Within a plan, `uuid` and `FIXED(16)` are the same type, and only the tables' schemas tell them apart.
 
-use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Column;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::datasource::source_as_provider;
@@ -12,13 +11,14 @@ use nilas_base::HashSet;
 
 use crate::scan::{TableScan, children};
 use crate::sql::builtins::conversions::type_of;
+use crate::sql::builtins::nested;
 use crate::text::uuids::UUID;
 
 /// For each column, whether its values of 16 bytes are UUIDs. None if they are mixed, or their origin is unknown.
 pub fn trace(plan: &LogicalPlan) -> Result<Vec<Option<bool>>> {
     let mut columns = vec![None; plan.schema().fields().len()];
     for (index, field) in plan.schema().fields().iter().enumerate() {
-        if !has_sixteen_bytes(field.data_type()) {
+        if !nested::contains(field.data_type(), &UUID) {
             continue;
         }
         let mut search = Search { pending: vec![(plan, index)], ..Search::default() };
@@ -32,17 +32,6 @@ pub fn trace(plan: &LogicalPlan) -> Result<Vec<Option<bool>>> {
         columns[index] = (!is_unclear).then_some(!search.has_fixed);
     }
     Ok(columns)
-}
-
-fn has_sixteen_bytes(data_type: &DataType) -> bool {
-    match data_type {
-        DataType::List(inner)
-        | DataType::LargeList(inner)
-        | DataType::FixedSizeList(inner, _)
-        | DataType::Map(inner, _) => has_sixteen_bytes(inner.data_type()),
-        DataType::Struct(members) => members.iter().any(|it| has_sixteen_bytes(it.data_type())),
-        other => *other == UUID,
-    }
 }
 
 /// The search for the origins of one column.
@@ -119,7 +108,7 @@ impl<'a> Search<'a> {
         expr.apply(|part| {
             let data_type = type_of(part, input.schema());
             // Such a part is a condition or a text, for example. A null type may be one that is not known yet.
-            if !data_type.is_null() && !has_sixteen_bytes(&data_type) {
+            if !data_type.is_null() && !nested::contains(&data_type, &UUID) {
                 return Ok(TreeNodeRecursion::Jump);
             }
             match part {

@@ -15,6 +15,7 @@ use datafusion::logical_expr::{Expr, WindowFunctionDefinition, cast, lit, when};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 
 use crate::sql::builtins::functions::Function;
+use crate::sql::passes::run;
 use crate::sql::rewrites::collisions::Calls;
 
 /// The functions to which DataFusion gives an unsigned result.
@@ -123,6 +124,6 @@ fn check_window(call: &mut RawWindowExpr) -> Result<()> {
 
 fn constant(expr: &Expr) -> Option<ScalarValue> {
     let simplifier = ExprSimplifier::new(SimplifyContext::builder().build());
-    let coerced = simplifier.coerce(expr.clone(), &DFSchema::empty()).ok()?;
-    simplifier.simplify(coerced).ok()?.unalias().as_literal().cloned()
+    let analyzed = run::analyze_expression(expr.clone(), &DFSchema::empty()).ok()?;
+    simplifier.simplify(analyzed).ok()?.unalias().as_literal().cloned()
 }

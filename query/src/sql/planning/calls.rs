@@ -26,11 +26,16 @@ pub struct Constants<'a> {
     pub is_bound: bool,
 }
 
+/// A name in lower case, unless it has several parts.
+pub fn plain_name(name: &ObjectName) -> Option<String> {
+    let [part] = name.0.as_slice() else { return None };
+    Some(part.as_ident()?.value.to_lowercase())
+}
+
 /// The function that `name` refers to, if it is one of these.
 pub fn function(name: &ObjectName) -> Option<&'static str> {
-    let [part] = name.0.as_slice() else { return None };
-    let name = &part.as_ident()?.value;
-    FUNCTIONS.iter().copied().find(|function| function.eq_ignore_ascii_case(name))
+    let name = plain_name(name)?;
+    FUNCTIONS.iter().copied().find(|function| *function == name)
 }
 
 /// The name of the table, and the rest of the call.

@@ -11,7 +11,7 @@ use datafusion::logical_expr::planner::{
     ExprPlanner, PlannerResult, RawAggregateExpr, RawBinaryExpr, RawScalarExpr, RawWindowExpr,
     TypePlanner,
 };
-use datafusion::logical_expr::{Expr, ExprSchemable, cast, lit, when};
+use datafusion::logical_expr::{Expr, cast, lit, when};
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, ExactNumberInfo, TimezoneInfo};
 
 use super::call_clauses;
@@ -24,7 +24,6 @@ use crate::sql::builtins::json_building::keep_mark;
 use crate::sql::builtins::kernel::Kernel;
 use crate::sql::builtins::{calendar, day_counts, nested, shorthands, templates, temporal};
 use crate::sql::passes::decorrelate::{OUTER_AGGREGATE, ROW_COMPARISON};
-use crate::sql::rewrites::aliases::{self, INPUT};
 use crate::sql::rewrites::collisions::{Calls, NUMBERED};
 use crate::sql::rewrites::rewrite::PARAMETER;
 use crate::sql::rewrites::uuid_texts::TEXT;
@@ -34,8 +33,9 @@ use crate::sql::syntax::tokens::JSON_ARROW;
 /// Significant bits of a `REAL`.
 const REAL_BITS: u64 = 24;
 /// The functions that are put into a statement, and that its expression planners replace.
-pub const MARKERS: [&str; 7] =
-    [OUTER_AGGREGATE.name, ROW_COMPARISON.name, TEXT, PARAMETER, CASE, INPUT, NUMBERED.name];
+pub const MARKERS: [&str; 3] = [TEXT, PARAMETER, CASE];
+/// The functions that are put into a statement, and that stay in its plan.
+pub const KERNELS: [Kernel; 3] = [OUTER_AGGREGATE, ROW_COMPARISON, NUMBERED];
 
 /// A guard for `array_has_any`, in which DataFusion gives false for a null and an empty list.
 fn are_present(left: &Expr, right: &Expr) -> Expr {
@@ -63,14 +63,6 @@ impl Expressions {
             None => plan_err!("no value was given for ${number}"),
         }
     }
-}
-
-fn subquery_mark(name: &str) -> Option<Kernel> {
-    [OUTER_AGGREGATE, ROW_COMPARISON].into_iter().find(|kernel| kernel.name == name)
-}
-
-fn is_decimal(expr: &Expr, schema: &DFSchema) -> bool {
-    expr.get_type(schema).is_ok_and(|data_type| data_type.is_decimal())
 }
 
 /// DataFusion's counts are unsigned, so their differences overflow, and their sums with other integers are decimals.
@@ -103,7 +95,7 @@ impl ExprPlanner for Expressions {
         }
         let json = |function| shorthands::expand(function, &[left.clone(), right.clone()], schema);
         match op {
-            Divide if is_decimal(right, schema) || is_decimal(left, schema) => {
+            Divide if [&*right, &*left].iter().any(|it| type_of(it, schema).is_decimal()) => {
                 let args = vec![expr.left, expr.right];
                 return Ok(PlannerResult::Planned(Function::Quotient.call(args)));
             }
@@ -156,9 +148,8 @@ impl ExprPlanner for Expressions {
             ("coalesce" | "nvl" | "nvl2" | "nullif" | "greatest" | "least", _) => {
                 unify_operands(planned(call), schema)?.data
             }
-            (INPUT, [name, item]) => aliases::choose(name, item, schema),
-            (name, [_, ..]) if let Some(kernel) = subquery_mark(name) => kernel.call(call.args),
-            (name, [_, _]) if name == NUMBERED.name => NUMBERED.call(call.args),
+
+            (name, _) if KERNELS.iter().any(|kernel| kernel.name == name) => planned(call),
             (name, args) if shorthands::contains(name) => shorthands::expand(name, args, schema)?,
             ("array_has" | "array_position", [list, value, ..]) => {
                 unify_with_elements(list, value, schema);

@@ -1,24 +1,24 @@
 //! The table functions `read_parquet`, `read_csv`, `read_json` and `read_xlsx`, which read files in a bucket.
 //! Their named arguments are the options of an upload. The files are surveyed before the statement is planned.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::catalog::TableProvider;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, FunctionArg, FunctionArgExpr, ObjectName, Spanned, TableFactor,
-    TableFunctionArgs, TableVersion, Value, VisitMut, VisitorMut,
+    BinaryOperator, Expr, FunctionArg, FunctionArgExpr, Spanned, TableFactor, TableFunctionArgs,
+    TableVersion, VisitMut,
 };
 use datafusion::sql::sqlparser::tokenizer::Span;
 use serde_json::Map;
 
-use super::calls::Constants;
+use super::calls::{Constants, plain_name};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::ingest::{self, Options, Parameters};
 use crate::lakehouse::TableName;
 use crate::service::Query;
+use crate::sql::rewrites::restate;
 use crate::sql::syntax::located;
-use crate::sql::syntax::walk::{self, flow};
+use crate::sql::syntax::walk::{self, Step};
 
 /// Each function with its format. The others are DuckDB's names.
 const FUNCTIONS: [(&str, &str); 7] = [
@@ -57,12 +57,23 @@ pub struct Call {
 /// The calls in `node`. Each becomes a reference to a table, numbered from `first` on.
 pub fn take_calls(
     node: &mut impl VisitMut,
-    constants: Constants<'_>,
+    constants: &Constants<'_>,
     first: usize,
 ) -> Result<Vec<Call>> {
-    let mut finder = Finder { constants, first, calls: Vec::new() };
-    walk::edit(node, &mut finder)?;
-    Ok(finder.calls)
+    let mut calls = Vec::new();
+    walk::try_edit(node, |step| {
+        if let Step::EnterTable(TableFactor::Table { name, version, args, .. }) = step
+            && let Some(written) = plain_name(name)
+            && let Some(function) = FUNCTIONS.into_iter().find(|(it, _)| *it == written)
+            && let Some(arguments) = args.take()
+        {
+            *version = Some(TableVersion::VersionAsOf(restate::number(first + calls.len())));
+            let call = evaluate(function, arguments, constants, name.span());
+            calls.push(call.map_err(|error| located(error, name.span()))?);
+        }
+        Ok(())
+    })?;
+    Ok(calls)
 }
 
 /// The rows of each call, under the name that `EXPLAIN` shows.
@@ -82,82 +93,44 @@ pub async fn providers(
     Ok(providers)
 }
 
-struct Finder<'a> {
-    constants: Constants<'a>,
-    first: usize,
-    calls: Vec<Call>,
-}
-
-impl VisitorMut for Finder<'_> {
-    type Break = QueryError;
-
-    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<QueryError> {
-        if let TableFactor::Table { name, version, args, .. } = table
-            && let Some(function) = function(name)
-            && let Some(arguments) = args.take()
-        {
-            let (span, number) = (name.span(), self.first + self.calls.len());
-            let call = self.call(function, arguments, span).map_err(|error| located(error, span));
-            flow(call.map(|call| self.calls.push(call)))?;
-            let number = Expr::value(Value::Number(number.to_string(), false));
-            *version = Some(TableVersion::VersionAsOf(number));
+fn evaluate(
+    (function, format): (&'static str, &str),
+    arguments: TableFunctionArgs,
+    constants: &Constants<'_>,
+    span: Span,
+) -> Result<Call> {
+    let invalid = |problem: &str| ErrorKind::InvalidSql.error(format!("{function} {problem}"));
+    let usage = || {
+        invalid("takes a path such as 's3://bucket/folder/*', and then options as name => value")
+    };
+    let text = |expr| match (constants.evaluate)(expr) {
+        Ok(Some(value)) if !value.is_null() && !value.data_type().is_nested() => {
+            Ok(value.to_string())
         }
-        ControlFlow::Continue(())
+        _ if !constants.is_bound => Err(invalid("takes only constants in a prepared statement")),
+        Ok(_) => Err(invalid("takes only single constants and parameters that are not null")),
+        Err(error) => Err(error),
+    };
+    let mut given = arguments.args.into_iter().map(split);
+    let (Some(Some((None, path))), None) = (given.next(), arguments.settings) else {
+        return Err(usage());
+    };
+    let location = text(path)?;
+    if !location.contains("://") {
+        return Err(invalid("reads only s3://bucket/path; `nilas ingest` uploads a local file"));
     }
-}
-
-impl Finder<'_> {
-    fn call(
-        &self,
-        (function, format): (&'static str, &str),
-        arguments: TableFunctionArgs,
-        span: Span,
-    ) -> Result<Call> {
-        let invalid = |problem: &str| ErrorKind::InvalidSql.error(format!("{function} {problem}"));
-        let usage = || {
-            invalid(
-                "takes a path such as 's3://bucket/folder/*', and then options as name => value",
-            )
-        };
-        let text = |expr| match (self.constants.evaluate)(expr) {
-            Ok(Some(value)) if !value.is_null() && !value.data_type().is_nested() => {
-                Ok(value.to_string())
-            }
-            _ if !self.constants.is_bound => {
-                Err(invalid("takes only constants in a prepared statement"))
-            }
-            Ok(_) => Err(invalid("takes only single constants and parameters that are not null")),
-            Err(error) => Err(error),
-        };
-        let mut given = arguments.args.into_iter().map(split);
-        let (Some(Some((None, path))), None) = (given.next(), arguments.settings) else {
-            return Err(usage());
-        };
-        let location = text(path)?;
-        if !location.contains("://") {
-            return Err(invalid(
-                "reads only s3://bucket/path; `nilas ingest` uploads a local file",
-            ));
+    let mut named = Map::from_iter([("format".to_owned(), format.into())]);
+    for argument in given {
+        let Some((Some(name), value)) = argument else { return Err(usage()) };
+        if !OPTIONS.contains(&name.as_str()) {
+            return Err(invalid(&format!("has no option {name}; use {}", OPTIONS.join(", "))));
         }
-        let mut named = Map::from_iter([("format".to_owned(), format.into())]);
-        for argument in given {
-            let Some((Some(name), value)) = argument else { return Err(usage()) };
-            if !OPTIONS.contains(&name.as_str()) {
-                return Err(invalid(&format!("has no option {name}; use {}", OPTIONS.join(", "))));
-            }
-            if named.insert(name.clone(), text(value)?.into()).is_some() {
-                return Err(invalid(&format!("has the option {name} twice; remove one")));
-            }
+        if named.insert(name.clone(), text(value)?.into()).is_some() {
+            return Err(invalid(&format!("has the option {name} twice; remove one")));
         }
-        let parameters: Parameters = serde_json::from_value(named.into()).map_err(|_| usage())?;
-        Ok(Call { function, location, options: Options::new(&parameters)?, span })
     }
-}
-
-fn function(name: &ObjectName) -> Option<(&'static str, &'static str)> {
-    let [part] = name.0.as_slice() else { return None };
-    let name = &part.as_ident()?.value;
-    FUNCTIONS.into_iter().find(|(function, _)| function.eq_ignore_ascii_case(name))
+    let parameters: Parameters = serde_json::from_value(named.into()).map_err(|_| usage())?;
+    Ok(Call { function, location, options: Options::new(&parameters)?, span })
 }
 
 /// The name, if any, and the value of an argument. DuckDB's `name = value` is accepted too.

@@ -10,10 +10,9 @@ use datafusion::common::DFSchema;
 use datafusion::common::tree_node::TreeNode;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::simplify::SimplifyContext;
-use datafusion::logical_expr::{Expr, ExprSchemable, Volatility};
-use datafusion::optimizer::analyzer::type_coercion::TypeCoercionRewriter;
+use datafusion::logical_expr::{Expr, ExprSchemable};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
-use datafusion::sql::sqlparser::ast::{self, Ident, Spanned};
+use datafusion::sql::sqlparser::ast::{Ident, Spanned};
 
 use super::planner::Planner;
 use crate::error::{ErrorKind, QueryError, Result};
@@ -22,11 +21,12 @@ use crate::scan::TableScan;
 use crate::search::Filter;
 use crate::service::Query;
 use crate::sql::builtins::conversions;
-use crate::sql::passes::{checked_calls, comparisons, overflow};
+use crate::sql::passes::{repeatable, run};
+use crate::sql::rewrites::outer_columns::has_query;
 use crate::sql::rewrites::{refusals, rewrite};
 use crate::sql::syntax::grammar::whole;
 use crate::sql::syntax::spelling::{Spellings, column_index};
-use crate::sql::syntax::{located, walk};
+use crate::sql::syntax::{invalid_at, walk};
 use crate::type_names::type_name;
 
 /// The index of the column with this name. Letter case matters only if it tells two columns apart.
@@ -81,28 +81,19 @@ pub fn row_filter(query: &Query, scan: &TableScan, text: &str) -> Result<Filter>
 /// is evaluated, so subqueries and functions such as `random` and `now` are refused.
 fn parse_filter(query: &Query, schema: &DFSchema, text: &str) -> Result<Expr> {
     let (mut filter, _) = whole(text, |parser| Ok(parser.parse_expr()?))?;
-    walk::expressions(&filter, |expr| match expr {
-        ast::Expr::Subquery(_) | ast::Expr::InSubquery { .. } | ast::Expr::Exists { .. } => {
-            let error = ErrorKind::InvalidSql.error("a filter cannot contain a subquery");
-            Err(located(error, expr.span()))
-        }
-        _ => Ok(()),
+    walk::expressions(&filter, |expr| match has_query(expr) {
+        true => Err(invalid_at("a filter cannot contain a subquery", expr.span())),
+        false => Ok(()),
     })?;
     let planner = Planner::new(query, &Some(Arc::from([])));
     rewrite::apply(&mut filter)?;
     refusals::aggregate_clauses(&filter, planner.functions)?;
     Spellings::apply(&[schema.fields().clone()], &mut filter);
     let filter = planner.expression(filter, schema)?;
-    let varies = |expr: &Expr| {
-        Ok(matches!(expr, Expr::ScalarFunction(call)
-            if call.func.signature().volatility != Volatility::Immutable))
-    };
-    if filter.exists(varies)? {
+    if !repeatable::is_immutable(&filter)? {
         let message = "a filter cannot call a function whose result varies, such as random or now";
         return Err(ErrorKind::InvalidSql.error(message));
     }
     let filter = filter.transform_up(|expr| conversions::rewrite(expr, schema))?.data;
-    let filter = filter.rewrite(&mut TypeCoercionRewriter::new(schema))?.data;
-    let filter = filter.transform_up(|expr| comparisons::rewrite(expr, schema))?.data;
-    Ok(checked_calls::check_expression(overflow::check_expression(filter, schema)?, schema)?)
+    Ok(run::analyze_expression(filter, schema)?)
 }

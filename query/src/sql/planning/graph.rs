@@ -15,7 +15,7 @@ pub use self::arguments::{TraversalKind, graph_request};
 use crate::error::{ErrorKind, Result};
 use crate::graph::traverse;
 use crate::scan::TableScan;
-use crate::search::{Call, Deferred, Source};
+use crate::search::{Call, Deferred, Source, Wanted};
 use crate::service::Query;
 
 /// The size of a result, as far as the order of joins is concerned. Most traversals reach a small part of a graph.
@@ -31,17 +31,16 @@ pub fn provider(
     kind: TraversalKind,
 ) -> Result<Arc<dyn TableProvider>> {
     let request = Arc::new(graph_request(query, &scan, kind, by_name(call, kind)?)?);
-    let (query, schema) = (Arc::downgrade(query), request.schema(scan.columns())?);
-    let run = move |projection: Vec<usize>| {
-        let (query, scan, request) = (query.upgrade(), scan.clone(), Arc::clone(&request));
+    let schema = request.schema(scan.columns())?;
+    let run = move |query: Arc<Query>, wanted: Wanted| {
+        let (scan, request) = (scan.clone(), Arc::clone(&request));
         let rows = async move {
-            let query = query.ok_or_else(|| ErrorKind::Cancelled.error("the query has ended"))?;
             let found = traverse(&Source::new(&query, scan).await?, &request).await?;
-            Ok((found.rows.project(&projection)?, format!("truncated={}", found.is_truncated)))
+            Ok((found.rows.project(&wanted.columns)?, format!("truncated={}", found.is_truncated)))
         };
         rows.boxed()
     };
-    Ok(Arc::new(Deferred::new("GraphTraversal", schema, ROWS_ESTIMATE, run)))
+    Ok(Arc::new(Deferred::new("GraphTraversal", query, schema, ROWS_ESTIMATE, run)))
 }
 
 fn by_name(call: Call, kind: TraversalKind) -> Result<Map<String, Value>> {

@@ -2,7 +2,6 @@
 //! Each begins with the names of a catalog, a schema and a table. A filter on those is evaluated as soon as they are
 //! known, so that only the matching schemas are listed and only the matching tables are loaded.
 
-use std::fmt;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{Array, ArrayRef, AsArray, RecordBatch, StringArray};
@@ -10,24 +9,22 @@ use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::DFSchema;
-use datafusion::datasource::memory::MemorySourceConfig;
-use datafusion::error::Result as DataFusionResult;
+use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr_rewriter::unnormalize_col;
-use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
-use datafusion::physical_plan::{ExecutionPlan, PhysicalExpr};
-use futures::future::BoxFuture;
-use futures::{StreamExt, stream};
+use datafusion::physical_plan::PhysicalExpr;
+use futures::{FutureExt, StreamExt, stream};
 use iceberg::spec::{NestedField, PrimitiveType};
 
+use super::views::stored_type;
 use crate::error::Result;
 use crate::lakehouse::{Access, NameDefaults, RelationKind, TableName, unless_unreadable};
-use crate::scan::arrow_type;
+use crate::search::{Deferred, Wanted};
 use crate::service::Query;
-use crate::type_names::type_name;
 
 /// The schema's own name.
 const NAME: &str = "information_schema";
 const LOADS_IN_FLIGHT_MAX: usize = 8;
+const ROWS_ESTIMATE: usize = 1000;
 
 /// A table of `information_schema`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,22 +99,29 @@ impl Listing {
     }
 }
 
-/// One such table, for one query.
-pub struct InformationSchema {
+/// One such table. An empty `catalog` stands for all.
+pub fn provider(query: &Arc<Query>, listing: Listing, catalog: &str) -> Arc<dyn TableProvider> {
+    let mut catalogs = query.service.lakehouse.catalogs();
+    catalogs.retain(|name| catalog.is_empty() || name == catalog);
+    let run = move |query: Arc<Query>, wanted: Wanted| {
+        let filters = NameFilters::new(&query.session(), &listing.schema(), &wanted.filters);
+        let table = InformationSchema { query, listing, catalogs: catalogs.clone() };
+        let rows = async move {
+            let rows = table.batch(&table.rows(&filters).await?)?;
+            Ok((rows.project(&wanted.columns)?, format!("{listing:?}")))
+        };
+        rows.boxed()
+    };
+    Arc::new(Deferred::new(NAME, query, Arc::new(listing.schema()), ROWS_ESTIMATE, run))
+}
+
+struct InformationSchema {
     query: Arc<Query>,
     listing: Listing,
     catalogs: Vec<String>,
-    schema: SchemaRef,
 }
 
 impl InformationSchema {
-    /// An empty `catalog` stands for all.
-    pub fn new(query: &Arc<Query>, listing: Listing, catalog: &str) -> Self {
-        let mut catalogs = query.service.lakehouse.catalogs();
-        catalogs.retain(|name| catalog.is_empty() || name == catalog);
-        Self { query: Arc::clone(query), listing, catalogs, schema: Arc::new(listing.schema()) }
-    }
-
     async fn rows(&self, filters: &NameFilters) -> Result<Vec<Row>> {
         let (lakehouse, caller) = (&self.query.service.lakehouse, &self.query.caller);
         let mut rows = Vec::new();
@@ -182,24 +186,12 @@ impl InformationSchema {
     }
 
     fn batch(&self, rows: &[Row]) -> Result<RecordBatch> {
-        let mut arrays = Vec::new();
-        for (index, field) in self.schema.fields().iter().enumerate() {
+        let (schema, mut arrays) = (Arc::new(self.listing.schema()), Vec::new());
+        for (index, field) in schema.fields().iter().enumerate() {
             let texts: StringArray = rows.iter().map(|row| row[index].as_deref()).collect();
             arrays.push(cast(&texts, field.data_type())?);
         }
-        Ok(RecordBatch::try_new(Arc::clone(&self.schema), arrays)?)
-    }
-
-    fn plan(
-        &self,
-        filters: NameFilters,
-        projection: Option<Vec<usize>>,
-    ) -> BoxFuture<'_, DataFusionResult<Arc<dyn ExecutionPlan>>> {
-        Box::pin(async move {
-            let batch = self.batch(&self.rows(&filters).await?)?;
-            let plan = MemorySourceConfig::try_new_exec(&[vec![batch]], self.schema(), projection)?;
-            Ok(plan as Arc<dyn ExecutionPlan>)
-        })
+        Ok(RecordBatch::try_new(schema, arrays)?)
     }
 }
 
@@ -216,7 +208,7 @@ fn column(field: &NestedField, position: usize) -> Row {
         Some(position.to_string()),
         default.map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned)),
         Some(if field.required { "NO" } else { "YES" }.to_owned()),
-        Some(arrow_type(kind).map_or_else(|_| kind.to_string(), |known| type_name(&known))),
+        Some(stored_type(kind)),
         precision.map(u32::to_string),
         scale.map(u32::to_string),
         field.doc.clone(),
@@ -252,39 +244,5 @@ impl NameFilters {
             let value = value.as_ref().and_then(|value| value.as_boolean_opt());
             value.is_none_or(|value| value.is_valid(0) && value.value(0))
         })
-    }
-}
-
-impl fmt::Debug for InformationSchema {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "InformationSchema({:?})", self.listing)
-    }
-}
-
-impl TableProvider for InformationSchema {
-    fn schema(&self) -> SchemaRef {
-        Arc::clone(&self.schema)
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::View
-    }
-
-    fn supports_filters_pushdown(
-        &self,
-        filters: &[&Expr],
-    ) -> DataFusionResult<Vec<TableProviderFilterPushDown>> {
-        Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
-    }
-
-    // Without `#[async_trait]`, for the same reason as `TableScan`.
-    fn scan<'a: 'future, 'b: 'future, 'c: 'future, 'd: 'future, 'future>(
-        &'a self,
-        state: &'b dyn Session,
-        projection: Option<&'c [usize]>,
-        filters: &'d [Expr],
-        _limit: Option<usize>,
-    ) -> BoxFuture<'future, DataFusionResult<Arc<dyn ExecutionPlan>>> {
-        self.plan(NameFilters::new(state, &self.schema, filters), projection.map(<[usize]>::to_vec))
     }
 }

@@ -1,24 +1,21 @@
 //! Finds the tables that a statement reads, with their time travel clauses, and tells them from `WITH` queries.
 //! DataFusion ignores `AS OF`, so each clause is taken out and replaced by the number of its reference.
 
-use std::ops::ControlFlow;
-
 use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, ObjectName, Query as SqlQuery, Select, Spanned, Statement, TableAlias,
-    TableFactor, TableFunctionArgs, TableVersion, Value, ValueWithSpan, VisitMut, VisitorMut,
+    Expr, Ident, ObjectName, Query as SqlQuery, Spanned, TableAlias, TableFactor,
+    TableFunctionArgs, TableVersion, Value, ValueWithSpan, VisitMut,
 };
 use datafusion::sql::sqlparser::tokenizer::Span;
 
 use super::calls::{self, Constants};
 use super::information_schema::{self, Listing};
-use crate::error::{ErrorKind, QueryError, Result};
+use crate::error::Result;
 use crate::lakehouse::{NameDefaults, TableName};
 use crate::search::{Call, parse_name};
 use crate::service::Query;
-use crate::sql::rewrites::repeats::KeySubqueries;
-use crate::sql::rewrites::selects;
-use crate::sql::syntax::located;
-use crate::sql::syntax::walk::{self, flow};
+use crate::sql::rewrites::{restate, selects};
+use crate::sql::syntax::walk::{self, Step};
+use crate::sql::syntax::{invalid_at, located, unsupported_at};
 
 /// Tables and subqueries in `FROM`, with `WITH` queries expanded. Planning cannot be cancelled, and takes time for each.
 const RELATIONS_MAX: usize = 1000;
@@ -76,7 +73,7 @@ fn resolve(query: &Query, name: &ObjectName, defaults: &NameDefaults) -> Result<
     let (mut parts, mut view, span) = (parts(name), View::Current, name.span());
     if matches!(&parts[..], [only] if only.contains("://")) {
         let message = "a file is not a table; use read_parquet('...'), read_csv or read_json";
-        return Err(located(ErrorKind::InvalidSql.error(message), span));
+        return Err(invalid_at(message, span));
     }
     let found =
         information_schema::find(query, &parts, defaults).map_err(|error| located(error, span))?;
@@ -106,7 +103,7 @@ pub fn target(query: &Query, name: &ObjectName) -> Result<TableName> {
     let Reference { name, view, span, .. } = reference(query, name)?;
     if view != View::Current {
         let message = "a branch, tag or metadata table cannot be changed by this statement; name the table itself";
-        return Err(located(ErrorKind::Unsupported.error(message), span));
+        return Err(unsupported_at(message, span));
     }
     Ok(name)
 }
@@ -124,7 +121,7 @@ pub fn branch_target(query: &Query, name: &ObjectName) -> Result<(TableName, Opt
 pub fn take_references(
     query: &Query,
     node: &mut impl VisitMut,
-    constants: Constants<'_>,
+    constants: &Constants<'_>,
     defaults: &NameDefaults,
 ) -> Result<(Vec<Reference>, usize)> {
     let mut finder = Finder {
@@ -136,7 +133,7 @@ pub fn take_references(
         relations: 0,
         target: 0,
     };
-    walk::edit(node, &mut finder)?;
+    walk::try_edit(node, |step| finder.visit(step))?;
     Ok((finder.references, finder.target))
 }
 
@@ -159,12 +156,11 @@ struct Scope {
     /// The number of relations in each definition visited so far.
     sizes: Vec<usize>,
     relations_before: usize,
-    keys: KeySubqueries,
 }
 
 struct Finder<'a> {
     query: &'a Query,
-    constants: Constants<'a>,
+    constants: &'a Constants<'a>,
     defaults: &'a NameDefaults,
     scopes: Vec<Scope>,
     references: Vec<Reference>,
@@ -175,8 +171,7 @@ struct Finder<'a> {
 impl Finder<'_> {
     /// The planned name and the size of the `WITH` query that `name` refers to, if any.
     fn definition(&self, name: &ObjectName) -> Option<(Ident, usize)> {
-        let [part] = name.0.as_slice() else { return None };
-        let name = part.as_ident()?.value.to_lowercase();
+        let name = calls::plain_name(name)?;
         self.scopes.iter().rev().find_map(|scope| {
             let index = scope.names.iter().position(|(defined, _)| *defined == name)?;
             let is_itself = scope.is_recursive && index == scope.sizes.len();
@@ -194,7 +189,7 @@ impl Finder<'_> {
         version: &mut Option<TableVersion>,
     ) -> Result<()> {
         let span = name.span();
-        let invalid = |message: &str| Err(located(ErrorKind::InvalidSql.error(message), span));
+        let invalid = |message: &str| Err(invalid_at(message, span));
         if let Some((planned, size)) = self.definition(name) {
             if let Some(written) = name.0[0].as_ident().filter(|_| planned.value.contains(NESTED)) {
                 alias.get_or_insert(selects::alias(written.clone()));
@@ -230,28 +225,32 @@ impl Finder<'_> {
         arguments: TableFunctionArgs,
         span: Span,
     ) -> Result<TableVersion> {
-        let (table, call) = calls::evaluate(function, arguments, &self.constants)?;
+        let (table, call) = calls::evaluate(function, arguments, self.constants)?;
         let (name, version) = parse_name(self.query, &table, self.defaults)?;
         let view = version.map_or(View::Current, View::Named);
         Ok(self.number(Reference { name, view, span, call: Some(call) }))
     }
 
+    /// The copies that `rewrites` made of a reference get its number, so that their scans are equal.
     fn number(&mut self, reference: Reference) -> TableVersion {
-        let number = Value::Number(self.references.len().to_string(), false);
+        let original = self.references.iter().position(|other| other.span == reference.span);
+        let number = original.unwrap_or(self.references.len());
         self.references.push(reference);
-        TableVersion::VersionAsOf(Expr::value(number))
-    }
-}
-
-impl VisitorMut for Finder<'_> {
-    type Break = QueryError;
-
-    fn pre_visit_statement(&mut self, _: &mut Statement) -> ControlFlow<QueryError> {
-        self.target = self.references.len();
-        ControlFlow::Continue(())
+        TableVersion::VersionAsOf(restate::number(number))
     }
 
-    fn pre_visit_query(&mut self, query: &mut SqlQuery) -> ControlFlow<QueryError> {
+    fn visit(&mut self, step: Step) -> Result<()> {
+        match step {
+            Step::EnterStatement(_) => self.target = self.references.len(),
+            Step::EnterQuery(query) => self.open_scope(query),
+            Step::LeaveQuery(_) => self.close_scope(),
+            Step::EnterTable(table) => self.add_table(table)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn open_scope(&mut self, query: &mut SqlQuery) {
         let mut names = Vec::new();
         for cte in query.with.iter_mut().flat_map(|with| &mut with.cte_tables) {
             let name = cte.alias.name.value.to_lowercase();
@@ -265,33 +264,10 @@ impl VisitorMut for Finder<'_> {
             is_recursive: query.with.as_ref().is_some_and(|with| with.recursive),
             sizes: Vec::new(),
             relations_before: self.relations,
-            keys: KeySubqueries::default(),
         });
-        ControlFlow::Continue(())
     }
 
-    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<QueryError> {
-        if let Some(scope) = self.scopes.last_mut() {
-            scope.keys = KeySubqueries::of(select);
-        }
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
-        if let Some(scope) = self.scopes.last_mut() {
-            scope.keys.before_numbering(expr);
-        }
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
-        if let Some(scope) = self.scopes.last_mut() {
-            scope.keys.after_numbering(expr);
-        }
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_query(&mut self, _: &mut SqlQuery) -> ControlFlow<QueryError> {
+    fn close_scope(&mut self) {
         if let (Some(ended), Some(outer)) = (self.scopes.pop(), self.scopes.last_mut())
             && outer.sizes.len() < outer.names.len()
         {
@@ -299,27 +275,26 @@ impl VisitorMut for Finder<'_> {
             outer.sizes.push(self.relations - ended.relations_before);
             self.relations = ended.relations_before + 1;
         }
-        ControlFlow::Continue(())
     }
 
-    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<QueryError> {
+    fn add_table(&mut self, table: &mut TableFactor) -> Result<()> {
         self.relations += 1;
         if let TableFactor::Table { name, alias, version, args: None, .. } = table {
-            flow(self.add(name, alias, version))?;
+            self.add(name, alias, version)?;
         } else if let TableFactor::Table { name, version, args, .. } = table
             && let Some(function) = calls::function(name)
             && let Some(arguments) = args.take()
         {
             let span = name.span();
-            let added = self.add_call(function, arguments, span).map(|it| *version = Some(it));
-            flow(added.map_err(|error| located(error, span)))?;
+            let added = self.add_call(function, arguments, span);
+            *version = Some(added.map_err(|error| located(error, span))?);
         }
         if self.relations > RELATIONS_MAX {
             let message = format!(
                 "the statement reads more than {RELATIONS_MAX} tables and subqueries; split it"
             );
-            return ControlFlow::Break(located(ErrorKind::InvalidSql.error(message), table.span()));
+            return Err(invalid_at(message, table.span()));
         }
-        ControlFlow::Continue(())
+        Ok(())
     }
 }

@@ -3,9 +3,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit};
+use datafusion::arrow::datatypes::{DataType, Field, SchemaRef, TimeUnit};
 use datafusion::catalog::{TableFunctionArgs, TableProvider};
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, ScalarValue, TableReference, plan_datafusion_err};
 use datafusion::config::ConfigOptions;
 use datafusion::datasource::cte_worktable::CteWorkTable;
@@ -26,13 +25,11 @@ use datafusion::sql::sqlparser::ast::{self, Spanned, Visit, VisitMut};
 use iceberg::spec::MAIN_BRANCH;
 
 use super::calls::{self, Constants};
-use super::expressions::{Expressions, MARKERS, Types};
-use super::files;
-use super::information_schema::InformationSchema;
+use super::expressions::{Expressions, KERNELS, MARKERS, Types};
 use super::names::{Reference, View, take_references};
 use super::relations::Relations;
-use super::true_keys::TrueKeys;
 use super::views::{self, Sources};
+use super::{files, information_schema};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Table, TableName};
 use crate::memory;
@@ -40,13 +37,14 @@ use crate::scan::{Reads, TableScan, Version, arrow_schema, metadata_table};
 use crate::service::Query;
 use crate::sql::builtins::functions::Function;
 use crate::sql::builtins::{percentile, shorthands};
-use crate::sql::passes::run::plan_error;
-use crate::sql::passes::{checked_calls, comparisons, large_values, overflow, uuid_columns};
+use crate::sql::passes::run::{self, plan_error};
+use crate::sql::passes::{large_values, uuid_columns};
 use crate::sql::rewrites::ambiguity::BareNames;
+use crate::sql::rewrites::collisions::is_column;
 use crate::sql::rewrites::uuid_texts::UuidTexts;
 use crate::sql::rewrites::{refusals, select_marks, selects, with_queries};
-use crate::sql::syntax::located;
 use crate::sql::syntax::spelling::Spellings;
+use crate::sql::syntax::{invalid_at, located};
 
 /// The values of `$1`, `$2`..., or `None` if the statement is only described.
 pub type Parameters = Option<Arc<[ScalarValue]>>;
@@ -158,10 +156,12 @@ impl Planner {
         let mut planner = Self::new(query, parameters);
         refusals::aggregate_clauses(node, planner.functions)?;
         large_values::check_syntax(node)?;
-        let (references, target) = {
+        let (references, target, file_calls) = {
             let evaluate = &|expr| planner.constant(expr);
-            let constants = Constants { evaluate, is_bound: parameters.is_some() };
-            take_references(query, node, constants, sources.defaults())?
+            let constants = &Constants { evaluate, is_bound: parameters.is_some() };
+            let (references, target) = take_references(query, node, constants, sources.defaults())?;
+            let file_calls = files::take_calls(node, constants, references.len())?;
+            (references, target, file_calls)
         };
         sources.load(query, &references).await?;
         let mut providers: Vec<(TableName, Arc<dyn TableProvider>)> = Vec::new();
@@ -198,10 +198,7 @@ impl Planner {
             };
             providers.push((name, provider));
         }
-        let file_calls = {
-            let (evaluate, is_bound) = (&|expr| planner.constant(expr), parameters.is_some());
-            files::take_calls(node, Constants { evaluate, is_bound }, providers.len())?
-        };
+
         providers.extend(Box::pin(files::providers(query, file_calls)).await?);
         sources.adapt_to_view(&mut providers)?;
         let mut columns: Vec<_> =
@@ -212,16 +209,16 @@ impl Planner {
         let spellings = Spellings::apply(&columns, node);
         planner.mark(query, node)?;
         let (parts, results) = (selects::Parts::default(), Arc::clone(&planner.results));
-        let relations = Relations { providers, spellings, parts, results };
-        planner.relations = vec![Arc::new(TrueKeys::default()), Arc::new(relations)];
+        let is_passing = Default::default();
+        planner.relations =
+            vec![Arc::new(Relations { providers, spellings, parts, results, is_passing })];
         Ok(planner)
     }
 
     /// Marks the parts of `node` that our own planners complete. Its names have been resolved.
-    fn mark(&mut self, query: &Query, node: &mut (impl Visit + VisitMut)) -> Result<()> {
-        self.bare_names = BareNames::of(node);
+    fn mark(&mut self, query: &Query, node: &mut impl VisitMut) -> Result<()> {
         with_queries::apply(node)?;
-        select_marks::apply(node)?;
+        self.bare_names = select_marks::apply(node)?;
         let uuids = UuidTexts { names: query.uuids.names() };
         uuids.mark(node);
         self.expressions.insert(0, Arc::new(uuids));
@@ -276,10 +273,7 @@ impl Planner {
 
     /// The value of an argument of a table function, unless it depends on rows.
     pub fn constant(&self, expr: ast::Expr) -> Result<Option<ScalarValue>> {
-        if matches!(
-            expr,
-            ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_) | ast::Expr::Subquery(_)
-        ) {
+        if is_column(&expr) || matches!(expr, ast::Expr::Subquery(_)) {
             return Ok(None);
         }
         Ok(match self.expression(expr, &DFSchema::empty())? {
@@ -296,11 +290,7 @@ impl Planner {
                 self.state.execution_props().query_execution_start_time,
             )
             .build();
-        let (simplifier, schema) = (ExprSimplifier::new(context), DFSchema::empty());
-        let expr = simplifier.coerce(expr, &schema)?;
-        let expr = expr.transform_up(|expr| comparisons::rewrite(expr, &schema))?.data;
-        let expr = overflow::check_expression(expr, &schema)?;
-        simplifier.simplify(checked_calls::check_expression(expr, &schema)?)
+        ExprSimplifier::new(context).simplify(run::analyze_expression(expr, &DFSchema::empty())?)
     }
 
     fn sql_to_rel(&self) -> SqlToRel<'_, Self> {
@@ -332,20 +322,17 @@ impl Planner {
         if !find_aggregate_exprs([&planned]).is_empty() || !find_window_exprs([&planned]).is_empty()
         {
             let message = "an aggregate or window function is not allowed here; use a subquery";
-            return Err(located(ErrorKind::InvalidSql.error(message), span));
+            return Err(invalid_at(message, span));
         }
         Ok(planned)
     }
 
-    /// The fields that column definitions declare.
-    pub fn schema(&self, columns: &[ast::ColumnDef]) -> Result<Schema> {
-        let mut fields = Vec::new();
-        for column in columns {
-            let schema = self.sql_to_rel().build_schema(vec![column.clone()]);
-            let schema = schema.map_err(|error| located(error.into(), column.name.span))?;
-            fields.extend(schema.fields().iter().cloned());
-        }
-        Ok(Schema::new(fields))
+    /// The field that a column's definition declares.
+    pub fn field(&self, name: ast::Ident, data_type: ast::DataType) -> Result<Field> {
+        let span = name.span;
+        let column = ast::ColumnDef { name, data_type, options: Vec::new() };
+        let schema = self.sql_to_rel().build_schema(vec![column]);
+        Ok(schema.map_err(|error| located(error.into(), span))?.field(0).clone())
     }
 }
 
@@ -394,10 +381,13 @@ impl ContextProvider for Planner {
     }
 
     fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
+        if let Some(kernel) = KERNELS.into_iter().find(|kernel| kernel.name == name) {
+            return Some(Arc::new(kernel.into()));
+        }
         let mut markers = MARKERS.into_iter().chain(shorthands::names());
         match markers.find(|marker| *marker == name) {
             Some(marker) => Some(Function::Marker(marker).udf()),
-            None => self.functions.scalar_functions().get(name).map(large_values::bounded),
+            None => self.functions.scalar_functions().get(name).cloned(),
         }
     }
 
@@ -457,7 +447,7 @@ fn system_table(
     catalog: &str,
 ) -> Result<Option<Arc<dyn TableProvider>>> {
     Ok(match view {
-        View::Listing(listing) => Some(Arc::new(InformationSchema::new(query, *listing, catalog))),
+        View::Listing(listing) => Some(information_schema::provider(query, *listing, catalog)),
         View::Journal => Some(crate::scan::journal_table(query, catalog)?),
         _ => None,
     })

@@ -2,6 +2,7 @@
 //! It also completes what `selects`, `using` and `with_queries` marked, and names the column of `UNNEST(list) AS name`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use datafusion::catalog::TableProvider;
 use datafusion::common::{TableReference, internal_datafusion_err};
@@ -10,13 +11,14 @@ use datafusion::error::Result;
 use datafusion::logical_expr::planner::{
     PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning,
 };
-use datafusion::logical_expr::{Expr, LogicalPlanBuilder};
-use datafusion::sql::sqlparser::ast::{TableAliasColumnDef, TableFactor};
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion::sql::sqlparser::ast::{ObjectName, TableAliasColumnDef, TableFactor, TableVersion};
 
 use super::names::reference_number;
 use crate::lakehouse::TableName;
+use crate::service::without_false_dependencies;
 use crate::sql::passes::decorrelate;
-use crate::sql::rewrites::{aliases, selects, typed_aliases, unnest_names, using, with_queries};
+use crate::sql::rewrites::{selects, typed_aliases, unnest_names, using, with_queries};
 use crate::sql::syntax::spelling::Spellings;
 
 /// The tables of one statement.
@@ -27,57 +29,95 @@ pub struct Relations {
     pub spellings: Spellings,
     pub parts: selects::Parts,
     pub results: Arc<with_queries::Results>,
+    /// Set while a relation is on its way to DataFusion's own planner, which leads through this one again.
+    pub is_passing: AtomicBool,
 }
 
 impl RelationPlanner for Relations {
     fn plan_relation(
         &self,
-        mut relation: TableFactor,
+        relation: TableFactor,
         context: &mut dyn RelationPlannerContext,
     ) -> Result<RelationPlanning> {
-        let planned = |plan, alias| {
-            Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias))))
-        };
-        if let TableFactor::Derived { subquery, alias: Some(alias), .. } = &relation
-            && let Some(mark) = selects::mark_of(alias)
-        {
-            let query = (**subquery).clone();
-            let plan = match self.parts.get(mark) {
-                Some(plan) => plan,
-                None if mark == selects::MARK => self.parts.plan(query, context)?,
-                None if mark == selects::TABLES => self.parts.plan_tables(query, context)?,
-                None if mark == selects::NAMED => {
-                    aliases::restore(context.plan(selects::subquery(query, None))?)?
-                }
-                None => self.results.plan(query, mark, context)?,
-            };
-            return planned(plan, None);
+        if self.is_passing.swap(false, Ordering::Relaxed) {
+            return Ok(RelationPlanning::Original(Box::new(relation)));
         }
+        let mut planned = self.plan(relation, context)?;
+        // DataFusion adds to a `GROUP BY` all columns that seem to depend on its keys.
+        if !planned.plan.schema().functional_dependencies().is_empty() {
+            planned.plan = without_false_dependencies(planned.plan)?;
+        }
+        Ok(RelationPlanning::Planned(Box::new(planned)))
+    }
+}
+
+impl Relations {
+    fn plan(
+        &self,
+        mut relation: TableFactor,
+        context: &mut dyn RelationPlannerContext,
+    ) -> Result<PlannedRelation> {
+        let planned = |plan, alias| Ok(PlannedRelation::new(plan, alias));
         if let Some(alias) = typed_aliases::take_types(&mut relation) {
             return planned(typed_aliases::plan(relation, &alias, context)?, Some(alias));
         }
         if using::take_mark(&mut relation) {
-            let plan = using::merge_keys(context.plan(relation)?, false)?;
-            return planned(plan, None);
+            return planned(using::merge_keys(context.plan(relation)?, false)?, None);
         }
-        if let TableFactor::UNNEST { array_exprs, .. } = &mut relation {
-            unnest_names::resolve(array_exprs, context);
-        }
-        if let TableFactor::UNNEST { alias, .. } = &mut relation
-            && let Some(mut alias) = alias.take_if(|alias| alias.columns.is_empty())
-        {
-            let plan = context.plan(relation)?;
-            if plan.schema().fields().len() == 1 {
-                alias
-                    .columns
-                    .push(TableAliasColumnDef { name: alias.name.clone(), data_type: None });
+        match &mut relation {
+            TableFactor::Derived { subquery, alias: Some(alias), .. }
+                if let Some(mark) = selects::mark_of(alias) =>
+            {
+                let query = (**subquery).clone();
+                let plan = match self.parts.get(mark) {
+                    Some(plan) => plan,
+                    None if [selects::MARK, selects::TABLES].contains(&mark) => {
+                        self.parts.plan(query, mark, context)?
+                    }
+                    None => self.results.plan(query, mark, context)?,
+                };
+                planned(plan, None)
             }
-            return planned(plan, Some(alias));
+            TableFactor::Derived { lateral, alias, .. } => {
+                let (is_lateral, alias) = (*lateral, alias.take());
+                planned(
+                    decorrelate::correct_table(self.pass(relation, context)?, is_lateral)?,
+                    alias,
+                )
+            }
+            TableFactor::UNNEST { array_exprs, alias, .. } => {
+                unnest_names::resolve(array_exprs, context);
+                let mut alias = alias.take_if(|alias| alias.columns.is_empty());
+                let plan = self.pass(relation, context)?;
+                if let (Some(alias), 1) = (&mut alias, plan.schema().fields().len()) {
+                    let name = alias.name.clone();
+                    alias.columns.push(TableAliasColumnDef { name, data_type: None });
+                }
+                planned(plan, alias)
+            }
+            TableFactor::Table { name, alias, version: Some(version), .. } => {
+                let mut plan = self.scan(name, version)?;
+                if alias.is_none() {
+                    plan = plan.alias(context.object_name_to_table_reference(name.clone())?)?;
+                }
+                planned(plan.build()?, alias.take())
+            }
+            _ => planned(self.pass(relation, context)?, None),
         }
-        let TableFactor::Table { name, alias, version: Some(version), .. } = relation else {
-            return decorrelate::plan_table(relation, context);
-        };
-        let (number, (table, provider)) = reference_number(&version)
+    }
+
+    /// Leaves a relation to DataFusion, but not those within it.
+    fn pass(
+        &self,
+        relation: TableFactor,
+        context: &mut dyn RelationPlannerContext,
+    ) -> Result<LogicalPlan> {
+        self.is_passing.store(true, Ordering::Relaxed);
+        context.plan(relation)
+    }
+
+    fn scan(&self, name: &ObjectName, version: &TableVersion) -> Result<LogicalPlanBuilder> {
+        let (number, (table, provider)) = reference_number(version)
             .and_then(|number| Some((number, self.providers.get(number)?)))
             .ok_or_else(|| internal_datafusion_err!("the table {name} was not resolved"))?;
         // DataFusion takes scans with the same name for the same rows, even of different snapshots.
@@ -91,9 +131,6 @@ impl RelationPlanner for Relations {
             let columns = plan.schema().columns().into_iter().zip(spelled);
             plan = plan.project(columns.map(|(column, name)| Expr::Column(column).alias(name)))?;
         }
-        if alias.is_none() {
-            plan = plan.alias(context.object_name_to_table_reference(name)?)?;
-        }
-        planned(plan.build()?, alias)
+        Ok(plan)
     }
 }

@@ -1,7 +1,7 @@
 //! The table function `vector_search(table, column, vector, k [, filter])`.
 //! It yields the table's columns and `_distance`, and reads only those that the statement uses.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use datafusion::arrow::array::{
     Array, ArrayRef, AsArray, Float64Array, RecordBatch, RecordBatchOptions,
@@ -15,7 +15,7 @@ use futures::FutureExt;
 use super::filter::{column_named, row_filter};
 use crate::error::{ErrorKind, QueryError, Result};
 use crate::scan::TableScan;
-use crate::search::{Call, Deferred, Filter, Request, Source, nearest, vector_field};
+use crate::search::{Call, Deferred, Filter, Request, Source, Wanted, nearest, vector_field};
 use crate::service::Query;
 
 const NAME: &str = "VectorSearch";
@@ -23,8 +23,6 @@ const DISTANCE_COLUMN: &str = "_distance";
 const K_MAX: usize = 10_000;
 
 struct Search {
-    /// Weak, because a query may own the stream that owns this search.
-    query: Weak<Query>,
     scan: TableScan,
     schema: SchemaRef,
     column: usize,
@@ -51,8 +49,8 @@ pub fn provider(
     };
     let schema = result_schema(&scan)?;
     if !call.is_bound {
-        let unbound = |_| async { Err(invalid("parameters", "bound")) }.boxed();
-        return Ok(Arc::new(Deferred::new(NAME, schema, K_MAX, unbound)));
+        let unbound = |_, _| async { Err(invalid("parameters", "bound")) }.boxed();
+        return Ok(Arc::new(Deferred::new(NAME, query, schema, K_MAX, unbound)));
     }
     let column = column.try_as_str().flatten().ok_or_else(|| invalid("column", "a string"))?;
     let column = column_named(scan.columns(), column)?;
@@ -66,11 +64,10 @@ pub fn provider(
         None if filter.is_null() => None,
         None => return Err(invalid("filter", "a condition in a string, such as 'id > 5'")),
     };
-    let query = Arc::downgrade(query);
-    let search =
-        Arc::new(Search { query, scan, schema: schema.clone(), column, vector, k, filter });
-    let run = move |projection| Arc::clone(&search).run(projection).boxed();
-    Ok(Arc::new(Deferred::new(NAME, schema, k, run)))
+
+    let search = Arc::new(Search { scan, schema: schema.clone(), column, vector, k, filter });
+    let run = move |query, wanted: Wanted| Arc::clone(&search).run(query, wanted.columns).boxed();
+    Ok(Arc::new(Deferred::new(NAME, query, schema, k, run)))
 }
 
 fn invalid(argument: &str, expected: &str) -> QueryError {
@@ -106,9 +103,11 @@ fn numbers(value: &ScalarValue) -> Option<Vec<f32>> {
 }
 
 impl Search {
-    async fn run(self: Arc<Self>, projection: Vec<usize>) -> Result<(RecordBatch, String)> {
-        let query = self.query.upgrade();
-        let query = query.ok_or_else(|| ErrorKind::Cancelled.error("the query has ended"))?;
+    async fn run(
+        self: Arc<Self>,
+        query: Arc<Query>,
+        projection: Vec<usize>,
+    ) -> Result<(RecordBatch, String)> {
         let source = Source::new(&query, self.scan.clone()).await?;
         let Search { column, k, .. } = *self;
         let request = Request { column, vector: &self.vector, k, filter: self.filter.as_ref() };

@@ -89,7 +89,7 @@ pub fn provider<'a>(
 
 /// Refuses a plan that its views have made too large to optimise.
 pub fn check_size(plan: &LogicalPlan) -> Result<()> {
-    if count_nodes(plan, PLAN_NODES_MAX)? > PLAN_NODES_MAX {
+    if count_nodes(plan, PLAN_NODES_MAX) > PLAN_NODES_MAX {
         return Err(ErrorKind::InvalidSql.error(format!(
             "with its views, the statement has more than {PLAN_NODES_MAX} steps; store a part with \
              CREATE TABLE AS"
@@ -170,7 +170,7 @@ fn was_unsigned(view: &ViewDefinition, stored: &Type, found: &Field) -> bool {
 }
 
 /// Without field IDs, comments and nullability.
-fn stored_type(kind: &Type) -> String {
+pub fn stored_type(kind: &Type) -> String {
     arrow_type(kind).map_or_else(|_| kind.to_string(), |known| type_name(&known))
 }
 

@@ -6,34 +6,39 @@
 //!   In `HAVING`, a grouping key is an exception too. With `DISTINCT ON`, so is any name that is not a whole key.
 //! - Everywhere else, a column hides an alias.
 
-use datafusion::common::DFSchema;
+use datafusion::common::{Column, DFSchema};
 use datafusion::error::Result;
-use datafusion::logical_expr::{self as logical, LogicalPlan, LogicalPlanBuilder};
+use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, Distinct, Expr, GroupByExpr, Ident, OrderBy, OrderByKind, Select, SelectItem,
 };
 use nilas_base::HashMap;
 
 use super::{collisions, group_keys, restate};
-use crate::sql::syntax::function_calls::{call, take};
+use crate::sql::passes::decorrelate::build;
+use crate::sql::syntax::function_calls::take;
 use crate::sql::syntax::spelling::HIDDEN;
 use crate::sql::syntax::walk;
 
-/// `(name, item)`: the column of `FROM` with that name if there is one, and otherwise the select item.
-pub const INPUT: &str = "$input";
+/// Whether a `SELECT` needs [`hide`].
+pub fn can_be_confused(select: &Select, order_by: Option<&OrderBy>) -> bool {
+    let has_clause = order_by.is_some()
+        || select.having.is_some()
+        || select.qualify.is_some()
+        || !matches!(&select.group_by, GroupByExpr::Expressions(keys, _) if keys.is_empty());
+    let is_aliased = |item: &SelectItem| matches!(item, SelectItem::ExprWithAlias { .. });
+    // DataFusion would also let an `ORDER BY` around a bare `DISTINCT ON` replace its own.
+    matches!(select.distinct, Some(Distinct::On(_)))
+        || has_clause && select.projection.iter().any(is_aliased)
+}
 
-/// Renames the aliases of a `SELECT` that has clauses which can refer to them. Returns whether it needs [`restore`].
-pub fn hide(select: &mut Select, order_by: &mut Option<OrderBy>) -> Result<bool> {
-    let (keys, has_on) = (grouping_keys(select), matches!(select.distinct, Some(Distinct::On(_))));
-    let is_grouped = keys.as_ref().is_none_or(|keys| !keys.is_empty()) || select.having.is_some();
-    if !(is_grouped || has_on || order_by.is_some() || select.qualify.is_some()) {
-        return Ok(false);
-    }
+/// Renames the aliases of a `SELECT` whose `FROM` has these columns. Its plan needs [`restore`].
+pub fn hide(select: &mut Select, order_by: &mut Option<OrderBy>, columns: &DFSchema) -> Result<()> {
+    let (keys, windows) = (grouping_keys(select), std::mem::take(&mut select.named_window));
     let mut items = std::mem::take(&mut select.projection);
-    let (from, selection) = (std::mem::take(&mut select.from), select.selection.take());
+    let selection = select.selection.take();
     let mut paths = Vec::new();
-    walk::edit_outside(select, &|_| false, &mut |expr| note_path(expr, &mut paths));
-    walk::edit_outside(order_by, &|_| false, &mut |expr| note_path(expr, &mut paths));
+    walk::edit_clauses(select, order_by.as_mut(), &mut |expr| note_path(expr, &mut paths));
     let mut aliases = Aliases::default();
     for (index, item) in items.iter_mut().enumerate() {
         if let SelectItem::ExprWithAlias { alias, .. } = item
@@ -43,18 +48,20 @@ pub fn hide(select: &mut Select, order_by: &mut Option<OrderBy>) -> Result<bool>
             alias.value.push_str(HIDDEN);
         }
     }
-    aliases.resolve(select, order_by, keys);
+    aliases.prefer_aliases(select, order_by, keys);
+    aliases.prefer_columns(select, order_by, columns);
     if let Some(Distinct::On(keys)) = &mut select.distinct {
         keys.iter_mut().try_for_each(|key| group_keys::resolve_position(key, &items))?;
     }
-    (select.projection, select.from, select.selection) = (items, from, selection);
-    // DataFusion would let an `ORDER BY` around a bare `DISTINCT ON` replace its own.
-    Ok(has_on || !aliases.0.is_empty())
+    (select.projection, select.named_window, select.selection) = (items, windows, selection);
+    Ok(())
 }
 
 /// Only DataFusion can tell whether `a` in `a.b` is a table or an alias, so such an alias keeps its name.
+/// So does one that has the name of a lambda's parameter.
 fn note_path(expr: &Expr, names: &mut Vec<String>) {
     match expr {
+        Expr::Lambda(lambda) => names.extend(lambda.params.iter().map(|it| it.name.value.clone())),
         Expr::CompoundIdentifier(parts) => names.push(parts[0].value.clone()),
         Expr::CompoundFieldAccess { root, access_chain } => {
             for access in access_chain {
@@ -81,7 +88,7 @@ impl Aliases {
     }
 
     /// `select` has only the clauses that follow its items.
-    fn resolve(
+    fn prefer_aliases(
         &self,
         select: &mut Select,
         order_by: &mut Option<OrderBy>,
@@ -112,47 +119,35 @@ impl Aliases {
                 });
             }
         }
+    }
+
+    /// The remaining names are aliases only if no column has them.
+    fn prefer_columns(
+        &self,
+        select: &mut Select,
+        order_by: &mut Option<OrderBy>,
+        columns: &DFSchema,
+    ) {
+        let is_column = |expr: &Expr| matches!(expr, Expr::Identifier(it) if columns.has_column_with_unqualified_name(&it.value));
         // DataFusion would replace a key with its item, and then take a constant one for a position.
         if let GroupByExpr::Expressions(keys, _) = &mut select.group_by {
-            for key in keys {
+            for key in keys.iter_mut().filter(|key| !is_column(key)) {
                 if let Expr::Identifier(name) = key
                     && let Some(&position) = self.0.get(&name.value)
                 {
-                    *key = call(INPUT, vec![take(key), restate::number(position)]);
+                    *key = restate::number(position);
                 }
             }
         }
-        let is_done =
-            |expr: &Expr| matches!(expr, Expr::Function(it) if it.name.to_string() == INPUT);
-        let mut prefer_column = |expr: &mut Expr| match (self.hidden(expr), &mut *expr) {
-            (Some(alias), _) => *expr = call(INPUT, vec![take(expr), alias]),
-            // DataFusion takes no call as the first member of a row.
-            (None, Expr::Tuple(members)) => *expr = call("struct", std::mem::take(members)),
-            _ => {}
-        };
-        walk::edit_outside(select, &is_done, &mut prefer_column);
-        walk::edit_outside(order_by, &is_done, &mut prefer_column);
+        walk::edit_clauses(select, order_by.as_mut(), &mut |expr| {
+            *expr = self.hidden(expr).filter(|_| !is_column(expr)).unwrap_or_else(|| take(expr));
+        });
     }
-}
-
-/// Plans a call of [`INPUT`].
-pub fn choose(name: &logical::Expr, item: &logical::Expr, schema: &DFSchema) -> logical::Expr {
-    let is_known = |expr: &logical::Expr| match expr {
-        logical::Expr::Column(column) => schema.has_column_with_unqualified_name(&column.name),
-        other => !other.contains_outer(),
-    };
-    if is_known(item) && !is_known(name) { item.clone() } else { name.clone() }
 }
 
 /// Gives the columns that [`hide`] renamed their written names.
 pub fn restore(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let columns = plan.schema().columns().into_iter().map(|column| {
-        match column.name.strip_suffix(HIDDEN).map(str::to_owned) {
-            Some(name) => logical::Expr::Column(column).alias(name),
-            None => logical::Expr::Column(column),
-        }
-    });
-    LogicalPlanBuilder::from(plan).project(columns)?.build()
+    build::rename_some(plan, |it| it.name.strip_suffix(HIDDEN).map(Column::new_unqualified))
 }
 
 /// The text of each key, and of the select item that it may name. `None` if the keys are not listed.

@@ -13,11 +13,13 @@ use datafusion::sql::sqlparser::ast::{
 };
 use nilas_base::{HashMap, HashSet};
 
+use super::outer_columns::has_query;
 use super::restate::{self, AGGREGATES};
+use super::select_items;
 use crate::sql::builtins::kernel::Kernel;
 use crate::sql::builtins::{json_building, ordered_sets};
 use crate::sql::syntax::function_calls::{call, take};
-use crate::sql::syntax::walk;
+use crate::sql::syntax::walk::{self, Step};
 
 /// `(value, number)`: the value. It only gives a grouping key another name.
 pub const NUMBERED: Kernel =
@@ -78,37 +80,28 @@ pub fn separate(select: &mut Select, mut order_by: Option<&mut OrderBy>) {
 /// The keys of `GROUP BY ALL`. DataFusion would group by their aliases, and not find them in `HAVING` or `ORDER BY`.
 /// `None` if there is no key, or if the syntax alone does not tell.
 fn positions_of_keys(items: &[SelectItem]) -> Option<Vec<ast::Expr>> {
+    let is_unclear = |expr: &ast::Expr| match expr {
+        ast::Expr::Function(call) => {
+            call.over.is_some() || call.name.to_string().eq_ignore_ascii_case("unnest")
+        }
+        other => has_query(other),
+    };
+    let aggregates = |expr: &ast::Expr| matches!(expr, ast::Expr::Function(call) if is_aggregate(&call.name.to_string()));
     let mut keys = Vec::new();
     for (index, item) in items.iter().enumerate() {
-        let (SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }) = item else {
-            return None;
-        };
-        let (mut has_aggregate, mut has_column, mut is_unclear) = (false, false, false);
-        let _ = walk::expressions(expr, |expr| {
-            match expr {
-                ast::Expr::Function(call) => {
-                    let name = call.name.to_string();
-                    has_aggregate |= is_aggregate(&name);
-                    is_unclear |= call.over.is_some() || name.eq_ignore_ascii_case("unnest");
-                }
-                ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_) => has_column = true,
-                ast::Expr::Subquery(_)
-                | ast::Expr::InSubquery { .. }
-                | ast::Expr::Exists { .. } => {
-                    is_unclear = true;
-                }
-                _ => {}
-            }
-            Ok(())
-        });
-        if is_unclear {
+        let expr = select_items::value_of(item)?;
+        if walk::any(expr, is_unclear) {
             return None;
         }
-        if has_column && !has_aggregate {
+        if walk::any(expr, is_column) && !walk::any(expr, aggregates) {
             keys.push(restate::number(index + 1));
         }
     }
     Some(keys).filter(|keys| !keys.is_empty())
+}
+
+pub fn is_column(expr: &ast::Expr) -> bool {
+    matches!(expr, ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_))
 }
 
 pub fn is_aggregate(name: &str) -> bool {
@@ -138,13 +131,11 @@ fn aliased<'a>(select: &'a Select, name: &Ident) -> Option<&'a ast::Expr> {
 }
 
 /// The structures of the computed grouping keys that have the name of a different sort key or earlier grouping key.
-fn colliding_keys(select: &Select, order_by: Option<&OrderBy>) -> Vec<String> {
+fn colliding_keys(select: &Select, order_by: Option<&OrderBy>) -> Vec<ast::Expr> {
     let GroupByExpr::Expressions(written, _) = &select.group_by else { return Vec::new() };
     let keys = written.iter().flat_map(members);
-    let is_computed = |key: &&ast::Expr| {
-        !matches!(key, ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_))
-    };
-    let mut by_name: HashMap<String, Vec<String>> = HashMap::default();
+    let is_computed = |key: &&ast::Expr| !is_column(key);
+    let mut by_name: HashMap<String, Vec<ast::Expr>> = HashMap::default();
     if let Some(OrderBy { kind: OrderByKind::Expressions(sorts), .. }) = order_by {
         for key in sorts.iter().map(|sort| &sort.expr).filter(is_computed) {
             by_name.entry(name_of(key)).or_default().push(structure_of(key));
@@ -178,10 +169,7 @@ pub fn selected<'a>(select: &'a Select, key: &ast::Expr) -> Option<&'a ast::Expr
         ast::Expr::Value(value) => value.to_string().parse::<usize>().ok()?,
         _ => return None,
     };
-    match select.projection.get(position.checked_sub(1)?)? {
-        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
-        _ => None,
-    }
+    select_items::value_of(select.projection.get(position.checked_sub(1)?)?)
 }
 
 /// The text of `key` without what DataFusion leaves out of a name.
@@ -191,24 +179,24 @@ pub fn name_of(key: &ast::Expr) -> String {
         ast::Expr::Cast { expr: inner, .. } | ast::Expr::Nested(inner) => {
             *expr = take(inner);
         }
-        ast::Expr::Subquery(_) | ast::Expr::InSubquery { .. } | ast::Expr::Exists { .. } => {
-            *expr = ast::Expr::value(Value::Null);
-        }
+        _ if has_query(expr) => *expr = ast::Expr::value(Value::Null),
         _ => {}
     });
     bare.to_string().to_lowercase()
 }
 
-/// A text that is the same for all spellings of `key`: with one kind of cast, and brackets around every operation.
-fn structure_of(key: &ast::Expr) -> String {
-    let mut plain = key.clone();
-    walk::edit_expressions(&mut plain, &mut |expr| match expr {
-        ast::Expr::Cast { kind: kind @ CastKind::DoubleColon, .. } => *kind = CastKind::Cast,
-        ast::Expr::Nested(inner) => *expr = take(inner),
-        ast::Expr::BinaryOp { .. } | ast::Expr::UnaryOp { .. } => {
-            *expr = ast::Expr::Nested(Box::new(take(expr)));
-        }
+/// A tree that is the same for all spellings of `expr`: without brackets, with one kind of cast, and with unquoted
+/// names in lower case.
+pub fn structure_of(expr: &ast::Expr) -> ast::Expr {
+    let mut plain = expr.clone();
+    walk::edit(&mut plain, |step| match step {
+        Step::LeaveExpr(expr) => match expr {
+            ast::Expr::Cast { kind: kind @ CastKind::DoubleColon, .. } => *kind = CastKind::Cast,
+            ast::Expr::Nested(inner) => *expr = take(inner),
+            _ => {}
+        },
+        Step::Name(name) if name.quote_style.is_none() => name.value = name.value.to_lowercase(),
         _ => {}
     });
-    plain.to_string().to_lowercase()
+    plain
 }

@@ -5,13 +5,13 @@
 //! be null. Beside grouping sets, the plain keys therefore become a set of their own.
 
 use datafusion::sql::sqlparser::ast::{
-    Distinct, Expr, FunctionArguments, GroupByExpr, Select, SelectItem, Spanned, Value,
-    ValueWithSpan,
+    Distinct, Expr, GroupByExpr, Select, SelectItem, Spanned, Value, ValueWithSpan,
 };
 
+use super::select_items;
 use crate::error::{ErrorKind, Result};
-use crate::sql::syntax::function_calls::unnamed;
-use crate::sql::syntax::located;
+use crate::sql::syntax::function_calls::arguments;
+use crate::sql::syntax::invalid_at;
 
 /// The items of a `CUBE` or `ROLLUP` whose sets are listed here. A cube of so many has DataFusion's limit of 4,096 sets.
 const LISTED_ITEMS_MAX: usize = 12;
@@ -100,8 +100,7 @@ fn list_nested(written: Sets) -> Result<Sets> {
     for set in written {
         if let [Expr::Function(call)] = &set[..]
             && let name @ ("rollup" | "cube") = call.name.to_string().to_lowercase().as_str()
-            && let FunctionArguments::List(arguments) = &call.args
-            && let Some(items) = arguments.args.iter().map(unnamed).collect::<Option<Vec<_>>>()
+            && let Some(items) = arguments(call)
         {
             let items: Sets = items.into_iter().map(|item| vec![item]).collect();
             sets.extend(list(&items, name == "cube")?);
@@ -117,14 +116,11 @@ pub fn resolve_position(key: &mut Expr, items: &[SelectItem]) -> Result<()> {
     let Expr::Value(ValueWithSpan { value: Value::Number(digits, _), .. }) = &*key else {
         return Ok(());
     };
-    let mut known = items.iter().map_while(|item| match item {
-        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
-        _ => None,
-    });
+    let mut known = items.iter().map_while(select_items::value_of);
     let index = digits.parse::<usize>().ok().and_then(|position| position.checked_sub(1));
     let Some(selected) = index.and_then(|index| known.nth(index)) else {
         let message = format!("{digits} is not the position of a select item; name the column");
-        return Err(located(ErrorKind::InvalidSql.error(message), key.span()));
+        return Err(invalid_at(message, key.span()));
     };
     *key = selected.clone();
     Ok(())

@@ -3,8 +3,12 @@
 
 use std::sync::Arc;
 
+use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
 use datafusion::arrow::datatypes::{Field, FieldRef, Schema, SchemaRef};
+use datafusion::execution::SendableRecordBatchStream;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::sql::sqlparser::ast::{Expr, Query, SelectItem, SetExpr};
+use futures::StreamExt;
 
 use super::select_items::written_name;
 
@@ -63,6 +67,18 @@ impl Labels {
             last.zip(fields.iter_mut().rev()).for_each(rename);
         }
         Arc::new(Schema::new(fields))
+    }
+
+    /// The same rows under these labels.
+    pub fn rename(&self, rows: SendableRecordBatchStream) -> SendableRecordBatchStream {
+        let schema = self.apply(&rows.schema());
+        let renamed = Arc::clone(&schema);
+        let rows = rows.map(move |batch| {
+            let (_, columns, count) = batch?.into_parts();
+            let options = RecordBatchOptions::new().with_row_count(Some(count));
+            Ok(RecordBatch::try_new_with_options(Arc::clone(&renamed), columns, &options)?)
+        });
+        Box::pin(RecordBatchStreamAdapter::new(schema, rows))
     }
 }
 

@@ -2,27 +2,27 @@
 //! `[...]`, arguments of `generate_series` in `FROM`, and aggregates, which `outer_aggregates` completes.
 //! It also restates `ARRAY(subquery)`, which DataFusion lacks, and `= ANY`, which is faster as `IN`.
 
-use std::ops::ControlFlow;
-
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, BinaryOperator, Expr, Function, FunctionArguments, Ident, Query, Select,
-    SelectItem, SetExpr, TableAliasColumnDef, TableFactor, TableFunctionArgs, TableWithJoins,
-    Value, VisitMut, VisitorMut,
+    AccessExpr, BinaryOperator, Expr, Function, FunctionArguments, Ident, SelectItem, SetExpr,
+    TableAliasColumnDef, TableFactor, TableFunctionArgs, Value, VisitMut,
 };
 
-use super::{collisions, row_comparisons, selects, unnest_names};
-use crate::error::{QueryError, Result};
+use super::{collisions, restate, row_comparisons, selects};
+use crate::error::Result;
 use crate::sql::passes::decorrelate::{OUTER_AGGREGATE, rows};
 use crate::sql::syntax::function_calls::{call, unnamed};
 use crate::sql::syntax::grammar::template;
-use crate::sql::syntax::walk;
+use crate::sql::syntax::tables;
+use crate::sql::syntax::walk::{self, Part, Step};
 
 /// Rewrites a statement or a part of one.
 pub fn prepare(node: &mut impl VisitMut) -> Result<()> {
-    walk::edit(node, &mut Levels { outer: Vec::new(), own: Level::default(), copied_terms: 0 })
+    let mut levels = Levels::default();
+    walk::try_edit(node, |step| levels.visit(step))
 }
 
 /// The statement and the queries that are being visited.
+#[derive(Default)]
 struct Levels {
     outer: Vec<Level>,
     own: Level,
@@ -40,19 +40,10 @@ struct Level {
 }
 
 impl Level {
-    fn add_tables(&mut self, from: &TableWithJoins) {
-        self.add_table(&from.relation);
-        from.joins.iter().for_each(|join| self.add_table(&join.relation));
-    }
-
     fn add_table(&mut self, table: &TableFactor) {
-        let name = match table {
-            TableFactor::NestedJoin { table_with_joins, alias: None } => {
-                return self.add_tables(table_with_joins);
-            }
-            other => unnest_names::name_of(other),
-        };
-        self.tables.push(name.map(|name| name.value.to_lowercase()).unwrap_or_default());
+        for name in tables::visible(table).into_iter().map(tables::name_of) {
+            self.tables.push(name.map(|name| name.value.to_lowercase()).unwrap_or_default());
+        }
     }
 }
 
@@ -115,9 +106,10 @@ impl Levels {
 
     fn nearest_level(&self, expr: &Expr) -> Option<usize> {
         let mut nearest = None;
-        let _ = walk::expressions(expr, |expr| {
-            nearest = self.level_of(expr).max(nearest);
-            Ok(())
+        walk::read(expr, |part| {
+            if let Part::Expr(expr) = part {
+                nearest = self.level_of(expr).max(nearest);
+            }
         });
         nearest
     }
@@ -157,54 +149,38 @@ impl Levels {
         if alias.columns.is_empty() && !*with_ordinality {
             alias.columns.push(TableAliasColumnDef { name: Ident::new("value"), data_type: None });
         }
-        Some(TableFactor::UNNEST {
-            alias: Some(alias),
-            array_exprs: vec![list],
-            with_offset: false,
-            with_offset_alias: None,
-            with_ordinality: *with_ordinality,
-        })
-    }
-}
-
-impl VisitorMut for Levels {
-    type Break = QueryError;
-
-    fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<QueryError> {
-        self.outer.push(std::mem::take(&mut self.own));
-        ControlFlow::Continue(())
+        Some(restate::unnest(vec![list], Some(alias), *with_ordinality))
     }
 
-    fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<QueryError> {
-        self.own = self.outer.pop().unwrap_or_default();
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<QueryError> {
-        self.own.tables.clear();
-        select.from.iter().for_each(|from| self.own.add_tables(from));
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<QueryError> {
-        // The tables of a write.
-        if self.outer.is_empty() {
-            self.own.add_table(table);
+    fn visit(&mut self, step: Step) -> Result<()> {
+        match step {
+            Step::EnterQuery(_) => self.outer.push(std::mem::take(&mut self.own)),
+            Step::LeaveQuery(_) => self.own = self.outer.pop().unwrap_or_default(),
+            Step::EnterSelect(select) => {
+                self.own.tables.clear();
+                select.from.iter().flat_map(tables::operands).for_each(|it| self.own.add_table(it));
+            }
+            Step::EnterTable(table) => {
+                // The tables of a write.
+                if self.outer.is_empty() {
+                    self.own.add_table(table);
+                }
+                if let Some(list) = self.series_as_list(table) {
+                    *table = list;
+                }
+            }
+            Step::EnterExpr(expr) => {
+                row_comparisons::expand(expr, &mut self.copied_terms)?;
+                restate_subquery(expr);
+                self.own.open_subqueries += usize::from(has_query(expr));
+            }
+            Step::LeaveExpr(expr) => self.leave(expr),
+            _ => {}
         }
-        if let Some(list) = self.series_as_list(table) {
-            *table = list;
-        }
-        ControlFlow::Continue(())
+        Ok(())
     }
 
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
-        walk::flow(row_comparisons::expand(expr, &mut self.copied_terms))?;
-        restate_subquery(expr);
-        self.own.open_subqueries += usize::from(has_query(expr));
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
+    fn leave(&mut self, expr: &mut Expr) {
         if has_query(expr) {
             self.own.open_subqueries -= 1;
             while self.own.open_subqueries == 0
@@ -215,7 +191,7 @@ impl VisitorMut for Levels {
             }
         }
         if self.outer.iter().all(|level| level.tables.is_empty()) {
-            return ControlFlow::Continue(());
+            return;
         }
         match &*expr {
             // In `schema.table.column`, the schema can have the name of an outer table.
@@ -242,6 +218,5 @@ impl VisitorMut for Levels {
             }
             _ => {}
         }
-        ControlFlow::Continue(())
     }
 }

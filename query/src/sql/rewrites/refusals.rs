@@ -3,14 +3,14 @@
 
 use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments,
-    GroupByExpr, MergeAction, MergeInsertKind, Query, Select, SetExpr, Spanned, Statement,
-    TableAlias, TableFactor, TableVersion, Value, Visit,
+    BinaryOperator, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr,
+    MergeAction, MergeInsertKind, Query, Select, SetExpr, Spanned, Statement, TableAlias,
+    TableFactor, TableVersion, Visit,
 };
 
-use crate::error::{ErrorKind, Result};
+use crate::error::Result;
 use crate::sql::builtins::shorthands;
-use crate::sql::syntax::{located, walk};
+use crate::sql::syntax::{unsupported_at, walk};
 
 /// Fails with the first clause that is present.
 fn refuse(node: &impl Spanned, clauses: &[(bool, &str)]) -> Result<()> {
@@ -21,13 +21,7 @@ fn refuse(node: &impl Spanned, clauses: &[(bool, &str)]) -> Result<()> {
         Some((clause, advice)) => format!("{clause} is not supported;{advice}"),
         None => format!("{clause} is not supported"),
     };
-    Err(located(ErrorKind::Unsupported.error(message), node.span()))
-}
-
-const TYPED: &str = "a type in a table alias; use CAST";
-
-fn has_types(alias: &TableAlias) -> bool {
-    alias.columns.iter().any(|column| column.data_type.is_some())
+    Err(unsupported_at(message, node.span()))
 }
 
 pub fn query(query: &Query) -> Result<()> {
@@ -77,7 +71,10 @@ pub fn select(select: &Select) -> Result<()> {
 
 pub fn table(table: &TableFactor) -> Result<()> {
     const SAMPLE: &str = "TABLESAMPLE; use WHERE random() < fraction";
-    let is_typed = |alias: &Option<TableAlias>| alias.as_ref().is_some_and(has_types);
+    const TYPED: &str = "a type in a table alias; use CAST";
+    let is_typed = |alias: &Option<TableAlias>| {
+        alias.iter().flat_map(|it| &it.columns).any(|column| column.data_type.is_some())
+    };
     match table {
         TableFactor::Table {
             alias,
@@ -152,26 +149,11 @@ pub fn expression(expr: &Expr) -> Result<()> {
             let is_row = |it: &FunctionArg| {
                 matches!(it, FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(_)))
             };
-            refuse(
-                expr,
-                &[
-                    (list.args.iter().any(is_row), "table.* as an argument here; name a column"),
-                    (
-                        list.clauses.iter().any(sorts_by_position),
-                        "a position in an aggregate's ORDER BY; name the column",
-                    ),
-                ],
-            )
+            let clause = "table.* as an argument here; name a column";
+            refuse(expr, &[(list.args.iter().any(is_row), clause)])
         }
         _ => Ok(()),
     }
-}
-
-/// DataFusion would sort by that column of the table. `restate` replaces the position 1.
-fn sorts_by_position(clause: &FunctionArgumentClause) -> bool {
-    let FunctionArgumentClause::OrderBy(keys) = clause else { return false };
-    keys.iter()
-        .any(|key| matches!(&key.expr, Expr::Value(it) if matches!(&it.value, Value::Number(digits, _) if digits != "1")))
 }
 
 /// DataFusion drops the clauses of aggregates from a call of a scalar function.

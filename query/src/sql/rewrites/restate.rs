@@ -4,14 +4,14 @@
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr,
     FunctionArgumentClause, FunctionArguments, Ident, NullTreatment, ObjectName, OrderByExpr,
-    OrderByOptions, OrderBySort, Spanned, TableFactor, Value,
+    OrderByOptions, OrderBySort, Spanned, TableAlias, TableFactor, Value, ValueWithSpan,
 };
 
-use crate::error::{ErrorKind, Result};
+use crate::error::Result;
 use crate::sql::builtins::calendar::WITH_UNIT;
 use crate::sql::builtins::{json_building, ordered_sets};
-use crate::sql::syntax::function_calls::{arguments, call, take, unnamed};
-use crate::sql::syntax::{located, walk};
+use crate::sql::syntax::function_calls::{arguments, arguments_mut, call, take, unnamed};
+use crate::sql::syntax::{invalid_at, unsupported_at, walk};
 
 /// The aggregates that are restated.
 pub const AGGREGATES: [&str; 5] = ["count_if", "max_by", "min_by", "arg_max", "arg_min"];
@@ -48,6 +48,10 @@ pub fn number(value: usize) -> Expr {
     Expr::value(Value::Number(value.to_string(), false))
 }
 
+pub fn cast(value: Expr, data_type: DataType) -> Expr {
+    Expr::Cast { kind: CastKind::Cast, expr: Box::new(value), data_type, format: None }
+}
+
 pub fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
     Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }
 }
@@ -57,7 +61,7 @@ pub fn expression(expr: &mut Expr) -> Result<()> {
     match expr {
         Expr::Function(function) => {
             let name = function.name.to_string().to_lowercase();
-            sort_by_argument(function);
+            sort_by_argument(function)?;
             if AGGREGATES.contains(&name.as_str()) {
                 aggregate(&name, function)?;
             } else if name == "any_value" {
@@ -111,9 +115,8 @@ fn collected(name: &str, function: &mut Function) -> Result<Option<Expr>> {
     } else {
         return Ok(None);
     };
-    restated.map(Some).map_err(|problem| {
-        located(ErrorKind::InvalidSql.error(format!("{name} {problem}")), function.name.span())
-    })
+    let span = function.name.span();
+    restated.map(Some).map_err(|problem| invalid_at(format!("{name} {problem}"), span))
 }
 
 /// With a list of fractions, `percentile_cont` returns a list, or null if it has no values.
@@ -121,9 +124,8 @@ fn percentile_list(function: &Function) -> Option<Expr> {
     let Expr::Array(fractions) = arguments(function)?.pop()? else { return None };
     let calls = fractions.elem.into_iter().map(|fraction| {
         let mut single = function.clone();
-        if let FunctionArguments::List(list) = &mut single.args {
-            list.args.pop();
-            list.args.push(FunctionArg::Unnamed(FunctionArgExpr::Expr(fraction)));
+        if let Some(last) = arguments_mut(&mut single).pop() {
+            *last = fraction;
         }
         Expr::Function(single)
     });
@@ -140,17 +142,23 @@ fn is_literal(expr: &Expr) -> bool {
 }
 
 /// In an aggregate, `ORDER BY 1` means the first argument, as in MySQL. DataFusion would take the table's first column.
-fn sort_by_argument(function: &mut Function) {
-    let FunctionArguments::List(list) = &mut function.args else { return };
+fn sort_by_argument(function: &mut Function) -> Result<()> {
+    let FunctionArguments::List(list) = &mut function.args else { return Ok(()) };
     for clause in &mut list.clauses {
-        if let FunctionArgumentClause::OrderBy(keys) = clause
-            && let Some(first) = list.args.first().and_then(unnamed)
-        {
-            for key in keys.iter_mut().filter(|key| key.expr.to_string() == "1") {
-                key.expr = Expr::Nested(Box::new(first.clone()));
-            }
+        let FunctionArgumentClause::OrderBy(keys) = clause else { continue };
+        for key in keys {
+            let Expr::Value(ValueWithSpan { value: Value::Number(digits, _), .. }) = &key.expr
+            else {
+                continue;
+            };
+            let first = list.args.first().and_then(unnamed).filter(|_| digits == "1");
+            let message = "a position in an aggregate's ORDER BY is not supported; name the column";
+            key.expr = Expr::Nested(Box::new(
+                first.ok_or_else(|| unsupported_at(message, function.name.span()))?,
+            ));
         }
     }
+    Ok(())
 }
 
 /// DataFusion ignores the order in `any_value`. With an order, it is the first value that is not null.
@@ -164,20 +172,17 @@ fn order_any_value(function: &mut Function) {
 }
 
 fn quote_unit(function: &mut Function) {
-    if let FunctionArguments::List(list) = &mut function.args
-        && let [FunctionArg::Unnamed(FunctionArgExpr::Expr(unit)), _, _] = &mut list.args[..]
+    if let [unit, _, _] = &mut arguments_mut(function)[..]
         && let Expr::Identifier(Ident { value, quote_style: None, span }) = unit
     {
-        *unit = Expr::Value(Value::SingleQuotedString(std::mem::take(value)).with_span(*span));
+        **unit = Expr::Value(Value::SingleQuotedString(std::mem::take(value)).with_span(*span));
     }
 }
 
 /// `count_if(c)` counts the rows where `c`. `max_by(x, y)` is the first `x` by descending `y`.
 fn aggregate(name: &str, function: &mut Function) -> Result<()> {
     let span = function.name.span();
-    let invalid = |problem: &str| {
-        Err(located(ErrorKind::InvalidSql.error(format!("{name} {problem}")), span))
-    };
+    let invalid = |problem: &str| Err(invalid_at(format!("{name} {problem}"), span));
     let list = match &mut function.args {
         FunctionArguments::List(list)
             if list.duplicate_treatment.is_none() && list.clauses.is_empty() =>
@@ -223,6 +228,15 @@ fn aggregate(name: &str, function: &mut Function) -> Result<()> {
     Ok(())
 }
 
+pub fn unnest(
+    array_exprs: Vec<Expr>,
+    alias: Option<TableAlias>,
+    with_ordinality: bool,
+) -> TableFactor {
+    let (with_offset, with_offset_alias) = (false, None);
+    TableFactor::UNNEST { alias, array_exprs, with_offset, with_offset_alias, with_ordinality }
+}
+
 /// Restates the forms of `UNNEST` in `FROM`.
 pub fn table(table: &mut TableFactor) {
     // `UNNEST` is always lateral, but after that keyword it is parsed as any other function.
@@ -230,15 +244,10 @@ pub fn table(table: &mut TableFactor) {
         && name.to_string().eq_ignore_ascii_case("unnest")
         && let Some(array_exprs) = args.iter().map(unnamed).collect()
     {
-        *table = TableFactor::UNNEST {
-            alias: alias.take(),
-            array_exprs,
-            with_offset: false,
-            with_offset_alias: None,
-            with_ordinality: *with_ordinality,
-        };
+        *table = unnest(array_exprs, alias.take(), *with_ordinality);
     }
     let TableFactor::UNNEST { array_exprs, with_ordinality, .. } = table else { return };
+
     // Within `[...]`, DataFusion does not find the columns of other tables.
     walk::edit_expressions(array_exprs, &mut |expr| {
         if let Expr::Array(list) = expr {

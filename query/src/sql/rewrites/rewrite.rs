@@ -1,12 +1,10 @@
 //! One pass over a parsed statement. It applies the `refusals`, and restates what DataFusion would reject
 //! or misread: `FETCH FIRST`, select items without a name, numbers with an exponent, and parameters.
 
-use std::ops::ControlFlow;
-
 use datafusion::sql::sqlparser::ast::{
-    self, CastKind, DataType, Distinct, ExactNumberInfo, Expr, Ident, LimitClause, ObjectName,
-    OrderBy, OrderByKind, Query, SelectItem, SetExpr, Spanned, Statement, TableFactor,
-    UnaryOperator, Value, ValueWithSpan, Values, VisitMut, VisitorMut,
+    self, DataType, Distinct, ExactNumberInfo, Expr, Ident, LimitClause, OrderBy, OrderByKind,
+    Query, SelectItem, SetExpr, Spanned, TableFactor, UnaryOperator, Value, ValueWithSpan,
+    VisitMut,
 };
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Span;
@@ -14,15 +12,15 @@ use nilas_base::HashSet;
 
 use super::labels::Labels;
 use super::{
-    collisions, group_keys, outer_columns, refusals, restate, row_counts, typed_aliases,
-    unnest_names, using,
+    collisions, group_keys, outer_columns, refusals, repeats, restate, row_counts, typed_aliases,
+    using,
 };
-use crate::error::{ErrorKind, QueryError, Result};
+use crate::error::Result;
 use crate::sql::syntax::function_calls::{CASE, call, take};
 use crate::sql::syntax::grammar::Parsed;
-use crate::sql::syntax::located;
+use crate::sql::syntax::invalid_at;
 use crate::sql::syntax::tokens::STRING_MARK;
-use crate::sql::syntax::walk::{self, flow};
+use crate::sql::syntax::walk::{self, Step};
 
 /// The function that stands for a parameter, until planning replaces it with the value.
 pub const PARAMETER: &str = "$parameter";
@@ -34,85 +32,76 @@ pub struct Select {
     pub labels: Labels,
 }
 
+impl Select {
+    pub fn new(mut query: Box<Query>) -> Result<Self> {
+        let labels = Labels::of(&query);
+        apply(&mut query)?;
+        Ok(Self { query, labels })
+    }
+}
+
 pub fn select(parser: &mut Parser) -> Parsed<Select> {
-    let mut query = parser.parse_query()?;
-    let labels = Labels::of(&query);
-    apply(&mut query)?;
-    Ok(Select { query, labels })
+    Ok(Select::new(parser.parse_query()?)?)
 }
 
 /// Checks and rewrites a statement or a part of one.
 pub fn apply(node: &mut impl VisitMut) -> Result<()> {
     outer_columns::prepare(node)?;
-    walk::edit(node, &mut Rewriter)
+    walk::try_edit(node, visit)
 }
 
-struct Rewriter;
+fn visit(step: Step) -> Result<()> {
+    match step {
+        Step::EnterStatement(statement) => refusals::statement(statement)?,
+        Step::EnterQuery(query) => restate_query(query)?,
+        Step::LeaveQuery(query) => widen_to_doubles(&mut query.body),
+        Step::EnterSelect(select) => refusals::select(select)?,
 
-impl VisitorMut for Rewriter {
-    type Break = QueryError;
-
-    fn pre_visit_statement(&mut self, statement: &mut Statement) -> ControlFlow<QueryError> {
-        flow(refusals::statement(statement))
-    }
-
-    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
-        flow(refusals::query(query))?;
-        query.with.iter_mut().for_each(typed_aliases::cast_definitions);
-        if let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = &mut query.order_by {
-            keys.iter_mut().for_each(|key| remove_brackets(&mut key.expr));
-        }
-        let mut bodies = vec![(&mut *query.body, query.order_by.as_mut())];
-        while let Some((body, mut order_by)) = bodies.pop() {
-            match body {
-                SetExpr::Select(select) => {
-                    flow(using::check_conditions(select))?;
-                    select.projection.iter_mut().for_each(name_item);
-                    restate_distinct(select, order_by.as_deref_mut());
-                    row_counts::restate(select, order_by.as_deref_mut());
-                    if !group_keys::needs_columns(select) {
-                        flow(group_keys::restate(select))?;
-                    }
-                    collisions::separate(select, order_by);
-                }
-                SetExpr::SetOperation { left, right, .. } => {
-                    bodies.extend([(&mut **left, None), (&mut **right, None)]);
-                }
-                _ => {}
+        Step::EnterTable(table) => {
+            if let TableFactor::NestedJoin { alias: Some(_), .. } = table {
+                using::mark_nested(table);
             }
+            restate::table(table);
+            typed_aliases::cast_lists(table);
+            refusals::table(table)?;
         }
-        flow(fetch_to_limit(query))
-    }
-
-    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
-        if let SetExpr::Values(values) = &mut *query.body {
-            widen_to_doubles(values);
+        Step::LeaveExpr(expr) => {
+            refusals::expression(expr)?;
+            restate::expression(expr)?;
+            prepare(expr)?;
         }
-        ControlFlow::Continue(())
+        _ => {}
     }
+    Ok(())
+}
 
-    fn pre_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<QueryError> {
-        flow(refusals::select(select))
+fn restate_query(query: &mut Query) -> Result<()> {
+    refusals::query(query)?;
+    query.with.iter_mut().for_each(typed_aliases::cast_definitions);
+    if let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = &mut query.order_by {
+        keys.iter_mut().for_each(|key| remove_brackets(&mut key.expr));
     }
-
-    fn post_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<QueryError> {
-        unnest_names::mark(select);
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<QueryError> {
-        if let TableFactor::NestedJoin { alias: Some(_), .. } = table {
-            using::mark_nested(table);
+    let mut bodies = vec![(&mut *query.body, query.order_by.as_mut())];
+    while let Some((body, mut order_by)) = bodies.pop() {
+        match body {
+            SetExpr::Select(select) => {
+                using::check_conditions(select)?;
+                select.projection.iter_mut().for_each(name_item);
+                restate_distinct(select, order_by.as_deref_mut());
+                row_counts::restate(select, order_by.as_deref_mut());
+                if !group_keys::needs_columns(select) {
+                    group_keys::restate(select)?;
+                }
+                collisions::separate(select, order_by.as_deref_mut());
+                repeats::copy_keys(select, order_by);
+            }
+            SetExpr::SetOperation { left, right, .. } => {
+                bodies.extend([(&mut **left, None), (&mut **right, None)]);
+            }
+            _ => {}
         }
-        restate::table(table);
-        typed_aliases::cast_lists(table);
-        flow(refusals::table(table))
     }
-
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
-        flow(refusals::expression(expr))?;
-        flow(restate::expression(expr).and_then(|()| prepare(expr)))
-    }
+    fetch_to_limit(query)
 }
 
 fn prepare(expr: &mut Expr) -> Result<()> {
@@ -121,8 +110,7 @@ fn prepare(expr: &mut Expr) -> Result<()> {
             if digits.contains(['e', 'E']) =>
         {
             if !digits.replace('_', "").parse().is_ok_and(f64::is_finite) {
-                let error = ErrorKind::InvalidSql.error(format!("{digits} is not a valid DOUBLE"));
-                return Err(located(error, *span));
+                return Err(invalid_at(format!("{digits} is not a valid DOUBLE"), *span));
             }
             *expr = double(digits, *span);
         }
@@ -134,7 +122,7 @@ fn prepare(expr: &mut Expr) -> Result<()> {
                 *expr = call(PARAMETER, vec![Expr::Value(number)]);
             } else {
                 let message = format!("invalid parameter {name}: use $1, $2... or ?");
-                return Err(located(ErrorKind::InvalidSql.error(message), *span));
+                return Err(invalid_at(message, *span));
             }
         }
         // A window frame takes the length of an interval only as a string.
@@ -158,12 +146,7 @@ fn prepare(expr: &mut Expr) -> Result<()> {
 
 fn double(digits: &str, span: Span) -> Expr {
     let text = Value::SingleQuotedString(digits.replace('_', "")).with_span(span);
-    Expr::Cast {
-        kind: CastKind::Cast,
-        expr: Box::new(Expr::Value(text)),
-        data_type: DataType::Double(ExactNumberInfo::None),
-        format: None,
-    }
+    restate::cast(Expr::Value(text), DataType::Double(ExactNumberInfo::None))
 }
 
 fn fetch_to_limit(query: &mut Query) -> Result<()> {
@@ -172,8 +155,7 @@ fn fetch_to_limit(query: &mut Query) -> Result<()> {
         None => None,
         Some(LimitClause::LimitOffset { limit: None, offset, .. }) => offset,
         Some(_) => {
-            let error = ErrorKind::InvalidSql.error("use either LIMIT or FETCH");
-            return Err(located(error, query.span()));
+            return Err(invalid_at("use either LIMIT or FETCH", query.span()));
         }
     };
     let limit = fetch.quantity.or_else(|| Some(Expr::value(Value::Number("1".into(), false))));
@@ -192,30 +174,10 @@ fn remove_brackets(expr: &mut Expr) {
 fn name_item(item: &mut SelectItem) {
     let SelectItem::UnnamedExpr(expr) = item else { return };
     remove_brackets(expr);
-    if !matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_)) {
+    if !collisions::is_column(expr) {
         let alias = Ident::with_quote('"', expr.to_string());
         *item = SelectItem::ExprWithAlias { expr: take(expr), alias };
     }
-}
-
-/// `expr` without brackets, and with its unquoted names in lower case.
-fn folded(expr: &Expr) -> Expr {
-    let fold = |name: &mut Ident| {
-        if name.quote_style.is_none() {
-            name.value = name.value.to_lowercase();
-        }
-    };
-    let mut folded = expr.clone();
-    walk::edit_expressions(&mut folded, &mut |expr| match expr {
-        Expr::Nested(inner) => *expr = take(inner),
-        Expr::Identifier(name) => fold(name),
-        Expr::CompoundIdentifier(names) => names.iter_mut().for_each(fold),
-        Expr::Function(call) => {
-            call.name = ObjectName::from(Ident::new(call.name.to_string().to_lowercase()));
-        }
-        _ => {}
-    });
-    folded
 }
 
 /// With `DISTINCT`, DataFusion does not find a computed sort key among the select items.
@@ -228,11 +190,13 @@ fn restate_distinct(select: &mut ast::Select, order_by: Option<&mut OrderBy>) {
                 .iter_mut()
                 .filter(|it| !matches!(it.expr, Expr::Value(_) | Expr::Identifier(_)))
             {
-                let wanted = folded(&key.expr);
+                let wanted = collisions::structure_of(&key.expr);
                 let mut is_counted = true;
                 for (index, item) in select.projection.iter().enumerate() {
                     match item {
-                        SelectItem::ExprWithAlias { expr, alias } if folded(expr) == wanted => {
+                        SelectItem::ExprWithAlias { expr, alias }
+                            if collisions::structure_of(expr) == wanted =>
+                        {
                             key.expr = if is_counted {
                                 restate::number(index + 1)
                             } else {
@@ -250,13 +214,14 @@ fn restate_distinct(select: &mut ast::Select, order_by: Option<&mut OrderBy>) {
 }
 
 /// DataFusion would give a column with `1e-20` and `0.5` a decimal type, and lose the former.
-fn widen_to_doubles(values: &mut Values) {
+fn widen_to_doubles(body: &mut SetExpr) {
     fn unsigned(expr: &mut Expr) -> &mut Expr {
         match expr {
             Expr::UnaryOp { expr, .. } => expr,
             other => other,
         }
     }
+    let SetExpr::Values(values) = body else { return };
     let mut doubles = HashSet::default();
     for (column, cell) in values.rows.iter_mut().flat_map(|row| row.content.iter_mut().enumerate())
     {

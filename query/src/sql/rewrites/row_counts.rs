@@ -6,13 +6,12 @@ use datafusion::sql::sqlparser::ast::{
     OrderBy, Select, TableFactor, TableWithJoins,
 };
 
-use super::unnest_names;
-use crate::sql::syntax::walk;
+use crate::sql::syntax::{tables, walk};
 
 /// Rewrites one `SELECT`, with the `ORDER BY` that belongs to it.
 pub fn restate(select: &mut Select, order_by: Option<&mut OrderBy>) {
     let tables: Vec<String> = select.from.iter().flat_map(in_every_row).collect();
-    let mut change = |expr: &mut Expr| {
+    walk::edit_clauses(select, order_by, &mut |expr| {
         if let Expr::Function(call) = expr
             && call.name.to_string().eq_ignore_ascii_case("count")
             && let FunctionArguments::List(list) = &mut call.args
@@ -24,18 +23,14 @@ pub fn restate(select: &mut Select, order_by: Option<&mut OrderBy>) {
         {
             *argument = FunctionArgExpr::Wildcard;
         }
-    };
-    walk::edit_outside(select, &|_| false, &mut change);
-    if let Some(order_by) = order_by {
-        walk::edit_outside(order_by, &|_| false, &mut change);
-    }
+    });
 }
 
 /// The tables that no join pads with nulls, in lower case.
 fn in_every_row(from: &TableWithJoins) -> Vec<String> {
     let names = |table: &TableFactor| match table {
         TableFactor::NestedJoin { table_with_joins, alias: None } => in_every_row(table_with_joins),
-        other => Vec::from_iter(unnest_names::name_of(other).map(|it| it.value.to_lowercase())),
+        other => Vec::from_iter(tables::name_of(other).map(|it| it.value.to_lowercase())),
     };
     let mut tables = names(&from.relation);
     for join in &from.joins {

@@ -118,6 +118,14 @@ fn item_for(column: &Column) -> SelectItem {
     SelectItem::UnnamedExpr(Expr::CompoundIdentifier(table.chain([name]).collect()))
 }
 
+/// The expression of an item that is not a wildcard.
+pub fn value_of(item: &SelectItem) -> Option<&Expr> {
+    match item {
+        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
+        _ => None,
+    }
+}
+
 /// The value and the name of an item that has one.
 pub fn name_of(item: &SelectItem) -> Option<(&Expr, &Ident)> {
     match item {

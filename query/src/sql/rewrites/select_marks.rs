@@ -1,103 +1,79 @@
 //! Finds each `SELECT` that `selects` must plan in two steps, and prepares the names of the others.
 //!
-//! DataFusion names a selected outer column `outer_ref(t.a)`, which `decorrelate::plan_table` corrects for a subquery
-//! in `FROM`. So where there is an outer query, `WITH` queries and the operands of set operations become such subqueries.
-
-use std::ops::ControlFlow;
+//! DataFusion names a selected outer column `outer_ref(t.a)`, which `decorrelate::correct_table` corrects for a subquery
+//! in `FROM`. So where there is an outer query, the operands of set operations become such subqueries.
 
 use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, OrderBy, Query, Select, SelectItem, SetExpr, SetOperator, TableFactor, VisitMut,
-    VisitorMut,
+    Ident, OrderBy, Query, Select, SelectItem, SetExpr, SetOperator, TableFactor, VisitMut,
 };
 use nilas_base::HashSet;
 
-use super::selects::{MARK, NAMED, derived, query_of, select_all, subquery, wrap};
+use super::ambiguity::BareNames;
+use super::selects::{MARK, derived, query_of, select_all, subquery, wrap};
 use super::{aliases, group_keys, laterals, outer_wildcards, select_items, using};
-use crate::error::{QueryError, Result};
-use crate::sql::syntax::walk::{self, flow};
+use crate::error::Result;
+use crate::sql::syntax::walk::{self, Step};
 
 /// Rewrites a statement whose names have been resolved.
-pub fn apply(node: &mut impl VisitMut) -> Result<()> {
-    walk::edit(node, &mut Marker { depth: 0, has_outer_wildcards: false })
+pub fn apply(node: &mut impl VisitMut) -> Result<BareNames> {
+    let mut marker = Marker::default();
+    walk::try_edit(node, |step| marker.visit(step))?;
+    Ok(marker.bare_names)
 }
 
+#[derive(Default)]
 struct Marker {
     /// The expressions and lateral subqueries that are being visited. Only within one can a query have outer columns.
     depth: usize,
     /// Whether one has been seen so far, which saves most statements the search for them.
     has_outer_wildcards: bool,
-}
-
-impl VisitorMut for Marker {
-    type Break = QueryError;
-
-    fn pre_visit_expr(&mut self, _: &mut Expr) -> ControlFlow<QueryError> {
-        self.depth += 1;
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_expr(&mut self, _: &mut Expr) -> ControlFlow<QueryError> {
-        self.depth -= 1;
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<QueryError> {
-        self.depth += usize::from(matches!(table, TableFactor::Derived { lateral: true, .. }));
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<QueryError> {
-        self.depth -= usize::from(matches!(table, TableFactor::Derived { lateral: true, .. }));
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<QueryError> {
-        if self.depth == 0 {
-            laterals::add_keywords(select);
-        } else if select.projection.iter().any(|item| outer_wildcards::table_of(item).is_some()) {
-            self.has_outer_wildcards |= outer_wildcards::are_in(&*select);
-        }
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<QueryError> {
-        select.from.iter_mut().for_each(laterals::restate);
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
-        for definition in query.with.iter_mut().flat_map(|with| &mut with.cte_tables) {
-            if self.may_select_outer(&definition.query.body) {
-                *definition.query = select_all(subquery(Query::clone(&definition.query), None));
-            }
-        }
-        let SetExpr::Select(select) = &mut *query.body else {
-            return flow(self.mark_operands(&mut query.body));
-        };
-        match self.mark(select, &mut query.order_by) {
-            Ok(None) => {}
-            Ok(Some(mark)) => {
-                let with = query.with.take();
-                wrap(query, mark);
-                query.with = with;
-            }
-            Err(error) => return ControlFlow::Break(error),
-        }
-        ControlFlow::Continue(())
-    }
+    bare_names: BareNames,
 }
 
 impl Marker {
-    /// The mark that `select` needs, if any.
-    fn mark(&self, select: &mut Select, order_by: &mut Option<OrderBy>) -> Result<Option<&str>> {
-        if self.needs_columns(select, order_by.as_ref()) {
-            return Ok(Some(MARK));
+    fn visit(&mut self, step: Step) -> Result<()> {
+        use TableFactor::Derived;
+        match step {
+            Step::EnterExpr(_) | Step::EnterTable(Derived { lateral: true, .. }) => self.depth += 1,
+            Step::LeaveExpr(_) | Step::LeaveTable(Derived { lateral: true, .. }) => self.depth -= 1,
+            Step::EnterSelect(select) if self.depth == 0 => laterals::add_keywords(select),
+            Step::EnterSelect(select)
+                if select.projection.iter().any(|it| outer_wildcards::table_of(it).is_some()) =>
+            {
+                self.has_outer_wildcards |= outer_wildcards::are_in(&*select);
+            }
+            Step::LeaveSelect(select) => select.from.iter_mut().for_each(laterals::restate),
+            Step::LeaveQuery(query) => self.mark_query(query)?,
+            _ => {}
         }
-        select_items::separate(&mut select.projection, order_by.as_mut())?;
-        Ok(aliases::hide(select, order_by)?.then_some(NAMED))
+        Ok(())
     }
 
-    fn mark_operands(&self, body: &mut SetExpr) -> Result<()> {
+    fn mark_query(&mut self, query: &mut Query) -> Result<()> {
+        let SetExpr::Select(select) = &mut *query.body else {
+            return self.mark_operands(&mut query.body);
+        };
+        if self.prepare(select, &mut query.order_by)? {
+            let with = query.with.take();
+            wrap(query, MARK);
+            query.with = with;
+        }
+        Ok(())
+    }
+
+    /// Returns whether `select` needs the [`MARK`], and otherwise prepares its names.
+    fn prepare(&mut self, select: &mut Select, order_by: &mut Option<OrderBy>) -> Result<bool> {
+        if self.depth > 0 {
+            self.bare_names.add(select, order_by);
+        }
+        if self.needs_columns(select, order_by.as_ref()) {
+            return Ok(true);
+        }
+        select_items::separate(&mut select.projection, order_by.as_mut())?;
+        Ok(false)
+    }
+
+    fn mark_operands(&mut self, body: &mut SetExpr) -> Result<()> {
         let mut bodies = vec![body];
         while let Some(body) = bodies.pop() {
             if let SetExpr::SetOperation { left, right, op, .. } = body {
@@ -117,30 +93,16 @@ impl Marker {
         Ok(())
     }
 
-    fn mark_operand(&self, operand: &mut SetExpr) -> Result<()> {
+    fn mark_operand(&mut self, operand: &mut SetExpr) -> Result<()> {
         let mark = match operand {
-            SetExpr::Select(select) => self.mark(select, &mut None)?,
+            SetExpr::Select(select) => self.prepare(select, &mut None)?.then_some(MARK),
+            SetExpr::SetOperation { .. } => return Ok(()),
             _ => None,
         };
-        if mark.is_some() || self.may_select_outer(operand) {
+        if mark.is_some() || self.depth > 0 {
             *operand = *select_all(subquery(query_of(operand.clone()), mark)).body;
         }
         Ok(())
-    }
-
-    /// Whether a column of the result may be an outer one without an alias.
-    fn may_select_outer(&self, body: &SetExpr) -> bool {
-        let is_column = |item: &SelectItem| {
-            matches!(
-                item,
-                SelectItem::UnnamedExpr(Expr::Identifier(_) | Expr::CompoundIdentifier(_))
-            )
-        };
-        match body {
-            SetExpr::Select(select) => self.depth > 0 && select.projection.iter().any(is_column),
-            SetExpr::Query(query) => self.may_select_outer(&query.body),
-            _ => false,
-        }
     }
 
     fn needs_columns(&self, select: &Select, order_by: Option<&OrderBy>) -> bool {
@@ -155,11 +117,12 @@ impl Marker {
         {
             return true;
         }
-        !select.from.is_empty()
-            && (using::has_merges(&select.from)
-                || self.depth > 0 && select.from.iter().any(laterals::has_subquery)
-                || group_keys::needs_columns(select)
-                || select.projection.iter().any(is_expanded_here))
+        aliases::can_be_confused(select, order_by)
+            || !select.from.is_empty()
+                && (using::has_merges(&select.from)
+                    || self.depth > 0 && select.from.iter().any(laterals::are_in)
+                    || group_keys::needs_columns(select)
+                    || select.projection.iter().any(is_expanded_here))
     }
 }
 

@@ -11,16 +11,16 @@ use datafusion::error::Result;
 use datafusion::logical_expr::planner::RelationPlannerContext;
 use datafusion::logical_expr::{self as logical, LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, Query, SelectItem, SetExpr, TableAlias, TableFactor, TableWithJoins,
+    Expr, Ident, ObjectName, Query, SelectItem, SetExpr, TableAlias, TableFactor, TableWithJoins,
 };
 
 use super::{aliases, group_keys, outer_wildcards, restate, select_items, using};
 use crate::sql::syntax::grammar::template;
+use crate::sql::syntax::tables;
 
 /// The alias of a `SELECT` that is planned here.
 pub const MARK: &str = "$select";
-/// The alias of a `SELECT` whose items have hidden names.
-pub const NAMED: &str = "$named";
+
 /// The alias of a `SELECT` of which only `FROM` is wanted.
 pub const TABLES: &str = "$from";
 /// Starts the alias of a part that has been planned.
@@ -90,6 +90,17 @@ pub fn select_all(table: TableFactor) -> Query {
     select(vec![SelectItem::Wildcard(Default::default())], vec![alone(table)])
 }
 
+/// `SELECT * FROM name`.
+pub fn select_table(name: ObjectName) -> Query {
+    let mut query = *template("SELECT * FROM t");
+    if let SetExpr::Select(select) = &mut *query.body
+        && let TableFactor::Table { name: own, .. } = &mut select.from[0].relation
+    {
+        *own = name;
+    }
+    query
+}
+
 /// The parts of one statement that have been planned. Planning them again would double the time at each level of nesting.
 #[derive(Debug, Default)]
 pub struct Parts(Mutex<Vec<LogicalPlan>>);
@@ -107,10 +118,11 @@ impl Parts {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(number).cloned()
     }
 
-    /// Plans a query that has the [`MARK`].
+    /// Plans a query that has the mark [`MARK`] or [`TABLES`].
     pub fn plan(
         &self,
         mut query: Query,
+        mark: &str,
         context: &mut dyn RelationPlannerContext,
     ) -> Result<LogicalPlan> {
         let SetExpr::Select(select) = &mut *query.body else {
@@ -119,6 +131,9 @@ impl Parts {
         using::name_subqueries(select, &query.order_by);
         let are_inner = using::are_inner(&select.from);
         let rows = self.join_tables(std::mem::take(&mut select.from), context)?;
+        if mark == TABLES {
+            return Ok(rows);
+        }
         using::rename_own_keys(&mut **select, rows.schema());
         using::rename_own_keys(&mut query.order_by, rows.schema());
         let has_positions = group_keys::needs_columns(select);
@@ -133,22 +148,10 @@ impl Parts {
             using::group_own_keys(select);
         }
         select_items::separate(&mut select.projection, query.order_by.as_mut())?;
-        let has_hidden = aliases::hide(select, &mut query.order_by)?;
-        let plan = using::restore_names(context.plan(subquery(query, None))?)?;
-        if has_hidden { aliases::restore(plan) } else { Ok(plan) }
-    }
-
-    /// Plans a query that has the mark [`TABLES`].
-    pub fn plan_tables(
-        &self,
-        query: Query,
-        context: &mut dyn RelationPlannerContext,
-    ) -> Result<LogicalPlan> {
-        let SetExpr::Select(mut select) = *query.body else {
-            return internal_err!("a marked query is not a SELECT");
-        };
-        using::name_subqueries(&mut select, &None);
-        self.join_tables(select.from, context)
+        if aliases::can_be_confused(select, query.order_by.as_ref()) {
+            aliases::hide(select, &mut query.order_by, rows.schema())?;
+        }
+        aliases::restore(using::restore_names(context.plan(subquery(query, None))?)?)
     }
 
     fn join_tables(
@@ -198,8 +201,7 @@ impl Parts {
         table: &mut TableWithJoins,
         context: &mut dyn RelationPlannerContext,
     ) -> Result<Option<DFSchemaRef>> {
-        let joined = table.joins.iter_mut().map(|join| &mut join.relation);
-        for factor in [&mut table.relation].into_iter().chain(joined) {
+        for factor in tables::operands_mut(table) {
             if let TableFactor::NestedJoin { table_with_joins, alias: None } = factor
                 && let Some(merged) = self.plan_next_merge(earlier, table_with_joins, context)?
             {
@@ -226,7 +228,7 @@ fn last_item(from: LogicalPlan, earlier: &[TableWithJoins]) -> LogicalPlan {
     }
 }
 
-/// For a lateral subquery, DataFusion merges the earlier tables with those of the nearest outer query, whose columns
+/// For a lateral item, DataFusion merges the earlier tables with those of the nearest outer query, whose columns
 /// they should hide. Planning `from` within `EXISTS` puts an outer query without columns in between.
 fn plan_from(
     from: Vec<TableWithJoins>,

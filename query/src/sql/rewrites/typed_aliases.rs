@@ -4,15 +4,12 @@
 use datafusion::logical_expr::planner::RelationPlannerContext;
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::sqlparser::ast::{
-    ArrayElemTypeDef, CastKind, DataType, Expr, Ident, Query, SelectItem, SetExpr, TableAlias,
-    TableFactor, With,
+    ArrayElemTypeDef, DataType, Expr, Ident, Query, SelectItem, SetExpr, TableAlias, TableFactor,
+    With,
 };
 
+use super::restate::cast;
 use super::selects;
-
-fn cast(value: Expr, data_type: DataType) -> Expr {
-    Expr::Cast { kind: CastKind::Cast, expr: Box::new(value), data_type, format: None }
-}
 
 /// Casts the lists of an `UNNEST` that has one column for each.
 pub fn cast_lists(table: &mut TableFactor) {

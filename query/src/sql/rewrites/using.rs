@@ -3,21 +3,21 @@
 //! So each such join is marked in the syntax tree, and planned with the merged columns. A table's own key stays
 //! available under a hidden name, which replaces the written one in references such as `b.id`.
 
-use std::ops::ControlFlow;
-
 use datafusion::common::{Column, DFSchema, not_impl_err};
 use datafusion::error::Result as PlanResult;
 use datafusion::functions::core::expr_fn::coalesce;
 use datafusion::logical_expr::{self as logical, JoinType, LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::sqlparser::ast::{
-    Expr, GroupByExpr, Ident, Join, JoinConstraint, JoinOperator, OrderBy, Query, Select,
-    SelectItem, SetExpr, Spanned, TableFactor, TableWithJoins, VisitMut, VisitorMut,
+    Expr, GroupByExpr, Ident, Join, JoinConstraint, JoinOperator, OrderBy, Select, SelectItem,
+    SetExpr, Spanned, TableFactor, TableWithJoins, VisitMut,
 };
 
 use super::select_items::{belongs_to, name_of};
-use super::{selects, unnest_names};
-use crate::error::{ErrorKind, QueryError, Result};
-use crate::sql::syntax::{located, walk};
+use super::selects;
+use crate::error::Result;
+use crate::sql::passes::decorrelate::build;
+use crate::sql::syntax::walk::{self, Part, Step};
+use crate::sql::syntax::{invalid_at, tables};
 
 /// In a hidden name, this stands between the key and its table. The table keeps `NATURAL JOIN` from matching two such names.
 const OWN: &str = "$of:";
@@ -42,27 +42,14 @@ fn merges(join: &Join) -> bool {
     matches!(constraint(join), Some(JoinConstraint::Using(_) | JoinConstraint::Natural))
 }
 
-fn all_joins<'a>(table: &'a TableWithJoins, joins: &mut Vec<&'a Join>) {
-    joins.extend(&table.joins);
-    for factor in table.joins.iter().map(|join| &join.relation).chain([&table.relation]) {
-        if let TableFactor::NestedJoin { table_with_joins, .. } = factor {
-            all_joins(table_with_joins, joins);
-        }
-    }
-}
-
 /// Whether `from` has a join with `USING` or `NATURAL`.
 pub fn has_merges(from: &[TableWithJoins]) -> bool {
-    let mut joins = Vec::new();
-    from.iter().for_each(|table| all_joins(table, &mut joins));
-    joins.into_iter().any(merges)
+    from.iter().flat_map(tables::joins).any(merges)
 }
 
 /// Whether each table's own key equals the merged one.
 pub fn are_inner(from: &[TableWithJoins]) -> bool {
-    let mut joins = Vec::new();
-    from.iter().for_each(|table| all_joins(table, &mut joins));
-    joins.into_iter().all(|join| {
+    from.iter().flat_map(tables::joins).all(|join| {
         !merges(join)
             || matches!(join.join_operator, JoinOperator::Join(_) | JoinOperator::Inner(_))
     })
@@ -88,39 +75,24 @@ pub fn name_subqueries(select: &mut Select, order_by: &Option<OrderBy>) {
     }
     let mut from = std::mem::take(&mut select.from);
     let mut used: Vec<String> = Vec::new();
-    let mut note = |expr: &Expr| -> Result<()> {
-        if let Expr::CompoundIdentifier(parts) = expr {
+    let mut note = |part: Part| {
+        if let Part::Expr(Expr::CompoundIdentifier(parts)) = part {
             used.extend(parts.iter().rev().skip(1).map(|part| part.value.clone()));
         }
-        Ok(())
     };
-    let _ = walk::expressions(&*select, &mut note);
-    let _ = walk::expressions(order_by, &mut note);
+    walk::read(&*select, &mut note);
+    walk::read(order_by, &mut note);
     for join in from.iter().flat_map(|table| &table.joins) {
-        let _ = walk::expressions(&join.join_operator, &mut note);
+        walk::read(&join.join_operator, &mut note);
     }
-    let own = table_names(&from);
+    let own = tables::names(&from);
     used.retain(|name| !own.contains(name));
-    let (mut tables, mut count): (Vec<&mut TableWithJoins>, usize) = (from.iter_mut().collect(), 0);
-    while let Some(TableWithJoins { relation, joins }) = tables.pop() {
-        for factor in joins.iter_mut().map(|join| &mut join.relation).chain([relation]) {
-            match factor {
-                TableFactor::NestedJoin { table_with_joins, .. } => {
-                    tables.push(&mut **table_with_joins)
-                }
-                TableFactor::Derived { subquery, alias, .. } => {
-                    let is_used = matches!(&*subquery.body, SetExpr::Select(inner)
-                        if table_names(&inner.from).iter().any(|name| used.contains(name)));
-                    if alias.is_none() && !is_used {
-                        count += 1;
-                        *alias = Some(selects::alias(Ident::with_quote(
-                            '"',
-                            format!("$subquery{count}"),
-                        )));
-                    }
-                }
-                _ => {}
-            }
+    for (number, table) in from.iter_mut().flat_map(tables::leaves_mut).enumerate() {
+        if let TableFactor::Derived { subquery, alias: alias @ None, .. } = table
+            && !matches!(&*subquery.body, SetExpr::Select(inner)
+                if tables::names(&inner.from).iter().any(|name| used.contains(name)))
+        {
+            *alias = Some(selects::alias(Ident::with_quote('"', format!("$subquery{number}"))));
         }
     }
     select.from = from;
@@ -128,12 +100,12 @@ pub fn name_subqueries(select: &mut Select, order_by: &Option<OrderBy>) {
 
 /// Refuses a join without a condition.
 pub fn check_conditions(select: &Select) -> Result<()> {
-    let mut joins = Vec::new();
-    select.from.iter().for_each(|table| all_joins(table, &mut joins));
-    if let Some(join) = joins.iter().find(|join| constraint(join) == Some(&JoinConstraint::None)) {
-        let error =
-            ErrorKind::InvalidSql.error("JOIN needs ON or USING; otherwise write CROSS JOIN");
-        return Err(located(error, join.relation.span()));
+    let mut joins = select.from.iter().flat_map(tables::joins);
+    if let Some(join) = joins.find(|join| constraint(join) == Some(&JoinConstraint::None)) {
+        return Err(invalid_at(
+            "JOIN needs ON or USING; otherwise write CROSS JOIN",
+            join.relation.span(),
+        ));
     }
     Ok(())
 }
@@ -227,95 +199,45 @@ pub fn own_columns(from: &DFSchema) -> Vec<Column> {
 
 /// Gives the hidden columns that a query has selected their written names.
 pub fn restore_names(plan: LogicalPlan) -> PlanResult<LogicalPlan> {
-    let columns = plan.schema().columns();
-    let is_hidden = |column: &Column| hidden(&written(column)).as_ref() == Some(column);
-    if !columns.iter().any(is_hidden) {
-        return Ok(plan);
-    }
-    let restored = columns.into_iter().map(|column| {
-        let Column { relation, name, .. } = written(&column);
-        match is_hidden(&column) {
-            true => logical::Expr::Column(column).alias_qualified(relation, name),
-            false => logical::Expr::Column(column),
-        }
-    });
-    LogicalPlanBuilder::from(plan).project(restored)?.build()
+    build::rename_some(plan, |own| Some(written(own)).filter(|it| hidden(it).as_ref() == Some(own)))
 }
 
 /// Points the references in `node` to the keys that `from` has only as hidden columns.
 pub fn rename_own_keys(node: &mut impl VisitMut, from: &DFSchema) {
     let mut keys = from.columns();
     keys.retain(|column| column.name.contains(OWN) && !from.has_column(&written(column)));
-    if !keys.is_empty() {
-        let _ = walk::edit(node, &mut OwnKeys { keys, inner_tables: Vec::new() });
+    if keys.is_empty() {
+        return;
     }
-}
-
-struct OwnKeys {
-    keys: Vec<Column>,
-    /// The tables of each subquery that is being visited. They hide outer tables of the same name.
-    inner_tables: Vec<Vec<String>>,
-}
-
-/// The names that qualify the columns of `from`.
-pub fn table_names(from: &[TableWithJoins]) -> Vec<String> {
-    let factors =
-        from.iter().flat_map(|it| it.joins.iter().map(|join| &join.relation).chain([&it.relation]));
-    let names = factors.flat_map(|factor| match factor {
-        TableFactor::NestedJoin { table_with_joins, alias: None } => {
-            table_names(std::slice::from_ref(&**table_with_joins))
-        }
-        other => Vec::from_iter(unnest_names::name_of(other).map(|name| name.value.clone())),
-    });
-    names.collect()
-}
-
-impl VisitorMut for OwnKeys {
-    type Break = QueryError;
-
-    /// `ORDER BY` lies outside of the `SELECT` whose tables it sees.
-    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
-        self.inner_tables.push(match &*query.body {
-            SetExpr::Select(select) => table_names(&select.from),
-            _ => Vec::new(),
-        });
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<QueryError> {
-        self.inner_tables.pop();
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<QueryError> {
-        if let Some(tables) = self.inner_tables.last_mut() {
-            *tables = table_names(&select.from);
-            // A key that a lateral subquery selects keeps its name.
-            for item in &mut select.projection {
-                if let SelectItem::UnnamedExpr(expr @ Expr::CompoundIdentifier(parts)) = &*item
-                    && let Some(name) = parts.last()
-                    && self.keys.iter().any(|key| key_name(&key.name) == name.value)
-                {
-                    *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias: name.clone() };
+    let _ = walk::edit_with_inner_tables(node, |step, inner| {
+        match step {
+            Step::EnterSelect(select) if !inner.is_empty() => keep_names(select, &keys),
+            Step::EnterExpr(Expr::CompoundIdentifier(parts)) => {
+                for at in 1..parts.len() {
+                    let is_meant = |key: &&Column| {
+                        key_name(&key.name) == parts[at].value && belongs_to(key, &parts[..at])
+                    };
+                    if let Some(key) = keys.iter().find(is_meant)
+                        && !inner.iter().any(|tables| tables.contains(&parts[at - 1].value))
+                    {
+                        parts[at].value.clone_from(&key.name);
+                    }
                 }
             }
+            _ => {}
         }
-        ControlFlow::Continue(())
-    }
+        Ok(())
+    });
+}
 
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
-        let Expr::CompoundIdentifier(parts) = expr else { return ControlFlow::Continue(()) };
-        for at in 1..parts.len() {
-            let is_meant = |key: &&Column| {
-                key_name(&key.name) == parts[at].value && belongs_to(key, &parts[..at])
-            };
-            let meant = self.keys.iter().find(is_meant);
-            let is_inner =
-                self.inner_tables.iter().any(|tables| tables.contains(&parts[at - 1].value));
-            if let (Some(key), false) = (meant, is_inner) {
-                parts[at].value.clone_from(&key.name);
-            }
+/// A key that a lateral subquery selects keeps its name.
+fn keep_names(select: &mut Select, keys: &[Column]) {
+    for item in &mut select.projection {
+        if let SelectItem::UnnamedExpr(expr @ Expr::CompoundIdentifier(parts)) = &*item
+            && let Some(name) = parts.last()
+            && keys.iter().any(|key| key_name(&key.name) == name.value)
+        {
+            *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias: name.clone() };
         }
-        ControlFlow::Continue(())
     }
 }

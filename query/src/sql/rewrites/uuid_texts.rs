@@ -9,12 +9,9 @@ use datafusion::error::Result;
 use datafusion::functions::{regex, string, unicode};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawScalarExpr};
 use datafusion::logical_expr::{Expr, cast};
-use datafusion::sql::sqlparser::ast::{
-    self, BinaryOperator, FunctionArg, FunctionArgExpr, FunctionArguments, VisitMut,
-};
+use datafusion::sql::sqlparser::ast::{self, BinaryOperator, VisitMut};
 use nilas_base::{HashMap, HashSet};
 
-use super::restate;
 use crate::sql::builtins::conversions::{UUID_TEXT, type_of};
 use crate::sql::syntax::{function_calls, walk};
 use crate::text::uuids::UUID;
@@ -37,8 +34,7 @@ impl UuidTexts {
         }
         walk::edit_expressions(node, &mut |expr| {
             for operand in text_operands(expr) {
-                let value = std::mem::replace(operand, restate::number(0));
-                *operand = function_calls::call(TEXT, vec![value]);
+                *operand = function_calls::call(TEXT, vec![function_calls::take(operand)]);
             }
         });
     }
@@ -65,11 +61,7 @@ fn text_operands(expr: &mut ast::Expr) -> Vec<&mut ast::Expr> {
         ast::Expr::Position { expr, r#in: other }
         | ast::Expr::Overlay { expr, overlay_what: other, .. } => vec![&mut **expr, &mut **other],
         ast::Expr::Function(call) if call.name.to_string().eq_ignore_ascii_case("string_agg") => {
-            let FunctionArguments::List(list) = &mut call.args else { return Vec::new() };
-            match list.args.first_mut() {
-                Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(value))) => vec![value],
-                _ => Vec::new(),
-            }
+            function_calls::arguments_mut(call).into_iter().take(1).collect()
         }
         _ => Vec::new(),
     }

@@ -5,25 +5,24 @@
 //!
 //! A stored result has no order. The rows of a sorted query are therefore numbered, and each use sorts by that number.
 
-use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use datafusion::error::Result as PlanResult;
 use datafusion::logical_expr::planner::RelationPlannerContext;
 use datafusion::logical_expr::{Distinct, Limit, LogicalPlan, LogicalPlanBuilder, ident};
+use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
-    Cte, ObjectName, Query, SetExpr, SetQuantifier, TableFactor, VisitMut, Visitor, VisitorMut,
+    Cte, ObjectName, Query, SetExpr, SetQuantifier, TableFactor, VisitMut, With,
 };
 
 use super::{select_items, selects};
-use crate::error::{ErrorKind, QueryError, Result};
+use crate::error::Result;
 use crate::sql::passes::decorrelate::build;
 use crate::sql::passes::materialized::{self, Materialized};
 use crate::sql::passes::{repeatable, sharing};
-use crate::sql::syntax::grammar::template;
-use crate::sql::syntax::located;
 use crate::sql::syntax::tokens::MATERIALIZED;
-use crate::sql::syntax::walk::{self, flow};
+use crate::sql::syntax::unsupported_at;
+use crate::sql::syntax::walk::{self, Part, Step};
 
 /// The marks of a definition, without and with `AS MATERIALIZED`. The latter is also its name in `EXPLAIN`.
 const DEFINED: &str = "$defined";
@@ -34,61 +33,50 @@ const POSITION: &str = "$row_in_order";
 
 /// Marks each `WITH` in a statement whose names have been resolved.
 pub fn apply(node: &mut impl VisitMut) -> Result<()> {
-    walk::edit(node, &mut Marker)
+    walk::try_edit(
+        node,
+        |step| if let Step::LeaveQuery(query) = step { mark(query) } else { Ok(()) },
+    )
 }
 
-struct Marker;
-
-impl VisitorMut for Marker {
-    type Break = QueryError;
-
-    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<QueryError> {
-        let Some(with) = &mut query.with else { return ControlFlow::Continue(()) };
-        for cte in &mut with.cte_tables {
-            let mut search = Uses { name: &cte.alias.name.value, is_found: false };
-            if with.recursive && walk::read(&*cte.query, &mut search).is_ok() && search.is_found {
-                flow(check_recursive(cte))?;
-                // The `UNION` cannot be marked, and DataFusion would drop its `ORDER BY` and `LIMIT`.
-                let (order_by, limit_clause) =
-                    (cte.query.order_by.take(), cte.query.limit_clause.take());
-                *cte.query = Query { order_by, limit_clause, ..reader(cte.clone(), true) };
-            }
-            let is_stored = cte.closing_paren_token.0.span == MATERIALIZED;
-            selects::wrap(&mut cte.query, if is_stored { STORED } else { DEFINED });
+fn mark(query: &mut Query) -> Result<()> {
+    let Some(with) = &mut query.with else { return Ok(()) };
+    for cte in &mut with.cte_tables {
+        if with.recursive && reads_itself(cte) {
+            check_recursive(cte)?;
+            // The `UNION` cannot be marked, and DataFusion would drop its `ORDER BY` and `LIMIT`.
+            let (order_by, limit_clause) =
+                (cte.query.order_by.take(), cte.query.limit_clause.take());
+            *cte.query = Query { order_by, limit_clause, ..reader(cte.clone(), true) };
         }
-        // The planner completes the definitions before a write.
-        if !matches!(*query.body, SetExpr::Update(_)) {
-            selects::wrap(query, OWNER);
+        let is_stored = cte.closing_paren_token.0.span == MATERIALIZED;
+        selects::wrap(&mut cte.query, if is_stored { STORED } else { DEFINED });
+    }
+    // The planner completes the definitions before a write.
+    if !matches!(*query.body, SetExpr::Update(_)) {
+        selects::wrap(query, OWNER);
+    }
+    Ok(())
+}
+
+/// Tables have longer names by now.
+fn reads_itself(cte: &Cte) -> bool {
+    let mut is_found = false;
+    walk::read(&*cte.query, |part| {
+        if let Part::Table(TableFactor::Table { name: ObjectName(parts), .. }) = part
+            && let [only] = &parts[..]
+        {
+            is_found |= only.as_ident().is_some_and(|it| it.value == cte.alias.name.value);
         }
-        ControlFlow::Continue(())
-    }
-}
-
-/// Looks for a `WITH` query. Tables have longer names by now.
-struct Uses<'a> {
-    name: &'a str,
-    is_found: bool,
-}
-
-impl Visitor for Uses<'_> {
-    type Break = QueryError;
-
-    fn pre_visit_relation(&mut self, name: &ObjectName) -> ControlFlow<QueryError> {
-        self.is_found |= matches!(&name.0[..], [only] if only.as_ident().is_some_and(|it| it.value == self.name));
-        ControlFlow::Continue(())
-    }
+    });
+    is_found
 }
 
 /// `WITH [RECURSIVE] definition SELECT * FROM its_name`.
-pub fn reader(definition: Cte, is_recursive: bool) -> Query {
-    let mut query = *template("WITH w AS (SELECT 1) SELECT * FROM w");
-    if let (Some(with), SetExpr::Select(select)) = (&mut query.with, &mut *query.body)
-        && let TableFactor::Table { name, .. } = &mut select.from[0].relation
-    {
-        *name = ObjectName::from(definition.alias.name.clone());
-        (with.recursive, with.cte_tables) = (is_recursive, vec![definition]);
-    }
-    query
+pub fn reader(definition: Cte, recursive: bool) -> Query {
+    let rows = selects::select_table(ObjectName::from(definition.alias.name.clone()));
+    let with = With { with_token: AttachedToken::empty(), recursive, cte_tables: vec![definition] };
+    Query { with: Some(with), ..rows }
 }
 
 /// Refuses the clauses that DataFusion would drop.
@@ -108,7 +96,7 @@ fn check_recursive(cte: &Cte) -> Result<()> {
     }
     let message = "WITH, or BY NAME with different lists of columns, is not supported on the UNION of a recursive query; \
                    define other queries before it, and list the columns in the same order";
-    Err(located(ErrorKind::Unsupported.error(message), cte.alias.name.span))
+    Err(unsupported_at(message, cte.alias.name.span))
 }
 
 fn column_names(side: &SetExpr) -> Option<Vec<&String>> {
@@ -136,7 +124,7 @@ impl Results {
         let plan = context.plan(selects::subquery(query, None))?;
         let name = match mark {
             OWNER => return self.complete(plan, outer_count),
-            DEFINED if repeatable::is_proved(&plan)? => return Ok(plan),
+            DEFINED if repeatable::is_proved(&plan) => return Ok(plan),
             DEFINED => sharing::REPEATED,
             _ => STORED,
         };
@@ -150,9 +138,9 @@ impl Results {
     pub fn complete(&self, mut plan: LogicalPlan, outer_count: usize) -> PlanResult<LogicalPlan> {
         let own = self.pending().split_off(outer_count);
         for Materialized { id, name, body } in own.into_iter().rev() {
-            let runs = materialized::count_scans(&plan, id)?;
+            let runs = materialized::count_scans(&plan, id);
             if runs == 0 || runs == 1 && name != STORED {
-                plan = materialized::replace_scans(plan, id, &body)?;
+                plan = materialized::inline(plan, id, &body)?;
                 continue;
             }
             let sorted = numbered(&body)?;
@@ -167,7 +155,7 @@ impl Results {
             let mut columns = build::named(build::columns(rows.schema()), body.schema());
             columns.truncate(body.schema().fields().len());
             let rows = build::project(rows.build()?, columns)?;
-            plan = stored.around(materialized::replace_scans(plan, id, &rows)?);
+            plan = stored.around(materialized::inline(plan, id, &rows)?);
         }
         Ok(plan)
     }

@@ -6,17 +6,17 @@ mod history;
 
 use std::sync::Arc;
 
-use datafusion::sql::sqlparser::ast::{Expr, Ident, ObjectName, ObjectNamePart};
+use datafusion::sql::sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 
 pub use self::grammar::{parse_alter, parse_comment};
 pub use self::history::parse_call;
-use super::columns::{Column, default_value};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, Freshness, TableName};
 use crate::service::Query;
-use crate::sql::planning::names::{self, View};
+use crate::sql::planning::names;
 use crate::sql::planning::planner::{Parameters, Planner};
-use crate::write::{self, Alteration, ColumnChange, Existing, Position, Reference, ReferenceKind};
+use crate::sql::syntax::grammar::Parsed;
+use crate::write::{self, Alteration};
 
 /// A statement that changes one table.
 pub struct AlterTable {
@@ -27,33 +27,17 @@ pub struct AlterTable {
 
 enum Action {
     Rename(ObjectName),
-    AddColumns(Vec<NewColumn>),
-    SetType(Vec<Ident>, Column),
-    SetDefault(Vec<Ident>, Box<Expr>),
-    FastForward {
-        branch: String,
-        view: View,
-    },
-    SetReference {
-        kind: ReferenceKind,
-        name: String,
-        view: View,
-        retention_ms: Option<i64>,
-        existing: Existing,
-    },
-    Rollback {
-        view: View,
-        only_to_ancestor: bool,
-    },
-    /// What needs nothing from the request.
-    Complete(Vec<Alteration>),
+    Change(Completion),
 }
 
-struct NewColumn {
-    parent: Vec<Ident>,
-    column: Column,
-    position: Position,
-    if_not_exists: bool,
+/// Computes the types and values in a statement, which need the request.
+type Completion = Box<dyn FnOnce(&Planner) -> Result<Vec<Alteration>> + Send + Sync>;
+
+/// An action that makes one alteration.
+fn change(
+    complete: impl FnOnce(&Planner) -> Result<Alteration> + Send + Sync + 'static,
+) -> Parsed<Action> {
+    Ok(Action::Change(Box::new(|planner| Ok(vec![complete(planner)?]))))
 }
 
 /// Returns when the change has been committed.
@@ -71,46 +55,13 @@ pub(crate) async fn execute(
             return Ok(());
         }
     }
-    let planner = Planner::new(query, parameters);
-    let alterations = match statement.action {
-        Action::Rename(to) => {
-            return write::rename_table(query, &name, &new_name(query, &name, to)?).await;
+    match statement.action {
+        Action::Rename(to) => write::rename_table(query, &name, &new_name(query, &name, to)?).await,
+        Action::Change(complete) => {
+            let alterations = complete(&Planner::new(query, parameters))?;
+            write::alter_table(query, &name, &alterations).await
         }
-        Action::AddColumns(columns) => {
-            let changes = columns.into_iter().map(|new| {
-                let NewColumn { parent, column, position, if_not_exists } = new;
-                let field = column.field(&planner)?;
-                Ok(ColumnChange::Add { parent, field, position, if_not_exists })
-            });
-            vec![Alteration::Columns(changes.collect::<Result<_>>()?)]
-        }
-        Action::SetType(path, column) => {
-            let wanted = *column.field(&planner)?.field_type;
-            vec![Alteration::Columns(vec![ColumnChange::Widen(path, wanted)])]
-        }
-        Action::SetDefault(path, value) => {
-            let value = default_value(&planner, &value)?;
-            vec![Alteration::Columns(vec![ColumnChange::SetDefault(path, value)])]
-        }
-        Action::FastForward { branch, view } => {
-            vec![Alteration::FastForward { branch, version: planner.version(view, true)? }]
-        }
-        Action::SetReference { kind, name, view, retention_ms, existing } => {
-            let version = planner.version(view, true)?;
-            vec![Alteration::SetReference(Reference {
-                kind,
-                name,
-                version,
-                retention_ms,
-                existing,
-            })]
-        }
-        Action::Rollback { view, only_to_ancestor } => {
-            vec![Alteration::Rollback { version: planner.version(view, true)?, only_to_ancestor }]
-        }
-        Action::Complete(alterations) => alterations,
-    };
-    write::alter_table(query, &name, &alterations).await
+    }
 }
 
 /// What a new name leaves out is taken from the old one, and not from the request's defaults.

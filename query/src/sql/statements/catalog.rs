@@ -1,23 +1,21 @@
 //! Statements that only list or change the catalog: `SHOW`, `DESCRIBE`, `CREATE`, `DROP` and `ALTER`.
 //! `lakehouse` checks what the caller may see or change, and makes the requests.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, BooleanArray, RecordBatch, StringArray};
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use datafusion::sql::sqlparser::ast::{ObjectName, VisitorMut};
+use datafusion::sql::sqlparser::ast::ObjectName;
 
 use super::parse::{Define, Show};
 use super::{alter, show_create, view_statements};
-use crate::error::{ErrorKind, QueryError, Result};
+use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, NamespaceChange, RelationKind, TableName};
 use crate::scan::arrow_schema;
 use crate::service::Query;
 use crate::sql::planning::planner::{Changed, Parameters, Planner};
 use crate::sql::planning::{names, views};
-use crate::sql::syntax::grammar::whole;
-use crate::sql::syntax::walk;
+use crate::sql::rewrites::selects;
 use crate::type_names::type_name;
 use crate::write;
 
@@ -102,25 +100,12 @@ fn catalogs(query: &Query, named: Option<String>) -> Vec<String> {
     catalog.map_or_else(|| query.service.lakehouse.catalogs(), |catalog| vec![catalog])
 }
 
-/// Gives every table in a statement this name.
-struct Rename<'a>(&'a ObjectName);
-
-impl VisitorMut for Rename<'_> {
-    type Break = QueryError;
-
-    fn post_visit_relation(&mut self, relation: &mut ObjectName) -> ControlFlow<QueryError> {
-        relation.clone_from(self.0);
-        ControlFlow::Continue(())
-    }
-}
-
 async fn describe_table(
     query: &Arc<Query>,
     name: &ObjectName,
     schema: SchemaRef,
 ) -> Result<RecordBatch> {
-    let (mut select, _) = whole("SELECT * FROM t", |parser| Ok(parser.parse_query()?))?;
-    walk::edit(&mut select, &mut Rename(name))?;
+    let mut select = Box::new(selects::select_table(name.clone()));
     let (mut sources, reference) = (views::Sources::new(query), names::reference(query, name)?);
     sources.load(query, std::slice::from_ref(&reference)).await?;
     // The stored columns also describe a view that cannot run here.
@@ -179,12 +164,23 @@ pub(crate) async fn define(
             (outcome, if_exists.then_some(ErrorKind::NotFound))
         }
         Define::DropIndex(index) => (Box::pin(super::index::drop(query, index)).await, None),
-        Define::View(change) => (Box::pin(view_statements::execute(query, change)).await, None),
+        Define::CreateView(view) => {
+            let outcome = Box::pin(view_statements::create(query, &view)).await;
+            (outcome, view.if_not_exists.then_some(ErrorKind::Conflict))
+        }
+        Define::RenameView { name, to, if_exists } => {
+            (Box::pin(view_statements::rename(query, &name, to, if_exists)).await, None)
+        }
+        Define::DropView { name, if_exists } => {
+            let outcome =
+                Box::pin(lakehouse.drop_view(caller, &names::target(query, &name)?)).await;
+            (outcome, if_exists.then_some(ErrorKind::NotFound))
+        }
         Define::UndropTable(name) => {
             (Box::pin(lakehouse.undrop_table(caller, &names::target(query, &name)?)).await, None)
         }
         Define::AlterTable(table) => {
-            (Box::pin(alter::execute(query, *table, parameters)).await, None)
+            (Box::pin(alter::execute(query, table, parameters)).await, None)
         }
     };
     outcome.or_else(|error| if Some(error.kind) == tolerated { Ok(()) } else { Err(error) })

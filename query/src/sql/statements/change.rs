@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use datafusion::common::{Column, DFSchema};
 use datafusion::functions::core::expr_fn::{get_field, r#struct};
-use datafusion::logical_expr::{
-    Case, Expr, JoinType, LogicalPlan, LogicalPlanBuilder, Projection, lit,
-};
+use datafusion::logical_expr::{Case, Expr, JoinType, LogicalPlan, LogicalPlanBuilder, ident, lit};
 use datafusion::sql::sqlparser::ast::{
     self, Assignment, AssignmentTarget, Delete, FromTable, Ident, Merge, MergeAction,
     MergeClauseKind, MergeInsertExpr, MergeInsertKind, MergeUpdateKind, ObjectName, SetExpr,
@@ -19,11 +17,12 @@ use super::insert::{Columns, check_count};
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::Table;
 use crate::scan::{FILE_COLUMN, POSITION_COLUMN, lineage_fields};
+use crate::sql::passes::decorrelate::build;
 use crate::sql::passes::run::plan_error;
 use crate::sql::planning::planner::Planner;
 use crate::sql::rewrites::{outer_wildcards, selects, using};
-use crate::sql::syntax::located;
 use crate::sql::syntax::spelling::column_index;
+use crate::sql::syntax::{invalid_at, located};
 
 const INSERT_COLUMN: &str = "_insert";
 /// True in each row of a merge's source, and so null where the join found none.
@@ -48,7 +47,7 @@ pub fn target(statement: &Statement) -> Result<&ObjectName> {
         _ => {
             let message = "the target must be one table, without AS OF; \
                            join others with DELETE ... USING or UPDATE ... FROM";
-            Err(located(ErrorKind::InvalidSql.error(message), statement.span()))
+            Err(invalid_at(message, statement.span()))
         }
     }
 }
@@ -95,10 +94,6 @@ struct Change<'a> {
 
 fn column(schema: &DFSchema, position: usize) -> Expr {
     Expr::Column(Column::from(schema.qualified_field(position)))
-}
-
-fn own_column(name: &str) -> Expr {
-    Expr::Column(Column::new_unqualified(name))
 }
 
 /// `plan` with one more column.
@@ -153,7 +148,7 @@ impl Change<'_> {
         let count = self.columns.fields.len();
         let later = count + 2 + self.lineage.len()..rows.schema().fields().len();
         let columns = (0..count).chain(later).map(|position| column(rows.schema(), position));
-        Ok(LogicalPlan::Projection(Projection::try_new(columns.collect(), Arc::new(rows.clone()))?))
+        Ok(build::project(rows.clone(), columns)?)
     }
 
     fn output(&self, rows: &DFSchema, is_inserted: Expr, values: Vec<Expr>) -> Vec<Expr> {
@@ -198,7 +193,7 @@ impl Change<'_> {
         let mut rows = LogicalPlanBuilder::from(rows);
         if is_joined {
             // A row that joins several others is deleted once.
-            let ids = output.splice(..2, [FILE_COLUMN, POSITION_COLUMN].map(own_column));
+            let ids = output.splice(..2, [FILE_COLUMN, POSITION_COLUMN].map(ident));
             rows = rows.project(ids)?.distinct()?;
         }
         Ok(rows.project(output)?.build()?)
@@ -214,7 +209,7 @@ impl Change<'_> {
             }
             _ => {
                 let message = "a list of columns needs a subquery with as many columns";
-                return Err(located(ErrorKind::InvalidSql.error(message), span));
+                return Err(invalid_at(message, span));
             }
         };
         let members = row.subquery.schema().columns().into_iter().map(Expr::Column).collect();
@@ -247,7 +242,7 @@ impl Change<'_> {
                     assigned.extend(values);
                 }
                 (AssignmentTarget::Tuple(targets), ast::Expr::Subquery(subquery)) => {
-                    let row = own_column(&subquery_column(subqueries.len()));
+                    let row = ident(subquery_column(subqueries.len()));
                     subqueries.push(self.row_of(subquery, targets.len(), visible)?);
                     members.extend(
                         (0..targets.len()).map(|at| get_field(row.clone(), format!("c{at}"))),
@@ -256,7 +251,7 @@ impl Change<'_> {
                 }
                 (target, _) => {
                     let message = "a list of columns needs a list of as many values";
-                    return Err(located(ErrorKind::InvalidSql.error(message), target.span()));
+                    return Err(invalid_at(message, target.span()));
                 }
             }
         }
@@ -285,10 +280,7 @@ impl Change<'_> {
             return self.copied(source).map_err(|error| located(error, span));
         };
         let Ok([row]) = <[_; 1]>::try_from(list.rows) else {
-            return Err(located(
-                ErrorKind::InvalidSql.error("INSERT in MERGE takes one row"),
-                span,
-            ));
+            return Err(invalid_at("INSERT in MERGE takes one row", span));
         };
         let positions = self.columns.positions(&insert.columns)?;
         let mut values = self.columns.defaults()?;
@@ -310,9 +302,7 @@ impl Change<'_> {
 
     /// Joins target and source, and keeps the unmatched rows that some clause needs.
     fn join(&self, merge: &Merge) -> Result<LogicalPlan> {
-        let rows = |relation: &TableFactor| {
-            self.rows(vec![TableWithJoins { relation: relation.clone(), joins: Vec::new() }], None)
-        };
+        let rows = |relation: &TableFactor| self.rows(vec![selects::alone(relation.clone())], None);
         let target = rows(&merge.table)?;
         let source = extend(rows(&merge.source)?, lit(true), SOURCE_COLUMN)?.build()?;
         let both = target.schema().join(source.schema())?;
@@ -344,7 +334,7 @@ impl Change<'_> {
         };
         let source_start = count + 2 + self.lineage.len();
         let (target, source) = (side(0..count)?, side(source_start..both.fields().len() - 1)?);
-        let (position, marker) = (column(&both, count + 1), own_column(SOURCE_COLUMN));
+        let (position, marker) = (column(&both, count + 1), ident(SOURCE_COLUMN));
         let (mut conditions, mut new_rows, mut subqueries) = (Vec::new(), Vec::new(), Vec::new());
         for (number, clause) in (0_i64..).zip(merge.clauses) {
             let (mut condition, visible) = match clause.clause_kind {
@@ -373,17 +363,19 @@ impl Change<'_> {
                         self.copied(&source)?
                     }
                     MergeUpdateKind::Wildcard => {
-                        let error = ErrorKind::InvalidSql.error("UPDATE SET * needs a source row");
-                        return Err(located(error, clause.when_token.0.span));
+                        return Err(invalid_at(
+                            "UPDATE SET * needs a source row",
+                            clause.when_token.0.span,
+                        ));
                     }
                 },
             };
             for row in &mut subqueries[earlier..] {
-                *row = choose(Some(own_column(CLAUSE_COLUMN)), vec![(lit(number), row.clone())]);
+                *row = choose(Some(ident(CLAUSE_COLUMN)), vec![(lit(number), row.clone())]);
             }
             new_rows.push((lit(number), values));
         }
-        let clause = own_column(CLAUSE_COLUMN);
+        let clause = ident(CLAUSE_COLUMN);
         let rows = extend(joined, choose(None, conditions), CLAUSE_COLUMN)?;
         let rows = rows.filter(clause.clone().gt_eq(lit(0_i64)))?.build()?;
         let rows = with_subqueries(rows, subqueries)?;

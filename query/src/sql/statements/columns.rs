@@ -3,23 +3,22 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, ScalarValue};
-use datafusion::logical_expr::{Expr, Volatility};
-use datafusion::sql::sqlparser::ast::{self, ColumnDef, DataType, Ident, Spanned};
+use datafusion::sql::sqlparser::ast::{self, DataType, Ident, Spanned};
 use datafusion::sql::sqlparser::dialect::{Dialect, Precedence};
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Token;
 use iceberg::spec::{ListType, MapType, NestedField, PrimitiveType, StructType, Type};
 
-use crate::error::{ErrorKind, Result};
+use crate::error::Result;
+use crate::sql::passes::repeatable;
 use crate::sql::planning::planner::Planner;
 use crate::sql::rewrites::rewrite;
 use crate::sql::syntax::grammar::{Parsed, refuse};
-use crate::sql::syntax::located;
 use crate::sql::syntax::tokens::Sql;
 use crate::sql::syntax::words::{consume_word, is_word, string};
+use crate::sql::syntax::{invalid_at, located, unsupported_at};
 use crate::write;
 
 const ONLY: &str = "is not supported: a column can only have NOT NULL, a DEFAULT and a COMMENT";
@@ -57,15 +56,16 @@ enum Kind {
 }
 
 impl Column {
+    fn new(name: Ident, kind: Kind) -> Self {
+        Self { name, kind, is_required: false, comment: None, default: None }
+    }
+
     /// The Iceberg field, whose IDs have no meaning yet.
     pub fn field(&self, planner: &Planner) -> Result<NestedField> {
         let inner = |column: &Column| column.field(planner).map(Arc::new);
         let field_type = match &self.kind {
             Kind::Sql(data_type) => {
-                let (name, data_type) = (self.name.clone(), data_type.clone());
-                let planned =
-                    planner.schema(&[ColumnDef { name, data_type, options: Vec::new() }])?;
-                write::field_type(planned.field(0), &mut 0)?
+                write::field_type(&planner.field(self.name.clone(), data_type.clone())?, &mut 0)?
             }
             Kind::Iceberg(primitive) => Type::Primitive(primitive.clone()),
             Kind::Struct(members) => {
@@ -92,14 +92,12 @@ pub fn parse_default(parser: &mut Parser) -> Parsed<Box<ast::Expr>> {
 
 /// The value of a default. Iceberg stores no expression, so `now()` would be the same time for ever.
 pub fn default_value(planner: &Planner, default: &ast::Expr) -> Result<ScalarValue> {
-    let varies = planner.expression(default.clone(), &DFSchema::empty())?.exists(|expr| {
-        Ok(matches!(expr, Expr::ScalarFunction(call)
-            if call.func.signature().volatility != Volatility::Immutable))
-    })?;
-    planner.constant(default.clone())?.filter(|_| !varies).ok_or_else(|| {
+    let is_immutable =
+        repeatable::is_immutable(&planner.expression(default.clone(), &DFSchema::empty())?)?;
+    planner.constant(default.clone())?.filter(|_| is_immutable).ok_or_else(|| {
         let message = "a DEFAULT must be a constant, since Iceberg stores only its value; call \
                        functions such as now() in INSERT";
-        located(ErrorKind::Unsupported.error(message), default.span())
+        unsupported_at(message, default.span())
     })
 }
 
@@ -124,7 +122,7 @@ pub fn parse_type(parser: &mut Parser, name: Ident) -> Parsed<Column> {
     let mut types = Types { parser, depth: 0, is_closed_twice: false };
     let kind = types.kind()?;
     types.finish()?;
-    Ok(Column { name, kind, is_required: false, comment: None, default: None })
+    Ok(Column::new(name, kind))
 }
 
 fn refuse_constraint(parser: &Parser, constraints: &[(Keyword, &str)]) -> Parsed<()> {
@@ -143,8 +141,7 @@ struct Types<'a, 'b> {
 
 impl Types<'_, '_> {
     fn member(&mut self, name: Ident) -> Parsed<Column> {
-        let mut column =
-            Column { name, kind: self.kind()?, is_required: false, comment: None, default: None };
+        let mut column = Column::new(name, self.kind()?);
         while !self.is_closed_twice {
             if self.parser.parse_keywords(&[Keyword::NOT, Keyword::NULL]) {
                 column.is_required = true;
@@ -168,7 +165,7 @@ impl Types<'_, '_> {
         let kind = self.kind()?;
         let is_required =
             !self.is_closed_twice && self.parser.parse_keywords(&[Keyword::NOT, Keyword::NULL]);
-        Ok(Column { name, kind, is_required, comment: None, default: None })
+        Ok(Column { is_required, ..Column::new(name, kind) })
     }
 
     fn kind(&mut self) -> Parsed<Kind> {
@@ -185,13 +182,7 @@ impl Types<'_, '_> {
             depth += 1;
             self.check_depth(depth)?;
             let name = Ident::with_span(start.span, "element");
-            kind = Kind::List(Box::new(Column {
-                name,
-                kind,
-                is_required: false,
-                comment: None,
-                default: None,
-            }));
+            kind = Kind::List(Box::new(Column::new(name, kind)));
         }
         Ok(kind)
     }
@@ -214,7 +205,7 @@ impl Types<'_, '_> {
         self.parser.expect_token(&Token::RParen)?;
         if !(1..=FIXED_BYTES_MAX).contains(&bytes) {
             let message = format!("the length of FIXED must be between 1 and {FIXED_BYTES_MAX}");
-            return Err(located(ErrorKind::InvalidSql.error(message), span).into());
+            return Err(invalid_at(message, span).into());
         }
         Ok(Kind::Iceberg(PrimitiveType::Fixed(bytes)))
     }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use datafusion::arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::ScalarValue;
-use datafusion::sql::sqlparser::ast::{Expr, Ident};
+use datafusion::sql::sqlparser::ast::{Expr, ObjectName, SelectItem, SetExpr};
 use datafusion::sql::sqlparser::parser::Parser;
-use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan};
+use datafusion::sql::sqlparser::tokenizer::{Span, Token};
 use futures::FutureExt;
 use nilas_base::HashSet;
 
@@ -19,9 +19,9 @@ use crate::service::Query;
 use crate::sql::passes::run;
 use crate::sql::planning::planner::{Parameters, Planner, plan_select};
 use crate::sql::rewrites::rewrite::{self, Select, select};
+use crate::sql::rewrites::selects;
 use crate::sql::syntax::grammar::{Parsed, refuse};
-use crate::sql::syntax::located;
-use crate::sql::syntax::tokens::Sql;
+use crate::sql::syntax::unsupported_at;
 use crate::sql::syntax::words::{consume_word, expect_word, is_word, path};
 use crate::write::export::{Format, export};
 
@@ -51,12 +51,7 @@ pub fn parse(parser: &mut Parser) -> Parsed<CopyTo> {
     rewrite::apply(&mut location)?;
     let mut copy = CopyTo { select, location, span, format: None, has_header: None };
     if consume_word(parser, "WITH") || parser.peek_token_ref().token == Token::LParen {
-        parser.expect_token(&Token::LParen)?;
-        copy.parse_option(parser)?;
-        while parser.consume_token(&Token::Comma) {
-            copy.parse_option(parser)?;
-        }
-        parser.expect_token(&Token::RParen)?;
+        list(parser, |parser| copy.parse_option(parser))?;
     }
     Ok(copy)
 }
@@ -67,28 +62,14 @@ fn source(parser: &mut Parser) -> Parsed<Select> {
         parser.expect_token(&Token::RParen)?;
         return Ok(query);
     }
-    let table = path(parser)?;
-    let mut tokens = vec![TokenWithSpan::wrap(Token::make_keyword("SELECT"))];
-    if parser.peek_token_ref().token == Token::LParen {
-        tokens.extend(separated(&list(parser, |it| Ok(it.parse_identifier()?))?, &Token::Comma));
-    } else {
-        tokens.push(TokenWithSpan::wrap(Token::Mul));
+    let mut query = Box::new(selects::select_table(ObjectName::from(path(parser)?)));
+    if parser.peek_token_ref().token == Token::LParen
+        && let SetExpr::Select(select) = &mut *query.body
+    {
+        let names = list(parser, |parser| Ok(Expr::Identifier(parser.parse_identifier()?)))?;
+        select.projection = names.into_iter().map(SelectItem::UnnamedExpr).collect();
     }
-    tokens.push(TokenWithSpan::wrap(Token::make_keyword("FROM")));
-    tokens.extend(separated(&table, &Token::Period));
-    let mut parser = Parser::new(&Sql).with_tokens_with_locations(tokens);
-    let query = select(&mut parser)?;
-    parser.expect_token(&Token::EOF)?;
-    Ok(query)
-}
-
-/// The names as tokens, at their places in the statement.
-fn separated(names: &[Ident], separator: &Token) -> Vec<TokenWithSpan> {
-    let tokens = names.iter().flat_map(|name| {
-        let word = Token::make_word(&name.value, name.quote_style.map(|_| '"'));
-        [separator.clone(), word].map(|token| TokenWithSpan::new(token, name.span))
-    });
-    tokens.skip(1).collect()
+    Ok(Select::new(query)?)
 }
 
 impl CopyTo {
@@ -115,7 +96,7 @@ impl CopyTo {
             ("json" | "jsonl" | "ndjson", _) => return Ok(Format::JsonLines),
             _ => "COPY needs FORMAT parquet, csv or jsonl, or a file with that extension",
         };
-        Err(located(ErrorKind::Unsupported.error(problem), self.span))
+        Err(unsupported_at(problem, self.span))
     }
 }
 
@@ -136,16 +117,15 @@ pub(crate) async fn execute(
     let location = Planner::new(query, parameters).constant(copy.location.clone())?;
     let (bucket, key) = location.as_ref().and_then(bucket_and_key).ok_or_else(|| {
         let message = "COPY writes only one file in a bucket, such as 's3://bucket/folder/a.csv'";
-        located(ErrorKind::Unsupported.error(message), copy.span)
+        unsupported_at(message, copy.span)
     })?;
     let format = copy.format(key)?;
     let file = query.service.lakehouse.new_file(&query.caller, bucket, key).boxed().await?;
     let (planner, plan) = plan_select(query, copy.select.query.clone(), parameters).await?;
     let plan = run::analyze(&planner.state, plan)?;
-    let rows = run::start(planner.state, plan).await?;
-    let schema = copy.select.labels.apply(&rows.schema());
-    check_names(&schema)?;
-    let written = export(query, run::rename(rows, schema), format, &file).boxed().await?;
+    let rows = copy.select.labels.rename(run::start(planner.state, plan).await?);
+    check_names(&rows.schema())?;
+    let written = export(query, rows, format, &file).boxed().await?;
     let number = |value: u64| -> ArrayRef { Arc::new(Int64Array::from(vec![value.cast_signed()])) };
     let result =
         RecordBatch::try_new(columns(), vec![number(written.rows), number(written.bytes)])?;

@@ -12,10 +12,10 @@ use iceberg::spec::{NestedFieldRef, Transform};
 use nilas_base::HashSet;
 
 use super::columns::{Column, parse_column};
-use crate::error::{ErrorKind, QueryError, Result};
+use crate::error::{ErrorKind, Result};
 use crate::sql::planning::planner::Planner;
-use crate::sql::syntax::grammar::{Parsed, refuse, whole};
-use crate::sql::syntax::located;
+use crate::sql::syntax::grammar::{Parsed, in_string, refuse};
+use crate::sql::syntax::invalid_at;
 use crate::sql::syntax::words::{consume_word, expect_word, items, path, string};
 use crate::write::{self, Layout, PartitionTerm};
 
@@ -94,7 +94,7 @@ impl Options {
             }
         };
         let Some(what) = repeated else { return Ok(()) };
-        Err(located(ErrorKind::InvalidSql.error(format!("{what} is given twice")), span).into())
+        Err(invalid_at(format!("{what} is given twice"), span).into())
     }
 }
 
@@ -127,7 +127,7 @@ pub fn parse_create_table(parser: &mut Parser, if_not_exists: bool) -> Parsed<Cr
 }
 
 /// Parses items between parentheses, separated by commas.
-pub fn list<T>(parser: &mut Parser, item: impl Fn(&mut Parser) -> Parsed<T>) -> Parsed<Vec<T>> {
+pub fn list<T>(parser: &mut Parser, item: impl FnMut(&mut Parser) -> Parsed<T>) -> Parsed<Vec<T>> {
     parser.expect_token(&Token::LParen)?;
     parser.prev_token();
     items(parser, item)
@@ -139,9 +139,9 @@ pub fn partition_field(parser: &mut Parser) -> Parsed<PartitionTerm> {
     if parser.parse_keyword(Keyword::AS) {
         let name = parser.parse_identifier()?;
         if name.value.is_empty() {
-            let error =
-                ErrorKind::InvalidSql.error("the name of a partition field cannot be empty");
-            return Err(located(error, name.span).into());
+            return Err(
+                invalid_at("the name of a partition field cannot be empty", name.span).into()
+            );
         }
         term.name = Some(name.value);
     }
@@ -178,7 +178,7 @@ pub fn partition_term(parser: &mut Parser) -> Parsed<PartitionTerm> {
         _ => {
             let message = "partition by a column, year(c), month(c), day(c), hour(c), \
                            bucket(N, c) or truncate(N, c), where N is at least 1";
-            return Err(located(ErrorKind::InvalidSql.error(message), function.span).into());
+            return Err(invalid_at(message, function.span).into());
         }
     };
     Ok(PartitionTerm { source, transform, name: None })
@@ -229,11 +229,8 @@ fn partition_array(parser: &mut Parser) -> Parsed<Vec<PartitionTerm>> {
         if !terms.is_empty() {
             parser.expect_token(&Token::Comma)?;
         }
-        // Positions within the string are not those of the statement.
         let span = parser.peek_token_ref().span;
-        let parsed = whole(&string(parser)?, partition_term);
-        let (mut term, _) =
-            parsed.map_err(|error| located(QueryError { position: None, ..error }, span))?;
+        let mut term = in_string(&string(parser)?, span, partition_term)?;
         term.source.iter_mut().for_each(|name| name.span = span);
         terms.push(term);
     }

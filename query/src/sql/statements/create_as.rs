@@ -74,12 +74,7 @@ async fn with_rows<'a>(
     let layout = table.for_query(&target.query.uuids.mark(&columns))?;
     let rows = move || {
         let started = run::start(state.clone(), plan.clone());
-        let labelled = async move {
-            let rows = started.await?;
-            let schema = select.labels.apply(&rows.schema());
-            Ok(run::rename(rows, schema))
-        };
-        labelled.boxed()
+        async move { Ok(select.labels.rename(started.await?)) }.boxed()
     };
     Ok(Content { layout, is_from_query: true, rows: Box::new(rows) })
 }

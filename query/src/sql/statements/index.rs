@@ -12,12 +12,12 @@ use datafusion::sql::sqlparser::tokenizer::Token;
 use super::create::list;
 use crate::error::{ErrorKind, Result};
 use crate::scan::{TableScan, Version};
-use crate::search;
 use crate::service::Query;
 use crate::sql::planning::names;
 use crate::sql::syntax::grammar::{Parsed, refuse};
 use crate::sql::syntax::spelling::column_index;
-use crate::write;
+use crate::sql::syntax::words::consume_word;
+use crate::{search, write};
 
 /// `CREATE INDEX ON table USING vamana (column) [WITH (option = value, ...)]`.
 pub struct CreateIndex {
@@ -41,11 +41,9 @@ pub fn parse_create(parser: &mut Parser) -> Parsed<CreateIndex> {
         return refuse(parser, format!("{FORM}, without a name"));
     }
     let table = parser.parse_object_name(false)?;
-    let is_vamana = |token: &Token| token.to_string().eq_ignore_ascii_case("vamana");
-    if !parser.parse_keyword(Keyword::USING) || !is_vamana(&parser.peek_token_ref().token) {
+    if !consume_word(parser, "USING") || !consume_word(parser, "vamana") {
         return refuse(parser, FORM);
     }
-    parser.next_token();
     let column = one_column(parser)?;
     let options =
         if parser.parse_keyword(Keyword::WITH) { list(parser, option)? } else { Vec::new() };

@@ -12,14 +12,15 @@ use datafusion::sql::sqlparser::tokenizer::Span;
 use iceberg::spec::NestedFieldRef;
 
 use super::overwrite::Constant;
-use crate::error::{ErrorKind, Result};
+use crate::error::Result;
 use crate::lakehouse::Table;
 use crate::scan::arrow_schema;
-use crate::sql::builtins::functions::{Function, NestedColumn, assign_value};
+use crate::sql::builtins::functions::{Function, TableColumn};
+use crate::sql::passes::decorrelate::build;
 use crate::sql::planning::planner::Planner;
 use crate::sql::rewrites::labels::Labels;
-use crate::sql::syntax::located;
 use crate::sql::syntax::spelling::column_index;
+use crate::sql::syntax::{invalid_at, located};
 use crate::text::uuids::UUID;
 use crate::write::{default_value, is_row};
 
@@ -51,7 +52,7 @@ impl<'a> Columns<'a> {
         }
         let mut positions = Vec::new();
         for name in names {
-            let invalid = |message| Err(located(ErrorKind::InvalidSql.error(message), name.span()));
+            let invalid = |message| Err(invalid_at(message, name.span()));
             let Some(ident) =
                 name.0.first().and_then(|part| part.as_ident()).filter(|_| name.0.len() == 1)
             else {
@@ -102,17 +103,14 @@ impl<'a> Columns<'a> {
 
     /// `value` as the type of a column. A constant is converted at once, so that its error has a position.
     pub fn assign(&self, value: Expr, position: usize) -> Result<Expr> {
-        let column = &self.fields[position];
-        let nested =
-            column.data_type().is_nested().then(|| NestedColumn(self.definition(position)));
-        Ok(match (value, nested) {
-            (Expr::Literal(value, _), Some(nested)) => lit(nested.assign(&value)?),
-            (Expr::Literal(value, _), None) => lit(assign_value(&value, column)?),
-            (Expr::Placeholder(Placeholder { id, field: None }), _) => {
-                Expr::Placeholder(Placeholder::new_with_field(id, Some(Arc::clone(column))))
+        let field = &self.fields[position];
+        let column = TableColumn(self.definition(position), field.data_type().clone());
+        Ok(match value {
+            Expr::Literal(value, _) => lit(column.assign_value(&value)?),
+            Expr::Placeholder(Placeholder { id, field: None }) => {
+                Expr::Placeholder(Placeholder::new_with_field(id, Some(Arc::clone(field))))
             }
-            (value, Some(nested)) => Function::AssignNested(nested).call(vec![value]),
-            (value, None) => Function::Assign(Arc::clone(column)).call(vec![value]),
+            value => Function::Assign(column).call(vec![value]),
         })
     }
 
@@ -133,7 +131,7 @@ pub fn check_count(values: usize, columns: usize, span: Span) -> Result<()> {
     let message = format!(
         "INSERT has {values} values for {columns} columns; give one for each, or list the columns"
     );
-    Err(located(ErrorKind::InvalidSql.error(message), span))
+    Err(invalid_at(message, span))
 }
 
 /// The rows of `source` under the names of the listed columns, followed by the `constants` of a `PARTITION` clause.
@@ -163,10 +161,10 @@ pub fn plan(
     if constants.is_empty() {
         return Ok(rows);
     }
-    let given = rows.schema().columns().into_iter().map(Expr::Column);
+
     let constants =
         constants.into_iter().map(|it| lit(it.value).alias(columns.fields[it.column].name()));
-    Ok(LogicalPlanBuilder::from(rows).project(given.chain(constants))?.build()?)
+    Ok(build::extend(rows, constants)?)
 }
 
 /// The positions of the listed columns, or of all that are not among the `constants`.
@@ -179,7 +177,7 @@ fn positions_beside(
     let is_constant = |position: &usize| constants.iter().any(|it| it.column == *position);
     if let Some((name, _)) = names.iter().zip(&positions).find(|(_, at)| is_constant(at)) {
         let message = format!("the column {name} has its value in PARTITION; leave it out here");
-        return Err(located(ErrorKind::InvalidSql.error(message), name.span()));
+        return Err(invalid_at(message, name.span()));
     }
     positions.retain(|position| !is_constant(position));
     Ok(positions)

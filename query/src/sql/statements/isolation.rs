@@ -59,7 +59,7 @@ pub(super) fn plan(
 
 async fn may_have_rows(state: SessionState, checks: Vec<LogicalPlan>) -> Result<bool> {
     for check in checks {
-        if has_node(&check, &may_vary)? {
+        if has_node(&check, &may_vary) {
             return Ok(true);
         }
         let check =

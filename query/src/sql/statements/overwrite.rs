@@ -5,12 +5,12 @@ use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Ident, Spanned};
 use iceberg::spec::{PartitionField, Transform};
 
 use super::insert::Columns;
-use crate::error::{ErrorKind, QueryError, Result};
+use crate::error::Result;
 use crate::lakehouse::Table;
 use crate::service::Query;
 use crate::sql::planning::planner::{Parameters, Planner};
-use crate::sql::syntax::located;
 use crate::sql::syntax::spelling::column_index;
+use crate::sql::syntax::{invalid_at, located};
 use crate::write::{self, Scope};
 
 /// The names in the clause, each with its value if it has one. Without the clause there are none.
@@ -33,7 +33,7 @@ impl PartitionClause {
         let evaluate = |item: &Expr| {
             let invalid = || {
                 let message = "PARTITION takes `column = constant` or `column`";
-                located(ErrorKind::InvalidSql.error(message), item.span())
+                invalid_at(message, item.span())
             };
             let (name, value) = match item {
                 Expr::BinaryOp { left, op: BinaryOperator::Eq, right } => (&**left, Some(right)),
@@ -67,7 +67,10 @@ impl PartitionClause {
                 None => field.name.to_lowercase() == name.value.to_lowercase(),
             };
             if !fields.iter().any(is_named) {
-                return Err(invalid(name, format!("{} is not partitioned by {name}", table.name)));
+                return Err(invalid_at(
+                    format!("{} is not partitioned by {name}", table.name),
+                    name.span,
+                ));
             }
             let Some(value) = value else { continue };
             let field =
@@ -77,10 +80,10 @@ impl PartitionClause {
                     "only a column that is itself a partition field takes a value; write \
                      PARTITION ({name}) to replace the partitions that get new rows"
                 );
-                return Err(invalid(name, message));
+                return Err(invalid_at(message, name.span));
             };
             if constants.iter().any(|earlier| earlier.column == column) {
-                return Err(invalid(name, format!("the column {name} is assigned twice")));
+                return Err(invalid_at(format!("the column {name} is assigned twice"), name.span));
             }
             // A rounded value would replace a partition that the statement does not name.
             let value = write::cast(
@@ -106,8 +109,4 @@ impl PartitionClause {
             Scope::Values(constants.into_iter().map(|it| (it.field, it.value)).collect())
         })
     }
-}
-
-fn invalid(name: &Ident, message: String) -> QueryError {
-    located(ErrorKind::InvalidSql.error(message), name.span)
 }

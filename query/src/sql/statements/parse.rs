@@ -1,7 +1,7 @@
 //! Parses one statement. Queries and changes of rows use `sqlparser`'s grammar. The other statements have a
 //! small grammar here, so that an option which would have no effect is a syntax error.
 
-use datafusion::sql::sqlparser::ast::{Expr, Ident, ObjectName, Query, Statement, With};
+use datafusion::sql::sqlparser::ast::{Expr, Ident, ObjectName, Query, SetExpr, Statement, With};
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Token;
@@ -12,12 +12,13 @@ use super::create::{CreateTable, parse_create_table};
 use super::index::{self, CreateIndex, DropIndex};
 use super::insert::Filled;
 use super::vacuum::{self, Vacuum};
-use super::view_grammar::{self, ViewChange};
-use super::write_grammar::{change, with_before_write};
-use crate::error::{ErrorKind, Result};
+use super::view_grammar::{self, CreateView};
+use super::write_grammar::change;
+use crate::error::Result;
 use crate::sql::rewrites::rewrite::{Select, select};
 use crate::sql::syntax::grammar::{Parsed, refuse, whole};
-use crate::sql::syntax::located;
+use crate::sql::syntax::invalid_at;
+use crate::sql::syntax::words::{consume_word, keyword};
 
 /// What a statement asks for.
 pub enum Command {
@@ -69,76 +70,79 @@ pub enum Define {
     DropTable { name: ObjectName, if_exists: bool },
     PurgeTable { name: ObjectName, if_exists: bool },
     UndropTable(ObjectName),
-    AlterTable(Box<AlterTable>),
+    AlterTable(AlterTable),
     DropIndex(DropIndex),
-    View(ViewChange),
+    CreateView(Box<CreateView>),
+    RenameView { name: ObjectName, to: ObjectName, if_exists: bool },
+    DropView { name: ObjectName, if_exists: bool },
 }
+
+type Grammar = fn(&mut Parser) -> Parsed<Command>;
+
+/// The words that begin the statements with a grammar here, longer ones first.
+const STATEMENTS: &[(&str, Grammar)] = &[
+    ("EXPLAIN", explain),
+    ("SHOW", |parser| Ok(Command::Show(show(parser)?))),
+    ("DESCRIBE", |parser| Ok(Command::Show(Show::Columns(table_name(parser)?)))),
+    ("DESC", |parser| Ok(Command::Show(Show::Columns(table_name(parser)?)))),
+    ("CREATE INDEX", |parser| Ok(Command::CreateIndex(index::parse_create(parser)?))),
+    ("CREATE", create),
+    ("DROP INDEX", |parser| Ok(Command::Define(Define::DropIndex(index::parse_drop(parser)?)))),
+    ("DROP VIEW", view_grammar::drop),
+    ("DROP", drop),
+    ("UNDROP", undrop),
+    ("ALTER VIEW", view_grammar::alter),
+    ("ALTER", |parser| Ok(Command::Define(Define::AlterTable(parse_alter(parser)?)))),
+    ("CALL", |parser| Ok(Command::Define(Define::AlterTable(parse_call(parser)?)))),
+    ("COMMENT", |parser| Ok(Command::Define(Define::AlterTable(parse_comment(parser)?)))),
+    ("COPY", |parser| Ok(Command::Copy(copy::parse(parser)?.into()))),
+    ("TRUNCATE", |parser| Ok(Command::Write(Write::Truncate(table_name(parser)?)))),
+    ("OPTIMIZE", |parser| Ok(Command::Write(Write::Optimize(table_name(parser)?)))),
+    ("VACUUM", |parser| Ok(vacuum::parse(table_name(parser)?, parser))),
+];
 
 /// The statement in `text`, and how many parameters it takes.
 pub fn statement(text: &str) -> Result<(Command, usize)> {
     whole(text, |parser| {
-        let command = match view_grammar::parse(parser, text)? {
-            Some(command) => command,
-            None => command(parser)?,
-        };
+        let command = command(parser, text)?;
         let mut ended = false;
         while parser.consume_token(&Token::SemiColon) {
             ended = true;
         }
         if ended && parser.peek_token_ref().token != Token::EOF {
-            let error = ErrorKind::InvalidSql.error("send one statement per request");
-            return Err(located(error, parser.peek_token_ref().span).into());
+            return Err(
+                invalid_at("send one statement per request", parser.peek_token_ref().span).into()
+            );
         }
         Ok(command)
     })
 }
 
-fn command(parser: &mut Parser) -> Parsed<Command> {
+fn command(parser: &mut Parser, text: &str) -> Parsed<Command> {
+    let or_replace = consume_word(parser, "CREATE OR REPLACE VIEW");
+    if or_replace || consume_word(parser, "CREATE VIEW") {
+        let view = view_grammar::create(parser, text, or_replace)?;
+        return Ok(Command::Define(Define::CreateView(Box::new(view))));
+    }
+    if let Some((_, grammar)) = STATEMENTS.iter().find(|(words, _)| consume_word(parser, words)) {
+        return grammar(parser);
+    }
     let first = parser.peek_token();
-    let keyword = match &first.token {
-        Token::Word(word) => word.keyword,
-        Token::LParen => Keyword::SELECT,
-        _ => Keyword::NoKeyword,
-    };
-    let rest: fn(&mut Parser) -> Parsed<Command> = match keyword {
-        Keyword::WITH if let Some(with) = with_before_write(parser)? => {
-            return Ok(Command::Write(change(parser, Some(with))?));
+    use Keyword::{DELETE, INSERT, MERGE, SELECT, UPDATE, VALUES, WITH};
+    match if first.token == Token::LParen { SELECT } else { keyword(&first.token) } {
+        SELECT | WITH | VALUES | INSERT | DELETE | UPDATE | MERGE => {
+            let query = parser.parse_query()?;
+            match *query.body {
+                SetExpr::Insert(it)
+                | SetExpr::Delete(it)
+                | SetExpr::Update(it)
+                | SetExpr::Merge(it) => Ok(Command::Write(change(it, query.with)?)),
+                _ => Ok(Command::Select(Select::new(query)?)),
+            }
         }
-        Keyword::SELECT | Keyword::WITH | Keyword::VALUES => {
-            return Ok(Command::Select(select(parser)?));
-        }
-        Keyword::INSERT | Keyword::DELETE | Keyword::UPDATE | Keyword::MERGE => {
-            return Ok(Command::Write(change(parser, None)?));
-        }
-        Keyword::EXPLAIN => explain,
-        Keyword::SHOW => show,
-        Keyword::DESCRIBE | Keyword::DESC => {
-            |parser| Ok(Command::Show(Show::Columns(table_name(parser)?)))
-        }
-        Keyword::CREATE => create,
-        Keyword::DROP => drop,
-        Keyword::ALTER => {
-            |parser| Ok(Command::Define(Define::AlterTable(parse_alter(parser)?.into())))
-        }
-        Keyword::CALL => {
-            |parser| Ok(Command::Define(Define::AlterTable(parse_call(parser)?.into())))
-        }
-        Keyword::COMMENT => {
-            |parser| Ok(Command::Define(Define::AlterTable(parse_comment(parser)?.into())))
-        }
-        Keyword::COPY => |parser| Ok(Command::Copy(copy::parse(parser)?.into())),
-        Keyword::TRUNCATE => |parser| Ok(Command::Write(Write::Truncate(table_name(parser)?))),
-        Keyword::OPTIMIZE => |parser| Ok(Command::Write(Write::Optimize(table_name(parser)?))),
-        Keyword::VACUUM => |parser| Ok(vacuum::parse(table_name(parser)?, parser)),
-        _ if first.token.to_string().eq_ignore_ascii_case("UNDROP") => |parser| {
-            parser.expect_keyword(Keyword::TABLE)?;
-            Ok(Command::Define(Define::UndropTable(parser.parse_object_name(false)?)))
-        },
-        Keyword::NoKeyword => return Ok(parser.expected("a statement, such as SELECT", first)?),
-        other => return refuse(parser, format!("{other:?} is not supported{}", advice(other))),
-    };
-    parser.next_token();
-    rest(parser)
+        Keyword::NoKeyword => Ok(parser.expected("a statement, such as SELECT", first)?),
+        other => refuse(parser, format!("{other:?} is not supported{}", advice(other))),
+    }
 }
 
 fn advice(statement: Keyword) -> &'static str {
@@ -169,49 +173,50 @@ fn explain(parser: &mut Parser) -> Parsed<Command> {
     Ok(Command::Explain { select: select(parser)?, analyze, verbose })
 }
 
-fn show(parser: &mut Parser) -> Parsed<Command> {
-    if parser.parse_keywords(&[Keyword::CREATE, Keyword::TABLE]) {
-        return Ok(Command::Show(Show::CreateTable(parser.parse_object_name(false)?)));
-    }
-    let kinds = [
-        Keyword::CATALOGS,
-        Keyword::SCHEMAS,
-        Keyword::DATABASES,
-        Keyword::TABLES,
-        Keyword::COLUMNS,
+fn show(parser: &mut Parser) -> Parsed<Show> {
+    let within = |parser: &mut Parser| consume_word(parser, "FROM") || consume_word(parser, "IN");
+    let name = |parser: &mut Parser| parser.parse_object_name(false);
+    const KINDS: [&str; 8] = [
+        "CATALOGS",
+        "SCHEMAS",
+        "DATABASES",
+        "TABLES",
+        "VIEWS",
+        "COLUMNS",
+        "CREATE TABLE",
+        "CREATE VIEW",
     ];
-    let Some(kind) = parser.parse_one_of_keywords(&kinds) else {
-        return refuse(
-            parser,
-            "SHOW supports only CATALOGS, SCHEMAS, TABLES, VIEWS, COLUMNS, CREATE TABLE and CREATE VIEW",
-        );
-    };
-    if kind == Keyword::CATALOGS {
-        return Ok(Command::Show(Show::Catalogs));
-    }
-    let within = parser.parse_one_of_keywords(&[Keyword::FROM, Keyword::IN]).is_some();
-    Ok(Command::Show(match kind {
-        Keyword::COLUMNS => Show::Columns(parser.parse_object_name(false)?),
-        Keyword::TABLES => {
-            Show::Tables(within.then(|| parser.parse_object_name(false)).transpose()?)
+    Ok(match KINDS.into_iter().find(|kind| consume_word(parser, kind)) {
+        Some("CATALOGS") => Show::Catalogs,
+        Some("TABLES") => Show::Tables(within(parser).then(|| name(parser)).transpose()?),
+        Some("VIEWS") => Show::Views(within(parser).then(|| name(parser)).transpose()?),
+        Some("COLUMNS") => {
+            let _optional = within(parser);
+            Show::Columns(name(parser)?)
         }
-        _ => Show::Schemas(within.then(|| parser.parse_identifier()).transpose()?),
-    }))
+        Some("CREATE TABLE") => Show::CreateTable(name(parser)?),
+        Some("CREATE VIEW") => Show::CreateView(name(parser)?),
+        Some(_) => Show::Schemas(within(parser).then(|| parser.parse_identifier()).transpose()?),
+        None => {
+            let message = "SHOW supports only CATALOGS, SCHEMAS, TABLES, VIEWS, COLUMNS, \
+                CREATE TABLE and CREATE VIEW";
+            return refuse(parser, message);
+        }
+    })
 }
 
-fn if_not_exists(parser: &mut Parser) -> bool {
-    parser.parse_keywords(&[Keyword::IF, Keyword::NOT, Keyword::EXISTS])
+fn undrop(parser: &mut Parser) -> Parsed<Command> {
+    parser.expect_keyword(Keyword::TABLE)?;
+    Ok(Command::Define(Define::UndropTable(parser.parse_object_name(false)?)))
 }
 
 fn create(parser: &mut Parser) -> Parsed<Command> {
     if parser.parse_keyword(Keyword::SCHEMA) {
-        let if_not_exists = if_not_exists(parser);
+        let if_not_exists = consume_word(parser, "IF NOT EXISTS");
         let name = parser.parse_object_name(false)?;
         return Ok(Command::Define(Define::CreateSchema { name, if_not_exists }));
     }
-    if parser.parse_keyword(Keyword::INDEX) {
-        return Ok(Command::CreateIndex(index::parse_create(parser)?));
-    }
+
     let or_replace = parser.parse_keywords(&[Keyword::OR, Keyword::REPLACE]);
     if !parser.parse_keyword(Keyword::TABLE) {
         let what = parser.peek_token_ref().token.to_string().to_uppercase();
@@ -225,7 +230,7 @@ fn create(parser: &mut Parser) -> Parsed<Command> {
         };
         return refuse(parser, message);
     }
-    let if_not_exists = if_not_exists(parser);
+    let if_not_exists = consume_word(parser, "IF NOT EXISTS");
     if or_replace && if_not_exists {
         return refuse(parser, "use either OR REPLACE or IF NOT EXISTS");
     }
@@ -247,9 +252,6 @@ fn create(parser: &mut Parser) -> Parsed<Command> {
 }
 
 fn drop(parser: &mut Parser) -> Parsed<Command> {
-    if parser.parse_keyword(Keyword::INDEX) {
-        return Ok(Command::Define(Define::DropIndex(index::parse_drop(parser)?)));
-    }
     let Some(kind) = parser.parse_one_of_keywords(&[Keyword::TABLE, Keyword::SCHEMA]) else {
         return refuse(parser, "DROP supports only TABLE, VIEW, SCHEMA and INDEX");
     };

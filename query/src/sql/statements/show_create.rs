@@ -8,16 +8,17 @@ use iceberg::spec::{
     Transform, Type,
 };
 
-use crate::lakehouse::Table;
+use crate::lakehouse::{Table, TableName};
 use crate::scan::NAME_MAPPING_PROPERTY;
+use crate::sql::planning::views::stored_type;
 use crate::write::{self, is_internal_property};
 
 /// The statement. What `CREATE TABLE` cannot declare is named in a comment at its end.
 pub fn statement(table: &Table) -> String {
     let Table { name, metadata, .. } = table;
     let columns = metadata.current_schema().as_struct().fields();
-    let name = [&name.catalog, &name.namespace.join("."), &name.table].map(|part| quoted(part));
-    let mut text = format!("CREATE TABLE {} {}", name.join("."), lines(columns.iter().map(column)));
+    let mut text =
+        format!("CREATE TABLE {} {}", full_name(name), lines(columns.iter().map(column)));
     let fields = metadata.default_partition_spec().fields().iter();
     let terms: Vec<String> = fields.filter_map(|field| partition_field(columns, field)).collect();
     if !terms.is_empty() {
@@ -29,8 +30,7 @@ pub fn statement(table: &Table) -> String {
     let mut properties: BTreeMap<&str, &str> = stored.filter(|(key, _)| is_shown(key)).collect();
     let version = (table.format_version as u8).to_string();
     properties.insert(TableProperties::PROPERTY_FORMAT_VERSION, &version);
-    let pairs = properties.into_iter().map(|(key, it)| format!("{} = {}", string(key), string(it)));
-    text += &format!("\nWITH {}", lines(pairs));
+    text += &with_clause(properties);
     let left_out = left_out(metadata);
     if !left_out.is_empty() {
         text += &format!("\n/* The table also has {}. */", left_out.join(", "));
@@ -53,6 +53,15 @@ fn left_out(metadata: &TableMetadata) -> Vec<&'static str> {
         ("a vector index", keys.any(|key| key.starts_with(crate::service::INDEX_PROPERTY_PREFIX))),
     ];
     features.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name).collect()
+}
+
+pub(super) fn full_name(name: &TableName) -> String {
+    [&name.catalog, &name.namespace.join("."), &name.table].map(|part| quoted(part)).join(".")
+}
+
+pub(super) fn with_clause<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
+    let pairs = properties.into_iter().map(|(key, it)| format!("{} = {}", string(key), string(it)));
+    format!("\nWITH {}", lines(pairs))
 }
 
 pub(super) fn lines(items: impl Iterator<Item = String>) -> String {
@@ -92,7 +101,13 @@ fn part(field: &NestedField) -> String {
 
 fn sql_type(field_type: &Type) -> String {
     match field_type {
-        Type::Primitive(primitive) => primitive_type(primitive),
+        Type::Primitive(PrimitiveType::Decimal { precision, scale }) => {
+            format!("DECIMAL({precision}, {scale})")
+        }
+        Type::Primitive(PrimitiveType::Fixed(bytes)) => format!("FIXED({bytes})"),
+        Type::Primitive(PrimitiveType::TimestampNs) => "TIMESTAMP_NS".to_owned(),
+        Type::Primitive(PrimitiveType::TimestamptzNs) => "TIMESTAMPTZ_NS".to_owned(),
+        Type::Primitive(PrimitiveType::Uuid) => "UUID".to_owned(),
         Type::Struct(members) => {
             format!(
                 "STRUCT<{}>",
@@ -103,32 +118,9 @@ fn sql_type(field_type: &Type) -> String {
         Type::Map(map) => {
             format!("MAP<{}, {}>", sql_type(&map.key_field.field_type), part(&map.value_field))
         }
-        Type::Variant(_) => "VARIANT".to_owned(),
+        // The other types have the names that `DESCRIBE` shows.
+        Type::Primitive(_) | Type::Variant(_) => stored_type(field_type).to_uppercase(),
     }
-}
-
-fn primitive_type(primitive: &PrimitiveType) -> String {
-    let name = match primitive {
-        PrimitiveType::Decimal { precision, scale } => {
-            return format!("DECIMAL({precision}, {scale})");
-        }
-        PrimitiveType::Fixed(bytes) => return format!("FIXED({bytes})"),
-        PrimitiveType::Boolean => "BOOLEAN",
-        PrimitiveType::Int => "INTEGER",
-        PrimitiveType::Long => "BIGINT",
-        PrimitiveType::Float => "REAL",
-        PrimitiveType::Double => "DOUBLE",
-        PrimitiveType::Date => "DATE",
-        PrimitiveType::Time => "TIME",
-        PrimitiveType::Timestamp => "TIMESTAMP",
-        PrimitiveType::Timestamptz => "TIMESTAMP WITH TIME ZONE",
-        PrimitiveType::TimestampNs => "TIMESTAMP_NS",
-        PrimitiveType::TimestamptzNs => "TIMESTAMPTZ_NS",
-        PrimitiveType::String => "VARCHAR",
-        PrimitiveType::Uuid => "UUID",
-        PrimitiveType::Binary => "VARBINARY",
-    };
-    name.to_owned()
 }
 
 /// None for a field that was dropped.

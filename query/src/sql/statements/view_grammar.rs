@@ -8,17 +8,10 @@ use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token};
 
 use super::create::{Options, list};
-use super::parse::{Command, Define, Show};
+use super::parse::{Command, Define};
 use crate::sql::rewrites::rewrite::{Select, select};
 use crate::sql::syntax::grammar::{Parsed, refuse};
 use crate::sql::syntax::words::{consume_word, expect_word, is_word, string};
-
-/// A statement that changes a view.
-pub enum ViewChange {
-    Create(Box<CreateView>),
-    Rename { name: ObjectName, to: ObjectName, if_exists: bool },
-    Drop { name: ObjectName, if_exists: bool },
-}
 
 /// `CREATE [OR REPLACE] VIEW`.
 pub struct CreateView {
@@ -33,44 +26,32 @@ pub struct CreateView {
     pub sql: String,
 }
 
-/// The statement in `text`, if it is about views. Otherwise nothing is consumed.
-pub fn parse(parser: &mut Parser, text: &str) -> Parsed<Option<Command>> {
-    if consume_word(parser, "SHOW VIEWS") {
-        let within = consume_word(parser, "FROM") || consume_word(parser, "IN");
-        let namespace = within.then(|| parser.parse_object_name(false)).transpose()?;
-        return Ok(Some(Command::Show(Show::Views(namespace))));
+/// Parses what follows `ALTER VIEW`.
+pub fn alter(parser: &mut Parser) -> Parsed<Command> {
+    let if_exists = consume_word(parser, "IF EXISTS");
+    let name = parser.parse_object_name(false)?;
+    if !consume_word(parser, "RENAME TO") {
+        return refuse(parser, "ALTER VIEW supports only RENAME TO; use CREATE OR REPLACE VIEW");
     }
-    if consume_word(parser, "SHOW CREATE VIEW") {
-        return Ok(Some(Command::Show(Show::CreateView(parser.parse_object_name(false)?))));
+    Ok(Command::Define(Define::RenameView {
+        name,
+        to: parser.parse_object_name(false)?,
+        if_exists,
+    }))
+}
+
+/// Parses what follows `DROP VIEW`.
+pub fn drop(parser: &mut Parser) -> Parsed<Command> {
+    let if_exists = consume_word(parser, "IF EXISTS");
+    let name = parser.parse_object_name(false)?;
+    if ["CASCADE", "RESTRICT"].iter().any(|word| is_word(parser.peek_token_ref(), word)) {
+        return refuse(parser, "the catalog does not know what uses a view; drop each by name");
     }
-    let or_replace = consume_word(parser, "CREATE OR REPLACE VIEW");
-    let change = if or_replace || consume_word(parser, "CREATE VIEW") {
-        ViewChange::Create(Box::new(create(parser, text, or_replace)?))
-    } else if consume_word(parser, "ALTER VIEW") {
-        let if_exists = consume_word(parser, "IF EXISTS");
-        let name = parser.parse_object_name(false)?;
-        if !consume_word(parser, "RENAME TO") {
-            return refuse(
-                parser,
-                "ALTER VIEW supports only RENAME TO; use CREATE OR REPLACE VIEW",
-            );
-        }
-        ViewChange::Rename { name, to: parser.parse_object_name(false)?, if_exists }
-    } else if consume_word(parser, "DROP VIEW") {
-        let if_exists = consume_word(parser, "IF EXISTS");
-        let name = parser.parse_object_name(false)?;
-        if ["CASCADE", "RESTRICT"].iter().any(|word| is_word(parser.peek_token_ref(), word)) {
-            return refuse(parser, "the catalog does not know what uses a view; drop each by name");
-        }
-        ViewChange::Drop { name, if_exists }
-    } else {
-        return Ok(None);
-    };
-    Ok(Some(Command::Define(Define::View(change))))
+    Ok(Command::Define(Define::DropView { name, if_exists }))
 }
 
 /// Parses `[IF NOT EXISTS] name [(columns)] [COMMENT 'text'] [WITH | TBLPROPERTIES (...)] AS query`.
-fn create(parser: &mut Parser, text: &str, or_replace: bool) -> Parsed<CreateView> {
+pub fn create(parser: &mut Parser, text: &str, or_replace: bool) -> Parsed<CreateView> {
     let if_not_exists = consume_word(parser, "IF NOT EXISTS");
     if or_replace && if_not_exists {
         return refuse(parser, "use either OR REPLACE or IF NOT EXISTS");
@@ -134,7 +115,7 @@ mod tests {
         ) {
             let sql = format!("select{space}'{noise}' /* {noise} */ FROM t FOR VERSION AS OF 'a'");
             let text = format!("CREATE VIEW v COMMENT '{noise}' AS{space}{sql}{space}{end}");
-            let Ok((Command::Define(Define::View(ViewChange::Create(view))), 0)) = statement(&text) else {
+            let Ok((Command::Define(Define::CreateView(view)), 0)) = statement(&text) else {
                 panic!("{text}");
             };
             prop_assert_eq!(&view.sql, &sql);

@@ -1,4 +1,4 @@
-//! Runs `CREATE VIEW`, `ALTER VIEW`, `DROP VIEW` and `SHOW CREATE VIEW`.
+//! Runs `CREATE VIEW`, `ALTER VIEW` and `SHOW CREATE VIEW`.
 //! A new view is planned as its readers will plan it, so its creator needs the right to read its tables.
 
 use std::sync::Arc;
@@ -8,8 +8,8 @@ use datafusion::sql::sqlparser::ast::ObjectName;
 use iceberg::spec::Schema;
 
 use super::alter;
-use super::show_create::{lines, quoted, string};
-use super::view_grammar::{CreateView, ViewChange};
+use super::show_create::{full_name, lines, quoted, string, with_clause};
+use super::view_grammar::CreateView;
 use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{DIALECT, NameDefaults, ViewDefinition};
 use crate::service::Query;
@@ -19,44 +19,31 @@ use crate::sql::planning::planner::Changed;
 use crate::sql::planning::views::{Sources, StoredColumns, check_dialect, parse_query, plan};
 use crate::write;
 
-/// Carries out the statement.
-pub async fn execute(query: &Arc<Query>, change: ViewChange) -> Result<()> {
+/// Creates or replaces a view.
+pub async fn create(query: &Arc<Query>, statement: &CreateView) -> Result<()> {
     let (lakehouse, caller) = (&query.service.lakehouse, &query.caller);
-    match change {
-        ViewChange::Create(statement) => {
-            let view = define(query, &statement).await?;
-            let now_ms = query.service.clock.wall().0;
-            if statement.or_replace {
-                return lakehouse.replace_view(caller, &view, now_ms).await;
-            }
-            match lakehouse.create_view(caller, &view, now_ms).await {
-                Err(error) if error.kind == ErrorKind::Conflict && statement.if_not_exists => {
-                    Ok(())
-                }
-                outcome => outcome,
-            }
-        }
-        ViewChange::Drop { name, if_exists } => {
-            match lakehouse.drop_view(caller, &names::target(query, &name)?).await {
-                Err(error) if error.kind == ErrorKind::NotFound && if_exists => Ok(()),
-                outcome => outcome,
-            }
-        }
-        ViewChange::Rename { name, to, if_exists } => {
-            let from = names::target(query, &name)?;
-            // A missing namespace for the new name is an error even then.
-            if if_exists
-                && lakehouse
-                    .view(caller, &from)
-                    .await
-                    .is_err_and(|it| it.kind == ErrorKind::NotFound)
-            {
-                return Ok(());
-            }
-            let to = alter::new_name(query, &from, to)?;
-            lakehouse.rename_view(caller, &from, &to).await
-        }
+    let (view, now_ms) = (define(query, statement).await?, query.service.clock.wall().0);
+    if statement.or_replace {
+        return lakehouse.replace_view(caller, &view, now_ms).await;
     }
+    lakehouse.create_view(caller, &view, now_ms).await
+}
+
+/// A missing namespace for the new name is an error even with `if_exists`.
+pub async fn rename(
+    query: &Query,
+    name: &ObjectName,
+    to: ObjectName,
+    if_exists: bool,
+) -> Result<()> {
+    let (lakehouse, caller) = (&query.service.lakehouse, &query.caller);
+    let from = names::target(query, name)?;
+    if if_exists
+        && lakehouse.view(caller, &from).await.is_err_and(|it| it.kind == ErrorKind::NotFound)
+    {
+        return Ok(());
+    }
+    lakehouse.rename_view(caller, &from, &alter::new_name(query, &from, to)?).await
 }
 
 async fn define(query: &Arc<Query>, statement: &CreateView) -> Result<ViewDefinition> {
@@ -113,16 +100,14 @@ pub async fn show_create(query: &Query, name: &ObjectName) -> Result<String> {
     let view = query.service.lakehouse.view(&query.caller, &name).await?.definition?;
     check_dialect(&view)?;
     let namespace = name.namespace.join(".");
-    let parts = [&name.catalog, &namespace, &name.table].map(|part| quoted(part));
+
     let columns = view.schema.as_struct().fields().iter().map(|field| match &field.doc {
         Some(doc) => format!("{} COMMENT {}", quoted(&field.name), string(doc)),
         None => quoted(&field.name),
     });
-    let mut text = format!("CREATE VIEW {} {}", parts.join("."), lines(columns));
+    let mut text = format!("CREATE VIEW {} {}", full_name(&name), lines(columns));
     if !view.properties.is_empty() {
-        let pairs =
-            view.properties.iter().map(|(key, it)| format!("{} = {}", string(key), string(it)));
-        text += &format!("\nWITH {}", lines(pairs));
+        text += &with_clause(view.properties.iter().map(|(key, it)| (&**key, &**it)));
     }
     if let NameDefaults { catalog: Some(catalog), schema: Some(schema) } = &view.defaults
         && (*catalog != name.catalog || *schema != namespace)

@@ -41,6 +41,16 @@ pub fn arguments(function: &Function) -> Option<Vec<Expr>> {
     list.args.iter().map(unnamed).collect()
 }
 
+/// The arguments of a call that are expressions without names.
+pub fn arguments_mut(function: &mut Function) -> Vec<&mut Expr> {
+    let FunctionArguments::List(list) = &mut function.args else { return Vec::new() };
+    let values = list.args.iter_mut().filter_map(|argument| match argument {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => Some(value),
+        _ => None,
+    });
+    values.collect()
+}
+
 /// The value of an argument that has no name.
 pub fn unnamed(argument: &FunctionArg) -> Option<Expr> {
     match argument {

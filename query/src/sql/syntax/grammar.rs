@@ -2,10 +2,10 @@
 
 use datafusion::sql::sqlparser::ast::Query;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
-use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
+use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 
-use super::located;
 use super::tokens::{Sql, tokenize};
+use super::{located, unsupported_at};
 use crate::error::{ErrorKind, QueryError, Result};
 
 /// The result of a step of the grammar.
@@ -46,6 +46,11 @@ pub fn whole<T>(text: &str, grammar: impl FnOnce(&mut Parser) -> Parsed<T>) -> R
     }
 }
 
+/// Applies `grammar` to a string at `span`. Positions within the string are not those of the statement.
+pub fn in_string<T>(text: &str, span: Span, grammar: fn(&mut Parser) -> Parsed<T>) -> Result<T> {
+    Ok(whole(text, grammar).map_err(|it| located(QueryError { position: None, ..it }, span))?.0)
+}
+
 /// A query whose text is part of this program.
 pub fn template(text: &str) -> Box<Query> {
     whole(text, |parser| Ok(parser.parse_query()?)).expect("a template is valid SQL").0
@@ -74,5 +79,5 @@ pub fn refuse<T>(parser: &Parser, message: impl Into<String>) -> Parsed<T> {
     if matches!(parser.peek_token_ref().token, Token::EOF | Token::SemiColon) {
         return Ok(parser.expected("the rest of the statement", parser.peek_token())?);
     }
-    Err(located(ErrorKind::Unsupported.error(message), parser.peek_token_ref().span).into())
+    Err(unsupported_at(message, parser.peek_token_ref().span).into())
 }

@@ -2,16 +2,13 @@
 //! DataFusion compares names exactly, so every identifier of a statement is given one spelling: that of the
 //! first column with the name, or else its first use. Tables that spell the name otherwise are scanned under it too.
 
-use std::ops::ControlFlow;
-
 use datafusion::arrow::datatypes::{DataType, Fields};
-use datafusion::sql::sqlparser::ast::{
-    AccessExpr, Expr, Ident, Select, SelectItem, Value, VisitMut, VisitorMut,
-};
+use datafusion::sql::sqlparser::ast::{AccessExpr, Expr, Ident, SelectItem, Value, VisitMut};
 use nilas_base::{HashMap, HashSet};
 
-use super::{located, walk};
-use crate::error::{ErrorKind, QueryError, Result};
+use super::invalid_at;
+use super::walk::{self, Step};
+use crate::error::Result;
 
 /// Ends the name under which a select item is planned. Results and messages leave it out.
 pub const HIDDEN: &str = "$alias";
@@ -45,7 +42,7 @@ impl Spellings {
         for column in columns() {
             spellings.add_nested(column.data_type());
         }
-        let _ = walk::edit(node, &mut spellings);
+        walk::edit(node, |step| spellings.respell(step));
         spellings
     }
 
@@ -82,45 +79,39 @@ impl Spellings {
             _ => name,
         }
     }
-}
 
-impl VisitorMut for Spellings {
-    type Break = QueryError;
-
-    /// An alias comes first, so that `COUNT(*) AS count` is not spelled like the function.
-    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<QueryError> {
-        for item in &select.projection {
-            if let SelectItem::ExprWithAlias { alias, .. } = item {
-                self.choose(&alias.value);
-            }
-        }
-        ControlFlow::Continue(())
-    }
-
-    /// In `(value).member`, DataFusion takes the member's name only as a string.
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<QueryError> {
-        if let Expr::CompoundFieldAccess { root, access_chain } = expr
-            && matches!(**root, Expr::Nested(_))
-        {
-            for access in access_chain {
-                if let AccessExpr::Dot(Expr::Identifier(name)) = access {
-                    let name = Value::SingleQuotedString(name.value.clone());
-                    *access = AccessExpr::Dot(Expr::value(name));
+    fn respell(&mut self, step: Step) {
+        match step {
+            // An alias comes first, so that `COUNT(*) AS count` is not spelled like the function.
+            Step::EnterSelect(select) => {
+                for item in &select.projection {
+                    if let SelectItem::ExprWithAlias { alias, .. } = item {
+                        self.choose(&alias.value);
+                    }
                 }
             }
+            // In `(value).member`, DataFusion takes the member's name only as a string.
+            Step::LeaveExpr(Expr::CompoundFieldAccess { root, access_chain })
+                if matches!(**root, Expr::Nested(_)) =>
+            {
+                for access in access_chain {
+                    if let AccessExpr::Dot(Expr::Identifier(name)) = access {
+                        let name = Value::SingleQuotedString(name.value.clone());
+                        *access = AccessExpr::Dot(Expr::value(name));
+                    }
+                }
+            }
+            Step::Name(ident) => {
+                // Keys of struct literals are identifiers in single quotes.
+                let is_kept = ident.quote_style == Some('\'')
+                    || ident.quote_style.is_some() && self.exact.contains(&ident.value);
+                let chosen = self.choose(&ident.value);
+                if !is_kept {
+                    ident.value.clone_from(chosen);
+                }
+            }
+            _ => {}
         }
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_ident(&mut self, ident: &mut Ident) -> ControlFlow<QueryError> {
-        // Keys of struct literals are identifiers in single quotes.
-        let is_kept = ident.quote_style == Some('\'')
-            || ident.quote_style.is_some() && self.exact.contains(&ident.value);
-        let chosen = self.choose(&ident.value);
-        if !is_kept {
-            ident.value.clone_from(chosen);
-        }
-        ControlFlow::Continue(())
     }
 }
 
@@ -134,6 +125,6 @@ pub fn column_index(fields: &Fields, name: &Ident) -> Result<usize> {
     found.copied().ok_or_else(|| {
         let names: Vec<&str> = fields.iter().map(|field| field.name().as_str()).collect();
         let message = format!("there is no column {name}; the columns are {}", names.join(", "));
-        located(ErrorKind::InvalidSql.error(message), name.span)
+        invalid_at(message, name.span)
     })
 }

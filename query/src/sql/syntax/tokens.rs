@@ -13,7 +13,7 @@ use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan, Tokenizer, Whitespace};
 
 use super::words::{is_word, keyword};
-use super::{brackets, located};
+use super::{brackets, invalid_at, unsupported_at};
 use crate::error::{ErrorKind, Result};
 
 /// Operators and keywords on one path through the syntax tree. Lists, such as `IN` and `VALUES`, add no depth.
@@ -26,6 +26,9 @@ pub const STRING_MARK: char = '\'';
 pub const JSON_ARROW: &str = "->";
 /// The position given to the bracket that closes `AS MATERIALIZED (`, which the parser accepts only from PostgreSQL.
 pub const MATERIALIZED: Span = Span::empty();
+
+/// What the first word of an `INSERT ... BY NAME` becomes. The parser does not know the other two.
+pub const INSERT_BY_NAME: &str = "INSERT BY NAME";
 
 /// The generic dialect with time travel, and without the extensions that DataFusion parses but ignores.
 #[derive(Debug)]
@@ -151,6 +154,7 @@ pub fn tokenize(text: &str) -> Result<(Vec<TokenWithSpan>, usize)> {
     let parameters = number_parameters(&mut visible)?;
     accept_time_travel(&mut visible);
     accept_materialized(&mut visible);
+    accept_by_name(&mut visible);
     mark_json_arrows(&mut visible);
     brackets::mark_operands(&mut visible);
     Ok((tokens, parameters))
@@ -167,7 +171,7 @@ fn refuse_frame_exclusion(tokens: &[&mut TokenWithSpan]) -> Result<()> {
     });
     let message =
         "EXCLUDE in a window frame is not supported; use the frames before and after the row";
-    found.map_or(Ok(()), |it| Err(located(ErrorKind::Unsupported.error(message), it[1].span)))
+    found.map_or(Ok(()), |it| Err(unsupported_at(message, it[1].span)))
 }
 
 /// Turns each `?` into `$1`, `$2`... and returns the highest number.
@@ -186,7 +190,7 @@ fn number_parameters(tokens: &mut [&mut TokenWithSpan]) -> Result<usize> {
                 let message = format!(
                     "invalid parameter {name}: use either $1 to ${PARAMETERS_MAX}, or only ?"
                 );
-                return Err(located(ErrorKind::InvalidSql.error(message), *span));
+                return Err(invalid_at(message, *span));
             }
         }
     }
@@ -235,6 +239,28 @@ fn accept_materialized(tokens: &mut [&mut TokenWithSpan]) {
             word.token = Token::Whitespace(Whitespace::Space);
         }
         open_brackets.push(words == 1);
+    }
+}
+
+/// See [`INSERT_BY_NAME`]. Within the statement's query, the words mean something else.
+fn accept_by_name(tokens: &mut [&mut TokenWithSpan]) {
+    let mut insert = None;
+    for at in 0..tokens.len().saturating_sub(1) {
+        match keyword(&tokens[at].token) {
+            Keyword::INSERT if at == 0 || tokens[at - 1].token == Token::RParen => {
+                insert = Some(at)
+            }
+            Keyword::SELECT | Keyword::VALUES | Keyword::FROM => insert = None,
+            Keyword::BY if is_word(tokens[at + 1], "NAME") => {
+                if let Some(Token::Word(word)) = insert.take().map(|it| &mut tokens[it].token) {
+                    word.value = INSERT_BY_NAME.to_owned();
+                    tokens[at..at + 2]
+                        .iter_mut()
+                        .for_each(|it| it.token = Token::Whitespace(Whitespace::Space));
+                }
+            }
+            _ => {}
+        }
     }
 }
 
@@ -336,7 +362,7 @@ fn check_depth(tokens: &[&mut TokenWithSpan]) -> Result<()> {
             let message = format!(
                 "the statement chains more than {DEPTH_MAX} operators; use IN (...), VALUES or a join"
             );
-            return Err(located(ErrorKind::InvalidSql.error(message), token.span));
+            return Err(invalid_at(message, token.span));
         }
     }
     Ok(())

@@ -1,142 +1,170 @@
 //! Walks a syntax tree. The parser's own traversal is compiled again for each type of visitor, at thousands of functions
-//! a time, so all visitors go through trait objects here.
+//! a time, so there is one visitor that reads and one that edits, and each calls a closure.
 
 use std::ops::ControlFlow;
 
-use datafusion::sql::sqlparser::ast::{self, Visit, VisitMut, Visitor, VisitorMut};
+use datafusion::sql::sqlparser::ast::{
+    Expr, Ident, OrderBy, Query, Select, Statement, TableFactor, Visit, VisitMut, Visitor,
+    VisitorMut,
+};
 
+use super::tables;
 use crate::error::{QueryError, Result};
 
 type Flow = ControlFlow<QueryError>;
 
-/// Stops a visitor at an error.
-pub fn flow(result: Result<()>) -> Flow {
-    result.map_or_else(ControlFlow::Break, ControlFlow::Continue)
+/// A node that [`read`] shows, before the nodes within it.
+pub enum Part<'a> {
+    Select(&'a Select),
+    Table(&'a TableFactor),
+    Expr(&'a Expr),
 }
 
-/// Shows `node` and its descendants to `visitor`, up to the first error.
-pub fn read(node: &impl Visit, visitor: &mut dyn Visitor<Break = QueryError>) -> Result<()> {
-    node.visit(&mut Reader(visitor)).break_value().map_or(Ok(()), Err)
+/// A node that [`edit`] shows. It enters a node before the nodes within it, and leaves it after them.
+pub enum Step<'a> {
+    EnterStatement(&'a mut Statement),
+    EnterQuery(&'a mut Query),
+    LeaveQuery(&'a mut Query),
+    EnterSelect(&'a mut Select),
+    LeaveSelect(&'a mut Select),
+    EnterTable(&'a mut TableFactor),
+    LeaveTable(&'a mut TableFactor),
+    EnterExpr(&'a mut Expr),
+    LeaveExpr(&'a mut Expr),
+    Name(&'a mut Ident),
 }
 
-/// Like [`read`], for a visitor that changes the tree.
-pub fn edit(
-    node: &mut impl VisitMut,
-    visitor: &mut dyn VisitorMut<Break = QueryError>,
-) -> Result<()> {
-    node.visit(&mut Editor(visitor)).break_value().map_or(Ok(()), Err)
+/// Shows `node` and its descendants to `visit`.
+pub fn read(node: &impl Visit, mut visit: impl FnMut(Part)) {
+    let _ = node.visit(&mut Reader(&mut |part| {
+        visit(part);
+        ControlFlow::Continue(())
+    }));
 }
 
 /// Calls `check` on each expression in `node`, outer ones first, up to the first error.
-pub fn expressions(node: &impl Visit, check: impl FnMut(&ast::Expr) -> Result<()>) -> Result<()> {
-    read(node, &mut Expressions(check))
+pub fn expressions(node: &impl Visit, mut check: impl FnMut(&Expr) -> Result<()>) -> Result<()> {
+    let outcome = node.visit(&mut Reader(&mut |part| match part {
+        Part::Expr(expr) => flow(check(expr)),
+        _ => ControlFlow::Continue(()),
+    }));
+    outcome.break_value().map_or(Ok(()), Err)
+}
+
+/// Whether `node` has such an expression.
+pub fn any(node: &impl Visit, is_wanted: impl Fn(&Expr) -> bool) -> bool {
+    let mut is_found = false;
+    read(node, |part| is_found |= matches!(part, Part::Expr(expr) if is_wanted(expr)));
+    is_found
+}
+
+/// Lets `change` edit `node` and its descendants, up to the first error.
+pub fn try_edit(
+    node: &mut impl VisitMut,
+    mut change: impl FnMut(Step) -> Result<()>,
+) -> Result<()> {
+    node.visit(&mut Editor(&mut |step| flow(change(step)))).break_value().map_or(Ok(()), Err)
+}
+
+/// [`try_edit`] for a change that cannot fail.
+pub fn edit(node: &mut impl VisitMut, mut change: impl FnMut(Step)) {
+    let _ = node.visit(&mut Editor(&mut |step| {
+        change(step);
+        ControlFlow::Continue(())
+    }));
 }
 
 /// Calls `change` on each expression in `node`, inner ones first.
-pub fn edit_expressions(node: &mut impl VisitMut, change: &mut dyn FnMut(&mut ast::Expr)) {
-    let _ = edit(node, &mut Changes(change));
+pub fn edit_expressions(node: &mut impl VisitMut, change: &mut dyn FnMut(&mut Expr)) {
+    edit(node, |step| {
+        if let Step::LeaveExpr(expr) = step {
+            change(expr);
+        }
+    });
 }
 
 /// Calls `change` on each expression outside of subqueries and of those for which `is_skipped` holds, inner ones first.
 pub fn edit_outside(
     node: &mut impl VisitMut,
-    is_skipped: &dyn Fn(&ast::Expr) -> bool,
-    change: &mut dyn FnMut(&mut ast::Expr),
+    is_skipped: &dyn Fn(&Expr) -> bool,
+    change: &mut dyn FnMut(&mut Expr),
 ) {
-    let _ = edit(node, &mut Outside { is_skipped, change, depth: 0 });
+    // How deep the walk is within a skipped node.
+    let mut depth = 0;
+    edit(node, |step| match step {
+        Step::EnterQuery(_) => depth += 1,
+        Step::EnterExpr(expr) if depth > 0 || is_skipped(expr) => depth += 1,
+        Step::LeaveExpr(expr) if depth == 0 => change(expr),
+        Step::LeaveQuery(_) | Step::LeaveExpr(_) => depth -= 1,
+        _ => {}
+    });
 }
 
-struct Outside<'a> {
-    is_skipped: &'a dyn Fn(&ast::Expr) -> bool,
-    change: &'a mut dyn FnMut(&mut ast::Expr),
-    /// How deep the visit is within a skipped node.
-    depth: usize,
+/// Calls `change` on each expression of a `SELECT` and its `ORDER BY`, outside of subqueries.
+pub fn edit_clauses(
+    select: &mut Select,
+    order_by: Option<&mut OrderBy>,
+    change: &mut dyn FnMut(&mut Expr),
+) {
+    edit_outside(select, &|_| false, change);
+    order_by.into_iter().for_each(|keys| edit_outside(keys, &|_| false, change));
 }
 
-impl VisitorMut for Outside<'_> {
-    type Break = QueryError;
-
-    fn pre_visit_query(&mut self, _: &mut ast::Query) -> Flow {
-        self.depth += 1;
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_query(&mut self, _: &mut ast::Query) -> Flow {
-        self.depth -= 1;
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> Flow {
-        self.depth += usize::from(self.depth > 0 || (self.is_skipped)(expr));
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> Flow {
-        match self.depth {
-            0 => (self.change)(expr),
-            _ => self.depth -= 1,
+/// [`try_edit`] that also passes the tables of each subquery around a step. They hide outer tables of the same name.
+pub fn edit_with_inner_tables(
+    node: &mut impl VisitMut,
+    mut change: impl FnMut(Step, &[Vec<String>]) -> Result<()>,
+) -> Result<()> {
+    let mut inner: Vec<Vec<String>> = Vec::new();
+    try_edit(node, |step| {
+        match &step {
+            Step::EnterQuery(_) => inner.push(Vec::new()),
+            // They stay for `ORDER BY`, which follows the `SELECT`.
+            Step::EnterSelect(select) if let Some(own) = inner.last_mut() => {
+                *own = tables::names(&select.from);
+            }
+            Step::LeaveQuery(_) => drop(inner.pop()),
+            _ => {}
         }
-        ControlFlow::Continue(())
-    }
+        change(step, &inner)
+    })
 }
 
-struct Changes<'a>(&'a mut dyn FnMut(&mut ast::Expr));
-
-impl VisitorMut for Changes<'_> {
-    type Break = QueryError;
-
-    fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> Flow {
-        self.0(expr);
-        ControlFlow::Continue(())
-    }
+fn flow(result: Result<()>) -> Flow {
+    result.map_or_else(ControlFlow::Break, ControlFlow::Continue)
 }
 
-struct Expressions<F>(F);
+struct Reader<'a>(&'a mut dyn FnMut(Part) -> Flow);
+struct Editor<'a>(&'a mut dyn FnMut(Step) -> Flow);
 
-impl<F: FnMut(&ast::Expr) -> Result<()>> Visitor for Expressions<F> {
-    type Break = QueryError;
-
-    fn pre_visit_expr(&mut self, expr: &ast::Expr) -> Flow {
-        flow(self.0(expr))
-    }
-}
-
-struct Reader<'a>(&'a mut dyn Visitor<Break = QueryError>);
-struct Editor<'a>(&'a mut dyn VisitorMut<Break = QueryError>);
-
-macro_rules! forward {
-    ($($($hook:ident),+: $node:ident;)+) => {
-        // A hook that is not forwarded would never be called.
-        #[deny(clippy::missing_trait_methods)]
-        impl Visitor for Reader<'_> {
-            type Break = QueryError;
-
-            $($(fn $hook(&mut self, node: &ast::$node) -> Flow {
-                self.0.$hook(node)
-            })+)+
-        }
-
-        #[deny(clippy::missing_trait_methods)]
-        impl VisitorMut for Editor<'_> {
-            type Break = QueryError;
-
-            $($(fn $hook(&mut self, node: &mut ast::$node) -> Flow {
-                self.0.$hook(node)
-            })+)+
-        }
+macro_rules! hooks {
+    ($($hook:ident($node:ty) => $variant:path,)+) => {
+        type Break = QueryError;
+        $(fn $hook(&mut self, node: $node) -> Flow {
+            self.0($variant(node))
+        })+
     };
 }
 
-forward! {
-    pre_visit_statement, post_visit_statement: Statement;
-    pre_visit_query, post_visit_query: Query;
-    pre_visit_select, post_visit_select: Select;
-    pre_visit_table_factor, post_visit_table_factor: TableFactor;
-    pre_visit_relation, post_visit_relation: ObjectName;
-    pre_visit_expr, post_visit_expr: Expr;
-    pre_visit_value, post_visit_value: ValueWithSpan;
-    pre_visit_ident, post_visit_ident: Ident;
-    pre_visit_group_by, post_visit_group_by: GroupByExpr;
-    pre_visit_order_by, post_visit_order_by: OrderBy;
-    pre_visit_order_by_expr, post_visit_order_by_expr: OrderByExpr;
+impl Visitor for Reader<'_> {
+    hooks! {
+        pre_visit_select(&Select) => Part::Select,
+        pre_visit_table_factor(&TableFactor) => Part::Table,
+        pre_visit_expr(&Expr) => Part::Expr,
+    }
+}
+
+impl VisitorMut for Editor<'_> {
+    hooks! {
+        pre_visit_statement(&mut Statement) => Step::EnterStatement,
+        pre_visit_query(&mut Query) => Step::EnterQuery,
+        post_visit_query(&mut Query) => Step::LeaveQuery,
+        pre_visit_select(&mut Select) => Step::EnterSelect,
+        post_visit_select(&mut Select) => Step::LeaveSelect,
+        pre_visit_table_factor(&mut TableFactor) => Step::EnterTable,
+        post_visit_table_factor(&mut TableFactor) => Step::LeaveTable,
+        pre_visit_expr(&mut Expr) => Step::EnterExpr,
+        post_visit_expr(&mut Expr) => Step::LeaveExpr,
+        pre_visit_ident(&mut Ident) => Step::Name,
+    }
 }

@@ -57,7 +57,10 @@ pub fn path(parser: &mut Parser) -> Parsed<Vec<Ident>> {
 }
 
 /// Parses items that are separated by commas, and may stand between parentheses.
-pub fn items<T>(parser: &mut Parser, item: impl Fn(&mut Parser) -> Parsed<T>) -> Parsed<Vec<T>> {
+pub fn items<T>(
+    parser: &mut Parser,
+    mut item: impl FnMut(&mut Parser) -> Parsed<T>,
+) -> Parsed<Vec<T>> {
     let has_parentheses = parser.consume_token(&Token::LParen);
     let mut items = vec![item(parser)?];
     while parser.consume_token(&Token::Comma) {

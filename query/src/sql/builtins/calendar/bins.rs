@@ -14,10 +14,11 @@ use datafusion::logical_expr::preimage::PreimageResult;
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::sort_properties::{ExprProperties, SortProperties};
 use datafusion::logical_expr::{
-    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
+    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
 };
 
 use super::units::{DAY_MICROSECONDS, Unit, civil, month_number, out_of_range};
+use crate::sql::builtins::functions::same_signature;
 use crate::sql::builtins::kernel::Kernel;
 use crate::sql::builtins::temporal::{TIMESTAMP, timestamptz};
 
@@ -89,17 +90,7 @@ impl Truncation {
 }
 
 impl ScalarUDFImpl for Truncation {
-    fn name(&self) -> &str {
-        self.0.name()
-    }
-
-    fn signature(&self) -> &Signature {
-        self.0.signature()
-    }
-
-    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        self.0.return_type(types)
-    }
+    same_signature!(0);
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
         self.0.return_field_from_args(args)

@@ -4,10 +4,9 @@
 use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::common::{DFSchema, NullEquality, Spans};
+use datafusion::common::{Column, DFSchema, NullEquality, Spans};
 use datafusion::error::Result;
 use datafusion::functions_window::expr_fn::row_number;
-use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
     Aggregate, Expr, Filter, Join, JoinConstraint, JoinType, LogicalPlan, Projection, SortExpr,
     Subquery, Union, Window,
@@ -40,8 +39,12 @@ pub fn extend(input: LogicalPlan, added: impl IntoIterator<Item = Expr>) -> Resu
 }
 
 /// `exprs`, of which the first get the names of `schema`.
-pub fn named(mut exprs: Vec<Expr>, schema: &DFSchema) -> Vec<Expr> {
-    for (expr, name) in exprs.iter_mut().zip(schema.columns()) {
+pub fn named(exprs: Vec<Expr>, schema: &DFSchema) -> Vec<Expr> {
+    named_as(exprs, schema.columns())
+}
+
+pub fn named_as(mut exprs: Vec<Expr>, names: Vec<Column>) -> Vec<Expr> {
+    for (expr, name) in exprs.iter_mut().zip(names) {
         if expr.try_as_col() != Some(&name) {
             *expr = std::mem::take(expr).unalias().alias_qualified(name.relation, name.name);
         }
@@ -52,6 +55,22 @@ pub fn named(mut exprs: Vec<Expr>, schema: &DFSchema) -> Vec<Expr> {
 pub fn rename(input: LogicalPlan, schema: &DFSchema) -> Result<LogicalPlan> {
     let exprs = named(columns(input.schema()), schema);
     project(input, exprs)
+}
+
+/// Renames the columns for which `new_name` returns a name, if there are any.
+pub fn rename_some(
+    input: LogicalPlan,
+    new_name: impl Fn(&Column) -> Option<Column>,
+) -> Result<LogicalPlan> {
+    let columns = input.schema().columns();
+    if columns.iter().all(|column| new_name(column).is_none()) {
+        return Ok(input);
+    }
+    let renamed = columns.into_iter().map(|column| match new_name(&column) {
+        Some(new) => Expr::Column(column).alias_qualified(new.relation, new.name),
+        None => Expr::Column(column),
+    });
+    project(input, renamed)
 }
 
 /// Names the columns by their positions.
@@ -120,29 +139,4 @@ pub fn subquery_of(plan: LogicalPlan) -> Subquery {
 /// Replaces the only input of a node, and leaves its schema as it was.
 pub fn with_input(node: LogicalPlan, input: LogicalPlan) -> Result<LogicalPlan> {
     Ok(node.map_children(|_| Ok(Transformed::yes(input.clone())))?.data)
-}
-
-/// The expressions of a node, with the keys of grouping sets one by one.
-pub fn expressions(node: &LogicalPlan) -> Vec<Expr> {
-    use datafusion::logical_expr::GroupingSet::{Cube, GroupingSets, Rollup};
-    let parts = node.expressions().into_iter().flat_map(|expr| match expr {
-        Expr::GroupingSet(Rollup(keys) | Cube(keys)) => keys,
-        Expr::GroupingSet(GroupingSets(sets)) => sets.concat(),
-        other => vec![other],
-    });
-    parts.collect()
-}
-
-/// Replaces what [`expressions`] lists, and keeps the names of the node's columns.
-pub fn with_expressions(node: LogicalPlan, exprs: Vec<Expr>) -> Result<LogicalPlan> {
-    let (names, mut exprs) = (NamePreserver::new(&node), exprs.into_iter());
-    let mut replace = |old: Expr| {
-        let name = names.save(&old);
-        Ok(Transformed::yes(name.restore(exprs.next().unwrap_or(old))))
-    };
-    let replaced = node.map_expressions(|expr| match expr {
-        Expr::GroupingSet(_) => expr.map_children(&mut replace),
-        _ => replace(expr),
-    })?;
-    Ok(replaced.data)
 }

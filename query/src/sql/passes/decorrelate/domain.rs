@@ -18,9 +18,9 @@ use datafusion::logical_expr::{
 
 use super::{Rewriter, aggregates, build, equivalents, joins, scope};
 use crate::memory;
-use crate::sql::passes::convert::rewrite_expressions;
-use crate::sql::passes::materialized::{Materialized, is_scan};
-use crate::sql::passes::subqueries::has_node;
+use crate::sql::passes::convert::{rewrite_expressions, rewrite_windows};
+use crate::sql::passes::materialized::{Materialized, is_scan, replace_scans};
+use crate::sql::passes::subqueries::{has_expression, has_node};
 
 pub struct Domain<'a> {
     pub rewriter: &'a Rewriter,
@@ -29,20 +29,18 @@ pub struct Domain<'a> {
 }
 
 impl Domain<'_> {
-    fn is_read_in(&self, plan: &LogicalPlan) -> Result<bool> {
+    fn is_read_in(&self, plan: &LogicalPlan) -> bool {
         let is_own = |expr: &Expr| {
-            Ok(matches!(expr, Expr::OuterReferenceColumn(_, column)
-                if scope::defines(self.rows.schema(), column)))
+            matches!(expr, Expr::OuterReferenceColumn(_, column)
+                if scope::defines(self.rows.schema(), column))
         };
-        has_node(plan, &|node| {
-            node.expressions().iter().any(|expr| matches!(expr.exists(is_own), Ok(true)))
-        })
+        has_node(plan, &|node| has_expression(node, &is_own))
     }
 
     /// Whether the node's own expressions or their subqueries read the domain.
     fn is_read_by(&self, node: &LogicalPlan) -> Result<bool> {
         let alone = node.clone().map_children(|_| Ok(Transformed::yes(LogicalPlan::default())))?;
-        self.is_read_in(&alone.data)
+        Ok(self.is_read_in(&alone.data))
     }
 
     /// The keys, in a column with a new name.
@@ -60,7 +58,7 @@ impl Domain<'_> {
             return self.push(plan.clone());
         }
         let values = build::extend(self.rows.clone(), [self.new_key()])?;
-        if !self.is_read_in(plan)? {
+        if !self.is_read_in(plan) {
             return build::join(plan.clone(), JoinType::Inner, values, None);
         }
         let rows = self.push(plan.clone())?;
@@ -71,7 +69,7 @@ impl Domain<'_> {
     /// The rows of `plan` for every key. They have the columns of `plan`, and then the key.
     pub fn push(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
         memory::check()?;
-        if !self.is_read_in(&plan)? {
+        if !self.is_read_in(&plan) {
             return build::join(plan, JoinType::Inner, self.keys()?, None);
         }
         let needs_values = self.is_read_by(&plan)?;
@@ -121,14 +119,9 @@ impl Domain<'_> {
                 return node.recompute_schema();
             }
             LogicalPlan::Window(_) => {
-                let partition = |mut expr: Expr| {
-                    let Expr::WindowFunction(call) = &mut expr else {
-                        return Transformed::no(expr);
-                    };
-                    call.params.partition_by.insert(0, key.clone());
-                    Transformed::yes(expr)
-                };
-                node = rewrite_expressions(node, |expr, _| Ok(partition(expr)))?.data;
+                node =
+                    rewrite_windows(node, |it, _| it.params.partition_by.insert(0, key.clone()))?
+                        .data;
             }
             _ => {}
         }
@@ -145,9 +138,9 @@ impl Domain<'_> {
         // `INTERSECT ALL` and `EXCEPT ALL` count the copies of a row by the join's keys.
         let needs_both = kind == Full || join.null_equality == NullEquality::NullEqualsNull;
         let has_right =
-            !is_lateral && (needs_both || follows_right || self.is_read_in(&join.right)?);
+            !is_lateral && (needs_both || follows_right || self.is_read_in(&join.right));
         let has_left =
-            !has_right || (kind != Inner && !follows_right) || self.is_read_in(&join.left)?;
+            !has_right || (kind != Inner && !follows_right) || self.is_read_in(&join.left);
         if has_left {
             join.left = Arc::new(self.input(&join.left, needs_values || is_lateral)?);
         }
@@ -196,7 +189,7 @@ impl Domain<'_> {
     }
 
     fn stored(&self, mut with: MaterializedCte) -> Result<LogicalPlan> {
-        if !self.is_read_in(&with.cte)? {
+        if !self.is_read_in(&with.cte) {
             with.continuation = Arc::new(self.input(&with.continuation, false)?);
             return Ok(LogicalPlan::MaterializedCte(MaterializedCtePlan::Cte(with)));
         }
@@ -219,17 +212,9 @@ impl Domain<'_> {
         let rows = build::filter(table.clone(), Some(build::last_column(table).eq(key)))?;
         let mut columns = build::columns(table.schema());
         columns.pop();
-        let plan = plan.clone().transform_up_with_subqueries(|node| match node {
-            LogicalPlan::Subquery(it) => {
-                Ok(Transformed::yes(build::subquery(Arc::unwrap_or_clone(it.subquery))))
-            }
-            _ if is_replaced(&node) => {
-                let columns = build::named(columns.clone(), node.schema());
-                build::project(rows.clone(), columns).map(Transformed::yes)
-            }
-            _ => Ok(Transformed::no(node)),
-        })?;
-        self.push(plan.data)
+        self.push(replace_scans(plan.clone(), is_replaced, &|scan| {
+            build::project(rows.clone(), build::named(columns.clone(), scan.schema()))
+        })?)
     }
 }
 

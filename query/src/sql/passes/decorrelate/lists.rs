@@ -23,7 +23,7 @@ pub fn unnest_join(join: &Join) -> Result<Option<LogicalPlan>> {
         JoinType::Left if condition.is_none() => true,
         _ => return Ok(None),
     };
-    if !has_unnest(&join.right)? || has_subquery(&join.right, &|_| true)? {
+    if !has_unnest(&join.right)? || has_subquery(&join.right) {
         return Ok(None);
     }
     let Some(rows) = (Left { plan: &join.left, is_outer }).put_under(&join.right)? else {
@@ -34,11 +34,7 @@ pub fn unnest_join(join: &Join) -> Result<Option<LogicalPlan>> {
 }
 
 fn project(exprs: Vec<Expr>, names: Vec<Column>, input: LogicalPlan) -> Result<LogicalPlan> {
-    let named = exprs.into_iter().zip(names).map(|(expr, name)| match expr.unalias() {
-        Expr::Column(column) if column == name => Expr::Column(column),
-        other => other.alias_qualified(name.relation, name.name),
-    });
-    build::project(input, named)
+    build::project(input, build::named_as(exprs, names))
 }
 
 /// The left side of a join. Its columns pass through the right side under names that cannot clash.

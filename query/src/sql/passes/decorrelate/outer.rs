@@ -160,7 +160,7 @@ impl<'a> Outer<'a> {
                  add the column to GROUP BY, or compute it in a subquery in FROM"
             );
         }
-        if storage::is_volatile(&subquery)? {
+        if storage::is_volatile(&subquery) {
             // Rows with equal values must not share their random numbers.
             let name = rewriter.name("row");
             self.rows = build::number(self.rows.clone(), Vec::new(), Vec::new(), &name)?;

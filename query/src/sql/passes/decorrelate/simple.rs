@@ -135,8 +135,7 @@ fn can_move(
     filter: &Filter,
     outer: &DFSchema,
 ) -> Result<bool> {
-    if has_subqueries(plan)? || storage::is_volatile(plan)? || scope::is_correlated(&filter.input)?
-    {
+    if has_subqueries(plan) || storage::is_volatile(plan) || scope::is_correlated(&filter.input)? {
         return Ok(false);
     }
     let inner = filter.input.schema();

@@ -2,8 +2,6 @@
 //! values. A plan that guarantees this is copied, so that each copy reads only what it needs. Any other is stored.
 
 use datafusion::common::ScalarValue;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
-use datafusion::datasource::source_as_provider;
 use datafusion::error::Result;
 use datafusion::logical_expr::{Expr, LogicalPlan, lit};
 use nilas_base::HashSet;
@@ -12,7 +10,9 @@ use super::{Rewriter, build};
 use crate::scan::TableScan;
 use crate::sql::passes::materialized::Materialized;
 use crate::sql::passes::repeatable;
-use crate::sql::passes::subqueries::{has_expression, has_node};
+use crate::sql::passes::subqueries::{
+    for_each_expression, for_each_node, has_expression, has_node, scans,
+};
 
 /// Stored results, each of which may read earlier ones.
 #[derive(Default)]
@@ -29,7 +29,7 @@ impl Storage {
 
     /// A form of `plan` whose copies all have the same rows.
     pub fn repeatable(&mut self, rewriter: &Rewriter, plan: LogicalPlan) -> Result<LogicalPlan> {
-        if !has_node(&plan, &|node| !is_cheap(node))? && repeatable::is_proved(&plan)? {
+        if !has_node(&plan, &|node| !is_cheap(node)) && repeatable::is_proved(&plan) {
             return Ok(plan);
         }
         // The optimiser removes no columns from a stored result. Nulls stand in for those that nothing reads.
@@ -60,15 +60,13 @@ impl Storage {
 fn is_cheap(node: &LogicalPlan) -> bool {
     use LogicalPlan::{Aggregate, Distinct, MaterializedCte, Subquery, Window};
     match node {
-        LogicalPlan::TableScan(scan) => {
-            source_as_provider(&scan.source).is_ok_and(|it| it.is::<TableScan>())
-        }
+        LogicalPlan::TableScan(_) => scans::<TableScan>(node),
         Aggregate(_) | Distinct(_) | Window(_) | Subquery(_) | MaterializedCte(_) => false,
         _ => true,
     }
 }
 
-pub fn is_volatile(plan: &LogicalPlan) -> Result<bool> {
+pub fn is_volatile(plan: &LogicalPlan) -> bool {
     has_node(plan, &|node| has_expression(node, &Expr::is_volatile_node))
 }
 
@@ -76,7 +74,7 @@ pub fn is_volatile(plan: &LogicalPlan) -> Result<bool> {
 pub fn used_names(plan: &LogicalPlan) -> Result<HashSet<String>> {
     let names_of = |plan: &LogicalPlan| plan.schema().columns().into_iter().map(|it| it.name);
     let mut names: HashSet<String> = names_of(plan).collect();
-    plan.apply_with_subqueries(|node| {
+    for_each_node(plan, &mut |node| {
         let reads_by_name = matches!(
             node,
             LogicalPlan::Projection(_)
@@ -89,14 +87,12 @@ pub fn used_names(plan: &LogicalPlan) -> Result<HashSet<String>> {
         if !reads_by_name {
             names.extend(node.inputs().into_iter().flat_map(names_of));
         }
-        node.apply_expressions(|expr| {
-            expr.apply(|expr| {
-                if let Expr::Column(column) | Expr::OuterReferenceColumn(_, column) = expr {
-                    names.insert(column.name.clone());
-                }
-                Ok(TreeNodeRecursion::Continue)
-            })
-        })
+    });
+    for_each_expression(plan, &mut |_, expr| {
+        if let Expr::Column(column) | Expr::OuterReferenceColumn(_, column) = expr {
+            names.insert(column.name.clone());
+        }
+        Ok(())
     })?;
     Ok(names)
 }

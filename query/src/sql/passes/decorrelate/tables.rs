@@ -3,45 +3,20 @@
 //! not mean this result but the outer column.
 
 use datafusion::error::Result;
-use datafusion::logical_expr::planner::{
-    PlannedRelation, RelationPlannerContext, RelationPlanning,
-};
 use datafusion::logical_expr::{Expr, LogicalPlan};
-use datafusion::sql::sqlparser::ast::{Ident, TableAlias, TableFactor};
 
 use super::build;
 
-/// The alias of a subquery that is handed back to DataFusion.
-const HANDED_BACK: &str = "(handed back)";
-
-/// Leaves other kinds of tables to DataFusion.
-pub fn plan_table(
-    mut table: TableFactor,
-    context: &mut dyn RelationPlannerContext,
-) -> Result<RelationPlanning> {
-    if let TableFactor::Derived { lateral, alias, .. } = &mut table
-        && alias.take_if(|alias| alias.name.value == HANDED_BACK).is_none()
-    {
-        let mark = TableAlias {
-            explicit: true,
-            name: Ident::new(HANDED_BACK),
-            columns: Vec::new(),
-            at: None,
-        };
-        let (is_lateral, alias) = (*lateral, alias.replace(mark));
-        let plan = context.plan(table)?;
-        let plan = with_plain_names(&plan)?.unwrap_or(plan);
-        let plan = if is_lateral { build::subquery(plan) } else { plan };
-        return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias))));
-    }
-    Ok(RelationPlanning::Original(Box::new(table)))
+/// Corrects the plan that DataFusion made of one such subquery.
+pub fn correct_table(plan: LogicalPlan, is_lateral: bool) -> Result<LogicalPlan> {
+    let plan = with_plain_names(plan)?;
+    Ok(if is_lateral { build::subquery(plan) } else { plan })
 }
 
-/// `None` if `plan` selects no outer column.
-fn with_plain_names(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
+fn with_plain_names(plan: LogicalPlan) -> Result<LogicalPlan> {
     let names = plan.schema().columns();
     if !names.iter().any(|column| column.name.starts_with("outer_ref(")) {
-        return Ok(None);
+        return Ok(plan);
     }
     let mut exprs = build::columns(plan.schema());
     for reference in plan.all_out_ref_exprs() {
@@ -52,8 +27,8 @@ fn with_plain_names(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
             // Without a qualifier of its own, the column could stand neither beside the outer one nor beside a namesake.
             let table = format!("$selected{position}");
             exprs[position] =
-                build::column(plan, position).alias_qualified(Some(table), outer.name);
+                build::column(&plan, position).alias_qualified(Some(table), outer.name);
         }
     }
-    build::project(plan.clone(), exprs).map(Some)
+    build::project(plan, exprs)
 }

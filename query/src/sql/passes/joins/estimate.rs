@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, Statistics};
 use datafusion::datasource::source_as_provider;
 use datafusion::error::Result;
@@ -13,6 +12,7 @@ use datafusion::logical_expr::{
 use futures::future::try_join_all;
 
 use super::selectivity::{self, number};
+use crate::sql::passes::subqueries::for_each_node;
 
 /// The values of a column in its table, before any filter.
 #[derive(Clone, Copy)]
@@ -96,16 +96,13 @@ pub struct Estimator {
 impl Estimator {
     pub async fn load(plan: &LogicalPlan) -> Result<Self> {
         let (mut scans, mut bodies) = (Vec::new(), Vec::new());
-        plan.apply_with_subqueries(|node| {
-            match node {
-                LogicalPlan::TableScan(scan) => scans.push(scan.clone()),
-                LogicalPlan::MaterializedCte(MaterializedCtePlan::Cte(node)) => {
-                    bodies.push((node.id, Arc::clone(&node.cte)));
-                }
-                _ => {}
+        for_each_node(plan, &mut |node| match node {
+            LogicalPlan::TableScan(scan) => scans.push(scan.clone()),
+            LogicalPlan::MaterializedCte(MaterializedCtePlan::Cte(node)) => {
+                bodies.push((node.id, Arc::clone(&node.cte)));
             }
-            Ok(TreeNodeRecursion::Continue)
-        })?;
+            _ => {}
+        });
         let scans = try_join_all(scans.into_iter().map(load_scan)).await?;
         let scans = scans.into_iter().flatten().collect();
         let mut estimator = Self { scans, materialized: Vec::new() };

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::Schema;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::config::ConfigOptions;
 use datafusion::error::Result;
 use datafusion::execution::{SessionState, SessionStateBuilder};
@@ -19,6 +19,7 @@ use nilas_base::HashMap;
 
 use super::Estimator;
 use crate::scan::value_bytes;
+use crate::sql::passes::subqueries::for_each_node;
 
 type Plan = Arc<dyn ExecutionPlan>;
 type Names = Vec<String>;
@@ -38,23 +39,18 @@ pub struct HashedSides {
 }
 
 impl HashedSides {
-    pub fn new(plan: &LogicalPlan, estimator: &Estimator) -> Result<Self> {
+    pub fn new(plan: &LogicalPlan, estimator: &Estimator) -> Self {
         let (mut sides, mut joins) = (Self::default(), 0);
-        plan.apply_with_subqueries(|node| {
-            let LogicalPlan::Join(join) = node else { return Ok(TreeNodeRecursion::Continue) };
+        for_each_node(plan, &mut |node| {
+            let (LogicalPlan::Join(join), ..JOINS_MAX) = (node, joins) else { return };
             for (own, other) in [(&join.left, &join.right), (&join.right, &join.left)] {
                 let key = (names(own.schema().as_arrow()), names(other.schema().as_arrow()));
                 let rows = sides.rows.entry(key).or_default();
                 *rows = rows.max(estimator.of(own).map_or(f64::INFINITY, |it| it.rows));
             }
             joins += 1;
-            Ok(if joins < JOINS_MAX {
-                TreeNodeRecursion::Continue
-            } else {
-                TreeNodeRecursion::Stop
-            })
-        })?;
-        Ok(sides)
+        });
+        sides
     }
 
     /// `state` with this rule right after DataFusion's own choice, unless the plan has no joins.

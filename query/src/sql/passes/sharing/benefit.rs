@@ -1,6 +1,6 @@
 //! Decides whether a plan with shared results is likely to be faster than one with copies.
 
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNode;
 use datafusion::error::Result;
 use datafusion::logical_expr::{
     Expr, Join, JoinType, LogicalPlan, MaterializedCte, MaterializedCteId, MaterializedCtePlan,
@@ -8,7 +8,7 @@ use datafusion::logical_expr::{
 
 use crate::sql::passes::joins::Estimator;
 use crate::sql::passes::materialized::is_scan;
-use crate::sql::passes::subqueries::has_subquery;
+use crate::sql::passes::subqueries::for_each_node;
 
 /// Storing rows costs about as much as reading them again, so a query must reduce most of its input.
 const UNREDUCED_SHARE_MAX: f64 = 0.25;
@@ -17,18 +17,11 @@ const LOOKED_UP_SHARE_MAX: f64 = 0.001;
 
 /// `plan` is a result of [`super::apply`].
 pub fn is_worthwhile(mut plan: &LogicalPlan, estimator: &Estimator) -> Result<bool> {
-    let (mut needs_subquery, root) = (false, plan);
     while let LogicalPlan::MaterializedCte(MaterializedCtePlan::Cte(shared)) = plan
         && shared.name != super::REPEATED
     {
         let rows = input_rows(&shared.cte, estimator);
         if rows.unreduced > UNREDUCED_SHARE_MAX * rows.all || is_looked_up(shared, estimator)? {
-            return Ok(false);
-        }
-        needs_subquery |= has_subquery(&shared.cte, &|_| true)?;
-        // DataFusion starts all scalar subqueries at once, so none may depend on another through a shared result.
-        let reads_it = |node: &LogicalPlan| is_scan_of(node, shared.id);
-        if needs_subquery && has_subquery(root, &reads_it)? {
             return Ok(false);
         }
         plan = &shared.continuation;
@@ -66,10 +59,8 @@ fn input_rows(plan: &LogicalPlan, estimator: &Estimator) -> InputRows {
 /// Whether joins with small tables leave at most one use that needs many of the keys.
 fn is_looked_up(shared: &MaterializedCte, estimator: &Estimator) -> Result<bool> {
     let mut lookups = 0;
-    shared.continuation.apply_with_subqueries(|node| {
-        let LogicalPlan::Join(Join { left, right, on, .. }) = node else {
-            return Ok(TreeNodeRecursion::Continue);
-        };
+    for_each_node(&shared.continuation, &mut |node| {
+        let LogicalPlan::Join(Join { left, right, on, .. }) = node else { return };
         let is_lookup = |side: &LogicalPlan, key: &Expr, other: &LogicalPlan| {
             is_scan_of(side, shared.id)
                 && other.exists(|it| Ok(is_scan_of(it, shared.id))).is_ok_and(|reads| !reads)
@@ -79,8 +70,7 @@ fn is_looked_up(shared: &MaterializedCte, estimator: &Estimator) -> Result<bool>
         };
         lookups += usize::from(on.iter().any(|(key, _)| is_lookup(left, key, right)));
         lookups += usize::from(on.iter().any(|(_, key)| is_lookup(right, key, left)));
-        Ok(TreeNodeRecursion::Continue)
-    })?;
+    });
     Ok(lookups > 0 && lookups + 1 >= shared.scans()?.len())
 }
 

@@ -2,12 +2,11 @@
 //! of its own, so equal subplans that read tables are copies of the same text.
 
 use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::datasource::source_as_provider;
 use datafusion::error::Result;
 use datafusion::logical_expr::{LogicalPlan, SubqueryAlias};
 
 use crate::scan::TableScan;
-use crate::sql::passes::subqueries::{count_nodes, has_node};
+use crate::sql::passes::subqueries::{count_nodes, has_node, scans};
 
 pub(super) fn are_copies(one: &SubqueryAlias, other: &SubqueryAlias) -> bool {
     one.alias == other.alias && one.input == other.input
@@ -30,7 +29,7 @@ pub(super) fn find(plan: &LogicalPlan) -> Result<Vec<SubqueryAlias>> {
         }
         if !seen.iter().any(|other| are_copies(other, query)) {
             seen.push(query.clone());
-        } else if let Some(nodes) = shareable_nodes(node)? {
+        } else if let Some(nodes) = shareable_nodes(node) {
             repeated.push((nodes, query.clone()));
             return Ok(TreeNodeRecursion::Jump);
         }
@@ -41,11 +40,8 @@ pub(super) fn find(plan: &LogicalPlan) -> Result<Vec<SubqueryAlias>> {
 }
 
 /// The size of `query`, if it aggregates Iceberg tables and its result is the same wherever it is used.
-fn shareable_nodes(query: &LogicalPlan) -> Result<Option<usize>> {
-    let is_table = |node: &LogicalPlan| {
-        matches!(node, LogicalPlan::TableScan(scan)
-            if source_as_provider(&scan.source).is_ok_and(|it| it.is::<TableScan>()))
-    };
+fn shareable_nodes(query: &LogicalPlan) -> Option<usize> {
+    let is_table = scans::<TableScan>;
     let is_local = |node: &LogicalPlan| {
         matches!(node, LogicalPlan::TableScan(_) | LogicalPlan::MaterializedCte(_))
             && !is_table(node)
@@ -53,9 +49,6 @@ fn shareable_nodes(query: &LogicalPlan) -> Result<Option<usize>> {
     };
     let aggregates =
         |node: &LogicalPlan| matches!(node, LogicalPlan::Aggregate(_) | LogicalPlan::Distinct(_));
-    if has_node(query, &is_local)? || !has_node(query, &aggregates)? || !has_node(query, &is_table)?
-    {
-        return Ok(None);
-    }
-    count_nodes(query, usize::MAX).map(Some)
+    (!has_node(query, &is_local) && has_node(query, &aggregates) && has_node(query, &is_table))
+        .then(|| count_nodes(query, usize::MAX))
 }

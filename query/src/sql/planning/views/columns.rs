@@ -92,7 +92,7 @@ impl StoredColumns {
         let plan = pruning.optimize(plan.clone(), &OptimizerContext::new(), |_, _| {})?;
         Ok(self.lost.iter().find(|column| {
             let value = LOST.call([lit(*column)]);
-            has_node(&plan, &|node| has_expression(node, &|it| *it == value)).unwrap_or(true)
+            has_node(&plan, &|node| has_expression(node, &|it| *it == value))
         }))
     }
 }

@@ -12,7 +12,7 @@ use crate::error::{ErrorKind, Result};
 use crate::lakehouse::{Access, NameDefaults, Table, TableName, ViewDefinition};
 use crate::service::Query;
 use crate::sql::planning::names::{Reference, View};
-use crate::sql::syntax::located;
+use crate::sql::syntax::{invalid_at, located};
 
 /// Each level is analysed with all those within it.
 const DEPTH_MAX: usize = 32;
@@ -69,7 +69,7 @@ impl Sources {
             let Reference { name, view, span, .. } = reference;
             if self.open.iter().any(|view| view.name == *name) {
                 let message = format!("the view {name} refers to itself; break the cycle");
-                return Err(located(ErrorKind::InvalidSql.error(message), *span));
+                return Err(invalid_at(message, *span));
             }
             if !matches!(view, View::Listing(_) | View::Journal)
                 && !self.loaded.contains_key(name)
@@ -84,7 +84,7 @@ impl Sources {
                 let message = format!(
                     "{name} is a view, which has no snapshots, files or indexes; name a table"
                 );
-                return Err(located(ErrorKind::InvalidSql.error(message), *span));
+                return Err(invalid_at(message, *span));
             }
         }
         Ok(())

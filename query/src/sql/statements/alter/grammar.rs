@@ -6,14 +6,17 @@ use datafusion::sql::sqlparser::ast::ObjectName;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
-use super::{Action, AlterTable, NewColumn, history};
-use crate::sql::statements::columns::{parse_default, parse_definition, parse_type};
+use super::{Action, AlterTable, change, history};
+use crate::error::Result;
+use crate::sql::planning::planner::Planner;
+use crate::sql::statements::columns::{default_value, parse_default, parse_definition, parse_type};
 use crate::sql::statements::create::{
     Options, list, partition_field, partition_term, property_key,
 };
 use crate::sql::syntax::grammar::{Parsed, refuse};
 use crate::sql::syntax::words::{consume_word, expect_word, is_word, path, string};
-use crate::write::{Alteration, ColumnChange, PartitionChange, Position, ReferenceKind};
+use crate::write::ReferenceKind::{Branch, Tag};
+use crate::write::{Alteration, ColumnChange, Existing, PartitionChange, Position};
 
 type Grammar = fn(&mut Parser) -> Parsed<Action>;
 
@@ -26,16 +29,14 @@ const ACTIONS: [(&str, Grammar); 30] = [
     ("REPLACE PARTITION FIELD", replace_partition_field),
     ("SET PARTITIONED BY", set_partitioning),
     ("RESET PARTITIONED BY", |_| partitioning(PartitionChange::Set(Vec::new()))),
-    ("CREATE TAG", |parser| history::create(parser, ReferenceKind::Tag)),
-    ("CREATE OR REPLACE TAG", |parser| history::create_or_replace(parser, ReferenceKind::Tag)),
-    ("REPLACE TAG", |parser| history::replace(parser, ReferenceKind::Tag)),
-    ("DROP TAG", |parser| history::remove(parser, ReferenceKind::Tag)),
-    ("CREATE BRANCH", |parser| history::create(parser, ReferenceKind::Branch)),
-    ("CREATE OR REPLACE BRANCH", |parser| {
-        history::create_or_replace(parser, ReferenceKind::Branch)
-    }),
-    ("REPLACE BRANCH", |parser| history::replace(parser, ReferenceKind::Branch)),
-    ("DROP BRANCH", |parser| history::remove(parser, ReferenceKind::Branch)),
+    ("CREATE TAG", |parser| history::set(parser, Tag, Existing::Refuse)),
+    ("CREATE OR REPLACE TAG", |parser| history::set(parser, Tag, Existing::Replace)),
+    ("REPLACE TAG", |parser| history::set(parser, Tag, Existing::Require)),
+    ("DROP TAG", |parser| history::remove(parser, Tag)),
+    ("CREATE BRANCH", |parser| history::set(parser, Branch, Existing::Refuse)),
+    ("CREATE OR REPLACE BRANCH", |parser| history::set(parser, Branch, Existing::Replace)),
+    ("REPLACE BRANCH", |parser| history::set(parser, Branch, Existing::Require)),
+    ("DROP BRANCH", |parser| history::remove(parser, Branch)),
     ("FAST FORWARD", history::fast_forward),
     ("ROLLBACK TO", history::rollback),
     ("EXECUTE rollback_to_snapshot", history::execute_rollback),
@@ -85,7 +86,7 @@ pub fn parse_comment(parser: &mut Parser) -> Parsed<AlterTable> {
     } else {
         Alteration::Properties(vec![("comment".to_owned(), Some(text).filter(|it| !it.is_empty()))])
     };
-    let action = Action::Complete(vec![alteration]);
+    let action = change(|_| Ok(alteration))?;
     Ok(AlterTable { table: ObjectName::from(table), if_exists: false, action })
 }
 
@@ -99,11 +100,11 @@ fn unsupported(parser: &mut Parser) -> Parsed<Action> {
 }
 
 fn columns(changes: Vec<ColumnChange>) -> Parsed<Action> {
-    Ok(Action::Complete(vec![Alteration::Columns(changes)]))
+    change(|_| Ok(Alteration::Columns(changes)))
 }
 
-fn partitioning(change: PartitionChange) -> Parsed<Action> {
-    Ok(Action::Complete(vec![Alteration::Partitioning(change)]))
+fn partitioning(new: PartitionChange) -> Parsed<Action> {
+    change(|_| Ok(Alteration::Partitioning(new)))
 }
 
 /// Takes `COLUMN` or `COLUMNS`. Without them, returns whether what follows can be a column.
@@ -158,15 +159,19 @@ fn add_columns(parser: &mut Parser) -> Parsed<Action> {
     if !is_about_columns(parser) {
         return unsupported(parser);
     }
-    Ok(Action::AddColumns(column_clauses(parser, "ADD", "IF NOT EXISTS", new_column)?))
-}
-
-fn new_column(parser: &mut Parser, if_not_exists: bool) -> Parsed<NewColumn> {
-    let mut parent = path(parser)?;
-    let name = parent.pop().expect("a path is not empty");
-    let column = parse_definition(parser, name)?;
-    let position = position(parser)?.unwrap_or(Position::Last);
-    Ok(NewColumn { parent, column, position, if_not_exists })
+    let added = column_clauses(parser, "ADD", "IF NOT EXISTS", |parser, if_not_exists| {
+        let mut parent = path(parser)?;
+        let name = parent.pop().expect("a path is not empty");
+        let column = parse_definition(parser, name)?;
+        let position = position(parser)?.unwrap_or(Position::Last);
+        Ok(move |planner: &Planner| -> Result<ColumnChange> {
+            Ok(ColumnChange::Add { parent, field: column.field(planner)?, position, if_not_exists })
+        })
+    })?;
+    change(|planner| {
+        let changes = added.into_iter().map(|complete| complete(planner));
+        changes.collect::<Result<_>>().map(Alteration::Columns)
+    })
 }
 
 fn position(parser: &mut Parser) -> Parsed<Option<Position>> {
@@ -203,10 +208,18 @@ fn alter_column(parser: &mut Parser) -> Parsed<Action> {
     let path = path(parser)?;
     if ["TYPE", "SET DATA TYPE", "SET TYPE"].into_iter().any(|words| consume_word(parser, words)) {
         let name = path.last().expect("a path is not empty").clone();
-        return Ok(Action::SetType(path, parse_type(parser, name)?));
+        let column = parse_type(parser, name)?;
+        return change(move |planner| {
+            let wanted = *column.field(planner)?.field_type;
+            Ok(Alteration::Columns(vec![ColumnChange::Widen(path, wanted)]))
+        });
     }
     if consume_word(parser, "SET DEFAULT") {
-        return Ok(Action::SetDefault(path, parse_default(parser)?));
+        let default = parse_default(parser)?;
+        return change(move |planner| {
+            let value = default_value(planner, &default)?;
+            Ok(Alteration::Columns(vec![ColumnChange::SetDefault(path, value)]))
+        });
     }
     let change = if consume_word(parser, "DROP DEFAULT") {
         ColumnChange::SetDefault(path, ScalarValue::Null)
@@ -242,12 +255,12 @@ fn set_properties(parser: &mut Parser) -> Parsed<Action> {
     let mut alterations = vec![Alteration::Properties(options.properties)];
     alterations
         .extend(options.partitioning.map(PartitionChange::Set).map(Alteration::Partitioning));
-    Ok(Action::Complete(alterations))
+    Ok(Action::Change(Box::new(|_| Ok(alterations))))
 }
 
 /// As in Spark, a property that is not set is no error, even without `IF EXISTS`.
 fn unset_properties(parser: &mut Parser) -> Parsed<Action> {
     let _optional = consume_word(parser, "IF EXISTS");
     let removals = list(parser, property_key)?.into_iter().map(|key| (key, None));
-    Ok(Action::Complete(vec![Alteration::Properties(removals.collect())]))
+    change(|_| Ok(Alteration::Properties(removals.collect())))
 }

@@ -6,42 +6,21 @@ use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::{Span, Token};
 use iceberg::spec::MAIN_BRANCH;
 
-use super::{Action, AlterTable};
-use crate::error::{ErrorKind, QueryError};
+use super::{Action, AlterTable, change};
 use crate::sql::planning::names::View;
 use crate::sql::rewrites::rewrite;
 use crate::sql::statements::create::list;
-use crate::sql::syntax::grammar::{Failure, Parsed, whole};
-use crate::sql::syntax::located;
+use crate::sql::syntax::grammar::{Failure, Parsed, in_string};
 use crate::sql::syntax::words::{consume_word, expect_word, is_word, path};
-use crate::write::{Alteration, Existing, ReferenceKind};
+use crate::sql::syntax::{invalid_at, unsupported_at};
+use crate::write::{Alteration, Existing, Reference, ReferenceKind};
 
 const UNITS_MS: [(&str, i64); 3] = [("DAY", 86_400_000), ("HOUR", 3_600_000), ("MINUTE", 60_000)];
 
-pub(super) fn create(parser: &mut Parser, kind: ReferenceKind) -> Parsed<Action> {
-    let is_optional = consume_word(parser, "IF NOT EXISTS");
-    reference(parser, kind, if is_optional { Existing::Keep } else { Existing::Refuse })
-}
-
-pub(super) fn create_or_replace(parser: &mut Parser, kind: ReferenceKind) -> Parsed<Action> {
-    let span = parser.peek_token_ref().span;
-    if consume_word(parser, "IF NOT EXISTS") {
-        return Err(invalid("use either OR REPLACE or IF NOT EXISTS", span));
-    }
-    reference(parser, kind, Existing::Replace)
-}
-
-pub(super) fn replace(parser: &mut Parser, kind: ReferenceKind) -> Parsed<Action> {
-    reference(parser, kind, Existing::Require)
-}
-
 pub(super) fn remove(parser: &mut Parser, kind: ReferenceKind) -> Parsed<Action> {
     let if_exists = consume_word(parser, "IF EXISTS");
-    Ok(Action::Complete(vec![Alteration::DropReference {
-        kind,
-        name: reference_name(parser)?,
-        if_exists,
-    }]))
+    let name = reference_name(parser)?;
+    change(move |_| Ok(Alteration::DropReference { kind, name, if_exists }))
 }
 
 /// Parses `[branch] TO version` after `FAST FORWARD`. The version may be just a name.
@@ -51,18 +30,26 @@ pub(super) fn fast_forward(parser: &mut Parser) -> Parsed<Action> {
     expect_word(parser, "TO")?;
     let is_name = matches!(parser.peek_nth_token_ref(1).token, Token::EOF | Token::SemiColon);
     let view = if is_name { View::Named(reference_name(parser)?) } else { version(parser)? };
-    Ok(Action::FastForward { branch, view })
+    forward(branch, view)
 }
 
 /// Parses what follows `ROLLBACK TO`.
 pub(super) fn rollback(parser: &mut Parser) -> Parsed<Action> {
-    Ok(Action::Rollback { view: version(parser)?, only_to_ancestor: false })
+    back(version(parser)?, false)
 }
 
 /// Parses the argument of Trino's `EXECUTE rollback_to_snapshot`.
 pub(super) fn execute_rollback(parser: &mut Parser) -> Parsed<Action> {
     let [id] = arguments(parser, [&["snapshot_id"]])?;
-    Ok(Action::Rollback { view: View::Version(Box::new(id)), only_to_ancestor: false })
+    back(View::Version(Box::new(id)), false)
+}
+
+fn forward(branch: String, to: View) -> Parsed<Action> {
+    change(|planner| Ok(Alteration::FastForward { branch, version: planner.version(to, true)? }))
+}
+
+fn back(to: View, only_to_ancestor: bool) -> Parsed<Action> {
+    change(move |it| Ok(Alteration::Rollback { version: it.version(to, true)?, only_to_ancestor }))
 }
 
 /// Parses what follows `CALL`.
@@ -89,25 +76,36 @@ fn procedure_call(parser: &mut Parser, procedure: &str, span: Span) -> Parsed<(E
         "system.fast_forward" => {
             let [table, branch, to] = arguments(parser, [&["table"], &["branch"], &["to"]])?;
             let branch = name_in_string(branch, "branch", span)?;
-            return Ok((table, Action::FastForward { branch, view: View::Version(Box::new(to)) }));
+            return Ok((table, forward(branch, View::Version(Box::new(to)))?));
         }
         _ => {
             let message = "CALL supports only system.rollback_to_snapshot, system.fast_forward, \
                            system.rollback_to_timestamp and system.set_current_snapshot";
-            return Err(located(ErrorKind::Unsupported.error(message), span).into());
+            return Err(unsupported_at(message, span).into());
         }
     };
     let [table, target] = arguments(parser, [&["table"], second])?;
     let view = if second == ["timestamp"] { View::Time } else { View::Version }(Box::new(target));
-    Ok((table, Action::Rollback { view, only_to_ancestor }))
+    Ok((table, back(view, only_to_ancestor)?))
 }
 
-/// Parses `name [AS OF version] [RETAIN number unit]`.
-fn reference(parser: &mut Parser, kind: ReferenceKind, existing: Existing) -> Parsed<Action> {
+/// Parses `[IF NOT EXISTS] name [AS OF version] [RETAIN number unit]`.
+pub(super) fn set(parser: &mut Parser, kind: ReferenceKind, existing: Existing) -> Parsed<Action> {
+    let span = parser.peek_token_ref().span;
+    let existing = match existing {
+        Existing::Refuse if consume_word(parser, "IF NOT EXISTS") => Existing::Keep,
+        Existing::Replace if consume_word(parser, "IF NOT EXISTS") => {
+            return Err(invalid("use either OR REPLACE or IF NOT EXISTS", span));
+        }
+        other => other,
+    };
     let name = reference_name(parser)?;
     let view = if consume_word(parser, "AS OF") { version(parser)? } else { View::Current };
     let retention_ms = consume_word(parser, "RETAIN").then(|| retention_ms(parser)).transpose()?;
-    Ok(Action::SetReference { kind, name, view, retention_ms, existing })
+    change(move |planner| {
+        let version = planner.version(view, true)?;
+        Ok(Alteration::SetReference(Reference { kind, name, version, retention_ms, existing }))
+    })
 }
 
 /// A tag or branch keeps its letter case, as in the string of `VERSION AS OF`.
@@ -188,15 +186,11 @@ fn name_in_string(argument: Expr, noun: &str, span: Span) -> Parsed<String> {
 }
 
 fn table_in_string(argument: Expr, span: Span) -> Parsed<Vec<Ident>> {
-    let text = name_in_string(argument, "table", span)?;
-    // Positions within the string are not those of the statement.
-    let parsed = whole(&text, path);
-    let (mut names, _) =
-        parsed.map_err(|error| located(QueryError { position: None, ..error }, span))?;
+    let mut names = in_string(&name_in_string(argument, "table", span)?, span, path)?;
     names.iter_mut().for_each(|name| name.span = span);
     Ok(names)
 }
 
 fn invalid(message: &str, span: Span) -> Failure {
-    located(ErrorKind::InvalidSql.error(message), span).into()
+    invalid_at(message, span).into()
 }
