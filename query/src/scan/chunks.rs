@@ -16,7 +16,7 @@ use datafusion::parquet::arrow::async_reader::{AsyncFileReader, ParquetRecordBat
 use datafusion::parquet::arrow::{ParquetRecordBatchStreamBuilder, ProjectionMask};
 use futures::TryStreamExt;
 
-use super::packed::Packed;
+use super::packed::{Batches, Packed};
 use super::packed_rows::PackedRows;
 use super::plan::damaged;
 use super::storage::DataReader;
@@ -47,7 +47,7 @@ enum Chunk {
     Cached(Arc<Vec<Packed>>),
     Decoded,
     /// Decoded, and copied into the cache.
-    Filling(Fill, Vec<Packed>),
+    Filling(Fill, Batches),
 }
 
 /// The rest of one row group.
@@ -136,7 +136,7 @@ impl FileColumns {
             return if is_current { Chunk::Cached(batches) } else { Chunk::Decoded };
         }
         let fill = if may_fill { self.cache().begin_fill(key) } else { None };
-        fill.map_or(Chunk::Decoded, |fill| Chunk::Filling(fill, Vec::new()))
+        fill.map_or(Chunk::Decoded, |fill| Chunk::Filling(fill, Batches::default()))
     }
 }
 
@@ -220,7 +220,11 @@ impl GroupRows {
         let share = self.selected_rows as f32 / file.rows_in(self.group) as f32;
         for (chunk, &root) in self.chunks.drain(..).zip(&file.roots) {
             match (chunk, file.key(self.group, root)) {
-                (Chunk::Filling(fill, batches), _) => fill.finish(batches),
+                (Chunk::Filling(fill, batches), _) => {
+                    if let Ok(batches) = memory::for_cache(|| batches.finish()) {
+                        fill.finish(batches);
+                    }
+                }
                 (Chunk::Decoded, Some(key)) => file.cache().record_read(&key, share),
                 _ => {}
             }
@@ -233,12 +237,10 @@ impl Chunk {
     fn copy(&mut self, array: &ArrayRef) {
         let Self::Filling(fill, batches) = self else { return };
         // The copy is charged to no query, so nothing else would stop a huge one.
-        if fill.could_hold(array.get_buffer_memory_size())
-            && let Ok(packed) = Packed::copy_of(array)
-            && fill.grow(packed.memory_bytes())
-        {
-            batches.push(packed);
-        } else {
+        let is_kept = fill.could_hold(array.get_buffer_memory_size())
+            && Packed::copy_of(array)
+                .is_ok_and(|it| fill.grow(it.memory_bytes()) && batches.push(it).is_ok());
+        if !is_kept {
             *self = Self::Decoded;
         }
     }

@@ -3,11 +3,13 @@
 //! Rows can be selected in that form, so only those that pass a scan's filters are widened. The bytes of strings, and
 //! all other types, are shared with the query without a copy.
 
+use std::hash::Hash;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use datafusion::arrow::array::{
-    Array, ArrayRef, ArrowNativeTypeOp, ArrowNumericType, ArrowPrimitiveType, AsArray,
-    PrimitiveArray, StringViewArray, UInt8Array, UInt16Array, UInt32Array,
+    Array, ArrayData, ArrayRef, ArrowNativeTypeOp, ArrowNumericType, ArrowPrimitiveType, AsArray,
+    PrimitiveArray, StringViewArray, UInt8Array, UInt16Array, UInt32Array, make_array,
 };
 use datafusion::arrow::buffer::{BooleanBuffer, Buffer, NullBuffer};
 use datafusion::arrow::compute::{FilterPredicate, max, min, take};
@@ -24,6 +26,12 @@ pub(super) const PACKED_ROWS_MAX: usize = 1 << 16;
 const OVERHEAD_BYTES: usize = 256;
 /// Stands for null among string views. No string is this long.
 const NULL_VIEW: u128 = u128::MAX;
+/// A view holds a string of up to this length itself.
+const INLINE_BYTES_MAX: u32 = 12;
+/// Batches share a block of about this size. The allocator rounds up one of several MiB by less than 2 %.
+const BLOCK_BYTES: usize = 4 << 20;
+/// Suits every type of Arrow.
+const ALIGNMENT: usize = 16;
 
 type Widen = Arc<dyn Fn(&dyn Array) -> ArrayRef + Send + Sync>;
 
@@ -118,6 +126,56 @@ impl Packed {
     }
 }
 
+/// The batches of a chunk that is being filled. Their buffers move into a few large blocks: on its own, each would be
+/// rounded up by as much as a quarter, and would keep the allocator from returning the queries' buffers around it.
+#[derive(Default)]
+pub(super) struct Batches {
+    all: Vec<Packed>,
+    /// How many of them are in blocks.
+    gathered: usize,
+    loose_bytes: usize,
+}
+
+impl Batches {
+    pub fn push(&mut self, batch: Packed) -> Result<()> {
+        self.loose_bytes += batch.memory_bytes();
+        self.all.push(batch);
+        if self.loose_bytes >= BLOCK_BYTES { self.gather() } else { Ok(()) }
+    }
+
+    pub fn finish(mut self) -> Result<Vec<Packed>> {
+        self.gather()?;
+        Ok(self.all)
+    }
+
+    fn gather(&mut self) -> Result<()> {
+        let mut arrays = Vec::new();
+        for Packed { array, encoding } in &mut self.all[self.gathered..] {
+            arrays.push(array);
+            if let Encoding::Codes(values) = encoding {
+                arrays.push(values);
+            }
+        }
+        let parts: Vec<ArrayData> = arrays.iter().map(|array| array.to_data()).collect();
+        let buffers = || parts.iter().flat_map(ArrayData::buffers);
+        let padded = |buffer: &Buffer| buffer.len().next_multiple_of(ALIGNMENT);
+        let mut block = Vec::with_capacity(buffers().map(padded).sum());
+        for buffer in buffers() {
+            block.extend_from_slice(buffer);
+            block.resize(block.len().next_multiple_of(ALIGNMENT), 0);
+        }
+        // Unlike a slice of a `Buffer`, each of these reports only its own size to the operators.
+        let mut rest = Bytes::from(block);
+        for (array, data) in arrays.into_iter().zip(parts) {
+            let moved = data.buffers().iter().map(|it| rest.split_to(padded(it)).slice(..it.len()));
+            let moved = moved.map(Buffer::from).collect();
+            *array = make_array(data.into_builder().buffers(moved).align_buffers(true).build()?);
+        }
+        (self.gathered, self.loose_bytes) = (self.all.len(), 0);
+        Ok(())
+    }
+}
+
 /// One bit for each value, computed without a branch.
 pub(super) fn test_each<T: Copy>(values: &[T], test: impl Fn(T) -> bool) -> BooleanBuffer {
     let byte =
@@ -172,17 +230,31 @@ fn offsets<T: ArrowPrimitiveType, Narrow: ArrowPrimitiveType>(
     }
 }
 
-/// Compares views, not bytes. That finds all repeats among short strings and among those from a Parquet dictionary.
-fn pack_strings(strings: &StringViewArray) -> Result<Packed> {
-    let mut known = HashMap::<u128, u16>::default();
+/// The number of each key in the order of first appearance, and the row in which each first appears.
+fn number_keys<K: Eq + Hash>(keys: impl ExactSizeIterator<Item = K>) -> (Vec<u16>, Vec<u32>) {
+    let mut known = HashMap::with_capacity_and_hasher(keys.len(), Default::default());
     let mut first_rows = Vec::new();
-    let codes = strings.views().iter().enumerate().map(|(row, &view)| {
-        *known.entry(if strings.is_null(row) { NULL_VIEW } else { view }).or_insert_with(|| {
+    let codes = keys.enumerate().map(|(row, key)| {
+        *known.entry(key).or_insert_with(|| {
             first_rows.push(row as u32);
             (first_rows.len() - 1) as u16
         })
     });
-    let codes: Vec<u16> = codes.collect();
+    (codes.collect(), first_rows)
+}
+
+fn pack_strings(strings: &StringViewArray) -> Result<Packed> {
+    // Long strings have equal views only if they come from a Parquet dictionary.
+    let (codes, mut first_rows) = if strings.lengths().all(|bytes| bytes <= INLINE_BYTES_MAX) {
+        let views = strings.views().iter().enumerate();
+        number_keys(views.map(|(row, &view)| if strings.is_null(row) { NULL_VIEW } else { view }))
+    } else {
+        number_keys(strings.iter())
+    };
+    // Codes would take as much memory as so few repeats, and time to unpack.
+    if first_rows.len() > strings.len() - strings.len() / 8 {
+        first_rows = (0..strings.len() as u32).collect();
+    }
     let values = take(strings, &UInt32Array::from(first_rows), None)?;
     let values: ArrayRef = Arc::new(values.as_string_view().gc());
     let array: ArrayRef = match values.len() {
@@ -223,7 +295,11 @@ mod tests {
             let kept = BooleanArray::from(rows[1..].iter().map(|row| row.1).collect::<Vec<_>>());
             let filter = FilterBuilder::new(&kept).build();
             let expected = filter.filter(&values.slice(1, kept.len())).unwrap();
-            let mut packed = Packed::copy_of(&values).unwrap().slice(1, kept.len());
+            let mut batches = Batches::default();
+            for _ in 0..2 {
+                batches.push(Packed::copy_of(&values).unwrap()).unwrap();
+            }
+            let mut packed = batches.finish().unwrap()[1].slice(1, kept.len());
             packed.retain(&filter).unwrap();
             let nulls = |array: ArrayRef| is_null(&array).unwrap().values().clone();
             if let Some(found) = packed.test_distinct(|array| Ok(nulls(array))).unwrap() {
@@ -238,5 +314,23 @@ mod tests {
         let page = StringViewArray::from_iter_values(["a".repeat(10_000), "b".repeat(1 << 20)]);
         let rows = take(&page, &UInt32Array::from(vec![0; 8192]), None).unwrap();
         assert!((18_192..20_000).contains(&Packed::copy_of(&rows).unwrap().memory_bytes()));
+    }
+
+    #[test]
+    fn equal_strings_are_held_once_even_without_a_dictionary() {
+        let rows =
+            StringViewArray::from_iter_values((0..8192).map(|row| format!("{:032}", row / 8)));
+        assert!(Packed::copy_of(&rows).unwrap().memory_bytes() < 8192 * 9);
+    }
+
+    #[test]
+    fn batches_in_one_block_report_their_own_sizes() {
+        let rows = StringViewArray::from_iter_values((0..8192).map(|row| format!("{row:0100}")));
+        let (copy, mut batches) = (Packed::copy_of(&rows).unwrap(), Batches::default());
+        (0..7).for_each(|_| batches.push(copy.clone()).unwrap());
+        for mut batch in batches.finish().unwrap() {
+            assert!((8192 * 116..8192 * 117).contains(&batch.memory_bytes()));
+            assert_eq!(batch.unpack().unwrap().as_string_view(), &rows);
+        }
     }
 }
