@@ -128,7 +128,8 @@ def test_vacuum_deletes_nothing_outside_the_location_and_nothing_without_gc(quer
     [borrowed] = [task.file for task in neighbour.scan().plan_files()]
     with table.load().transaction() as transaction, transaction.update_snapshot().fast_append() as append:
         append.append_data_file(borrowed)
-    run(table, "INSERT INTO {} VALUES (2)", "OPTIMIZE TABLE {}")
+    # The built-in catalog lets no statement copy the rows of another table's file.
+    run(table, "INSERT INTO {} VALUES (2)", "INSERT OVERWRITE {} VALUES (3)" if HAS_BUILT_IN_CATALOG else "OPTIMIZE TABLE {}")
     before = table.stored()
     with pytest.raises(QueryFailed, match="403.*gc.enabled"):
         query.sql(f"VACUUM {table}")
