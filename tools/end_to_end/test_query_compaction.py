@@ -193,6 +193,29 @@ def test_rows_stay_in_the_partition_spec_of_a_writer_that_upserts(query, relay, 
     assert query.duckdb().sql(f"SELECT list(id ORDER BY id) FROM lake.{table}").fetchall() == [(list(range(12)),)]
 
 
+def test_optimize_moves_rows_only_once_the_writer_that_upserts_has_the_current_spec(query):
+    table = WrittenTable(query, "(id INT, part INT) PARTITIONED BY (part)")
+    query.sql(f"ALTER TABLE {table} ADD PARTITION FIELD bucket(1, id)")
+
+    def upsert(keys, partition, spec_id):
+        loaded, rows = table.load(), [{"id": key, "part": 7} for key in keys]
+        files = [raw_commits.data(loaded, [row], partition) for row in rows]
+        raw_commits.commit(loaded, raw_commits.equality_deletes(loaded, ["id", "part"], rows, partition), *files, spec_id=spec_id)
+
+    upsert(range(4), [7], 0)
+    upsert([1], [7], 0)
+    query.sql(f"OPTIMIZE TABLE {table}")
+    assert [file.spec_id for file in table.files()] == [0]
+    # No delete file is left to show the writer.
+    raw_commits.commit(table.load(), raw_commits.data(table.load(), [{"id": 4, "part": 7}], [7]), spec_id=0)
+    query.sql(f"OPTIMIZE TABLE {table}")
+    upsert([2, 4], [7], 0)
+    assert ids(table) == list(range(5))
+    upsert([5], [7, 0], 1)
+    query.sql(f"OPTIMIZE TABLE {table}")
+    assert ids(table) == list(range(6)) and {file.spec_id for file in table.files()} == {1}
+
+
 def test_a_file_that_a_writer_changes_is_left_out_and_the_rest_compacted(query, relay, relayed):
     table = WrittenTable(query, "(id INT)")
     [contested, *_] = add_files(table, [0, 1], *singles(2, 14))

@@ -103,12 +103,14 @@ def commit(table: Any, *files: Any, spec_id: int | None = None, files_per_manife
     location = f"{table.location()}/metadata/snap-{snapshot_id}-1-{uuid.uuid4()}.avro"
     with write_manifest_list(2, table.io.new_output(location), snapshot_id, parent_id, sequence, "deflate") as listing:
         listing.add_manifests(manifests)
+    equality_files = sum(file.content == DataFileContent.EQUALITY_DELETES for file in files)
+    counts = {"added-equality-delete-files": str(equality_files)} if equality_files else {}
     fields = {
         "snapshot-id": snapshot_id,
         "parent-snapshot-id": parent_id,
         "sequence-number": sequence,
         "manifest-list": location,
-        "summary": Summary(Operation.OVERWRITE),
+        "summary": Summary(Operation.OVERWRITE, **counts),
         "schema-id": table.schema().schema_id,
     }
     reference = {"ref-name": "main", "type": "branch", "snapshot-id": snapshot_id}

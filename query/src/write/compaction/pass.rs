@@ -60,6 +60,8 @@ struct State {
     eligible: HashSet<String>,
     /// The files that writers changed under an automatic piece. They are left out, so that the others get compacted.
     contested: HashSet<String>,
+    /// Whether rows stay in their partition specs. An earlier piece may have removed the deletes that showed the need.
+    keeps_specs: bool,
 }
 
 #[derive(Default)]
@@ -119,7 +121,7 @@ impl Pass {
         }
         let (sizes, tasks) = (Sizes::of(query, table)?, current_files(table, &[]).await?);
         let mut plan = match self.mode {
-            Mode::Everything => self.plan_everything(table, tasks, sizes)?,
+            Mode::Everything => self.plan_everything(table, tasks, sizes).await?,
             Mode::Due { is_idle } => {
                 let now_ms = query.service.clock.wall().0 as i64;
                 let budget_bytes =
@@ -176,7 +178,7 @@ impl Pass {
         false
     }
 
-    fn plan_everything(
+    async fn plan_everything(
         &self,
         table: &Table,
         mut tasks: Vec<FileTask>,
@@ -184,12 +186,15 @@ impl Pass {
     ) -> Result<Plan> {
         require_delete_files(table, "DELETE, UPDATE, MERGE and OPTIMIZE need")?;
         check_distinct(table, &tasks)?;
+        let keeps_specs =
+            self.unasked.is_some() || plan::has_earlier_upserts(table, &tasks).await?;
         let mut state = lock(&self.state);
+        state.keeps_specs |= keeps_specs;
         if state.total.commits == 0 {
             state.eligible = tasks.iter().map(|task| task.location().to_owned()).collect();
         }
         tasks.retain(|task| state.eligible.contains(task.location()));
-        Ok(plan::everything(table, tasks, sizes, self.unasked.is_some()))
+        Ok(plan::everything(table, tasks, sizes, state.keeps_specs))
     }
 
     fn plan_due(

@@ -2,11 +2,11 @@
 //! `OPTIMIZE` takes all that can be improved. An automatic pass takes only what repays the rewrite.
 //!
 //! An equality delete reaches only files of its own partition spec, and a streaming writer keeps the spec with which it
-//! started. So rows move to the current spec only if the owner asks.
+//! started. So rows move to the current spec only if the owner asks, and no such writer seems to be left.
 
 use std::cmp::Reverse;
 
-use iceberg::spec::{DataContentType, ManifestContentType, ManifestFile};
+use iceberg::spec::{DataContentType, ManifestContentType, ManifestFile, SnapshotRef};
 use nilas_base::HashMap;
 
 use super::heat::Hot;
@@ -171,6 +171,33 @@ pub(super) fn everything(
         }
     }
     plan
+}
+
+/// Whether the latest equality deletes were written by the partitions of an earlier spec.
+pub(super) async fn has_earlier_upserts(table: &Table, tasks: &[FileTask]) -> Result<bool> {
+    let metadata = &table.metadata;
+    let is_earlier = |id: i32| {
+        id != metadata.default_partition_spec_id()
+            && metadata.partition_spec_by_id(id).is_some_and(|spec| !spec.fields().is_empty())
+    };
+    let adds_deletes = |snapshot: &&SnapshotRef| {
+        let count = snapshot.summary().additional_properties.get("added-equality-delete-files");
+        count.is_some_and(|count| count != "0")
+    };
+    // The history still shows the writer after a compaction has removed its delete files.
+    if let Some(latest) =
+        metadata.snapshots().filter(adds_deletes).max_by_key(|it| it.sequence_number())
+    {
+        return Ok(table.manifest_list(latest).await?.entries().iter().any(|file| {
+            file.content == ManifestContentType::Deletes
+                && file.added_snapshot_id == latest.snapshot_id()
+                && file.has_added_files()
+                && is_earlier(file.partition_spec_id)
+        }));
+    }
+    let deletes = tasks.iter().flat_map(|task| &task.deletes);
+    let deletes = deletes.filter(|it| it.entry.content_type() == DataContentType::EqualityDeletes);
+    Ok(deletes.max_by_key(|it| it.sequence_number()).is_some_and(|it| is_earlier(it.spec_id)))
 }
 
 /// A false partition value can be corrected only under the current spec.
