@@ -16,12 +16,11 @@ use datafusion::logical_expr::expr::{
     AggregateFunction, InSubquery, ScalarFunction, SetComparison, Sort, WindowFunction,
 };
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
-use datafusion::logical_expr::{
-    Aggregate, Cast, Distinct, Expr, LogicalPlan, Projection, TryCast, when,
-};
+use datafusion::logical_expr::{Aggregate, Cast, Distinct, Expr, LogicalPlan, TryCast, when};
 use datafusion::physical_expr_common::datum::compare_with_eq;
 
 use super::convert::rewrite_expressions;
+use super::decorrelate::build;
 use crate::sql::builtins::conversions::{is_comparison, type_of};
 use crate::sql::builtins::intervals::{
     self, FROM_DURATION, INTERVAL, PACK, PACKED, UNPACK, has_intervals,
@@ -99,11 +98,9 @@ pub fn rewrite(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
             if has_intervals(&type_of(expr, schema)) =>
         {
             keys.intervals([&mut **expr]);
-            let input = Arc::clone(&subquery.subquery);
-            let columns = input.schema().columns().into_iter();
-            let columns = columns.map(|column| CANONICAL.call([Expr::Column(column)])).collect();
-            let projection = Projection::try_new(columns, input)?;
-            subquery.subquery = Arc::new(LogicalPlan::Projection(projection));
+            let input = LogicalPlan::clone(&subquery.subquery);
+            let columns = build::columns(input.schema()).into_iter().map(|it| CANONICAL.call([it]));
+            subquery.subquery = Arc::new(build::project(input, columns)?);
         }
         Expr::ScalarFunction(call) => {
             if let Some(replacement) = keys.scalar(call)? {
@@ -215,7 +212,7 @@ fn rewrite_node(mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
             return regroup(plan).map(Transformed::yes);
         }
         LogicalPlan::Distinct(Distinct::All(input)) if has_interval_column() => {
-            let columns = input.schema().columns().into_iter().map(Expr::Column).collect();
+            let columns = build::columns(input.schema());
             let grouped = Aggregate::try_new(Arc::clone(input), columns, Vec::new())?;
             return regroup(LogicalPlan::Aggregate(grouped)).map(Transformed::yes);
         }
@@ -270,7 +267,7 @@ fn regroup(mut plan: LogicalPlan) -> Result<LogicalPlan> {
         }
     }
     let plan = plan.recompute_schema()?;
-    let mut columns: Vec<Expr> = plan.schema().columns().into_iter().map(Expr::Column).collect();
+    let mut columns = build::columns(plan.schema());
     let values = columns.split_off(before.fields().len());
     for (position, value) in replaced.into_iter().zip(values) {
         // A grouping set has null for the keys that it leaves out.
@@ -285,5 +282,5 @@ fn regroup(mut plan: LogicalPlan) -> Result<LogicalPlan> {
             *column = std::mem::take(column).alias_qualified(qualifier.cloned(), field.name());
         }
     }
-    Ok(LogicalPlan::Projection(Projection::try_new(columns, Arc::new(plan))?))
+    build::project(plan, columns)
 }

@@ -7,10 +7,10 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::error::Result;
-use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, cast, lit};
+use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, cast, lit};
 
 use super::convert::rewrite_expressions;
-use crate::sql::builtins::conversions::cast_columns;
+use crate::sql::builtins::conversions::{cast_columns, type_of};
 use crate::sql::builtins::functions::Function;
 use crate::sql::builtins::sum::CheckedSum;
 
@@ -24,10 +24,6 @@ pub fn apply(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     rewrite_expressions(plan, check_arithmetic)?.transform_data(check_sums)
 }
 
-fn integer_type(expr: &Expr, schema: &DFSchema) -> Option<DataType> {
-    expr.get_type(schema).ok().filter(DataType::is_integer)
-}
-
 /// Rewrites one expression, but not its operands.
 pub fn check_arithmetic(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     Ok(match expr {
@@ -35,16 +31,13 @@ pub fn check_arithmetic(expr: Expr, schema: &DFSchema) -> Result<Transformed<Exp
             left,
             op: op @ (Operator::Plus | Operator::Minus | Operator::Multiply),
             right,
-        }) if integer_type(&right, schema).is_some() && integer_type(&left, schema).is_some() => {
+        }) if type_of(&right, schema).is_integer() && type_of(&left, schema).is_integer() => {
             Transformed::yes(Function::Checked(op).call(vec![*left, *right]))
         }
-        Expr::Negative(value) => match integer_type(&value, schema) {
-            Some(data_type) => {
-                let zero = lit(ScalarValue::new_zero(&data_type)?);
-                Transformed::yes(Function::Checked(Operator::Minus).call(vec![zero, *value]))
-            }
-            None => Transformed::no(Expr::Negative(value)),
-        },
+        Expr::Negative(value) if type_of(&value, schema).is_integer() => {
+            let zero = lit(ScalarValue::new_zero(&type_of(&value, schema))?);
+            Transformed::yes(Function::Checked(Operator::Minus).call(vec![zero, *value]))
+        }
         other => Transformed::no(other),
     })
 }
@@ -74,7 +67,7 @@ fn check_sum(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         && call.func.name() == "sum"
         && !call.params.distinct
         && let [value] = &call.params.args[..]
-        && value.get_type(schema).is_ok_and(|data_type| can_overflow(&data_type))
+        && can_overflow(&type_of(value, schema))
     {
         call.func = Arc::new(CheckedSum(Arc::clone(&call.func)).into());
         return Ok(Transformed::yes(expr));
@@ -96,9 +89,9 @@ fn widen_sum(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         _ => &mut [],
     };
     let [value] = args else { return Ok(Transformed::no(expr)) };
-    let wider = match value.get_type(schema) {
-        Ok(data_type) if data_type.is_integer() => WIDE,
-        Ok(DataType::Decimal128(digits, scale)) if digits > NARROW_DIGITS_MAX => {
+    let wider = match type_of(value, schema) {
+        data_type if data_type.is_integer() => WIDE,
+        DataType::Decimal128(digits, scale) if digits > NARROW_DIGITS_MAX => {
             DataType::Decimal256(digits, scale)
         }
         _ => return Ok(Transformed::no(expr)),

@@ -5,7 +5,7 @@
 //! be null. Beside grouping sets, the plain keys therefore become a set of their own.
 
 use datafusion::sql::sqlparser::ast::{
-    Distinct, Expr, GroupByExpr, Select, SelectItem, Spanned, Value, ValueWithSpan,
+    Expr, GroupByExpr, Select, SelectItem, Spanned, Value, ValueWithSpan,
 };
 
 use super::select_items;
@@ -23,10 +23,8 @@ pub fn needs_columns(select: &Select) -> bool {
     let is_wildcard = |item: &SelectItem| {
         matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..))
     };
-    let has_keys = matches!(&select.group_by, GroupByExpr::Expressions(keys, _) if !keys.is_empty())
-        || matches!(&select.distinct, Some(Distinct::On(keys))
-            if keys.iter().any(|key| matches!(key, Expr::Value(_))));
-    has_keys && select.projection.iter().any(is_wildcard)
+    matches!(&select.group_by, GroupByExpr::Expressions(keys, _) if !keys.is_empty())
+        && select.projection.iter().any(is_wildcard)
 }
 
 /// Rewrites one `SELECT`.

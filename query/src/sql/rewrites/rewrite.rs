@@ -11,6 +11,7 @@ use datafusion::sql::sqlparser::tokenizer::Span;
 use nilas_base::HashSet;
 
 use super::labels::Labels;
+use super::select_items::{name_of, value_of};
 use super::{
     collisions, group_keys, outer_columns, refusals, repeats, restate, row_counts, typed_aliases,
     using,
@@ -182,34 +183,22 @@ fn name_item(item: &mut SelectItem) {
 
 /// With `DISTINCT`, DataFusion does not find a computed sort key among the select items.
 fn restate_distinct(select: &mut ast::Select, order_by: Option<&mut OrderBy>) {
-    match (&mut select.distinct, order_by.map(|order_by| &mut order_by.kind)) {
-        (Some(Distinct::On(keys)), _) => keys.iter_mut().for_each(remove_brackets),
-        (Some(Distinct::Distinct), Some(OrderByKind::Expressions(keys))) => {
-            // A number or a name already stands for a select item.
-            for key in keys
-                .iter_mut()
-                .filter(|it| !matches!(it.expr, Expr::Value(_) | Expr::Identifier(_)))
-            {
-                let wanted = collisions::structure_of(&key.expr);
-                let mut is_counted = true;
-                for (index, item) in select.projection.iter().enumerate() {
-                    match item {
-                        SelectItem::ExprWithAlias { expr, alias }
-                            if collisions::structure_of(expr) == wanted =>
-                        {
-                            key.expr = if is_counted {
-                                restate::number(index + 1)
-                            } else {
-                                Expr::Identifier(alias.clone())
-                            };
-                        }
-                        SelectItem::ExprWithAlias { .. } | SelectItem::UnnamedExpr(_) => {}
-                        _ => is_counted = false,
-                    }
-                }
-            }
+    let keys = match (&mut select.distinct, order_by.map(|order_by| &mut order_by.kind)) {
+        (Some(Distinct::On(keys)), _) => return keys.iter_mut().for_each(remove_brackets),
+        (Some(Distinct::Distinct), Some(OrderByKind::Expressions(keys))) => keys,
+        _ => return,
+    };
+    // A number or a name already stands for a select item.
+    for key in keys.iter_mut().filter(|it| !matches!(it.expr, Expr::Value(_) | Expr::Identifier(_)))
+    {
+        let (wanted, items) = (collisions::structure_of(&key.expr), select.projection.iter());
+        let is_wanted = |item: &Expr| collisions::structure_of(item) == wanted;
+        // After a wildcard, the position of an item is not known yet.
+        if let Some(index) = items.clone().map_while(value_of).position(is_wanted) {
+            key.expr = restate::number(index + 1);
+        } else if let Some((_, name)) = items.filter_map(name_of).find(|it| is_wanted(it.0)) {
+            key.expr = Expr::Identifier(name.clone());
         }
-        _ => {}
     }
 }
 

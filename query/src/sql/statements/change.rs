@@ -96,12 +96,6 @@ fn column(schema: &DFSchema, position: usize) -> Expr {
     Expr::Column(Column::from(schema.qualified_field(position)))
 }
 
-/// `plan` with one more column.
-fn extend(plan: LogicalPlan, value: Expr, name: &str) -> Result<LogicalPlanBuilder> {
-    let columns = plan.schema().columns().into_iter().map(Expr::Column).chain([value.alias(name)]);
-    LogicalPlanBuilder::from(plan).project(columns).map_err(plan_error)
-}
-
 /// The column with the row of a subquery that is assigned to several columns. They all get their values from it, since
 /// two runs of the subquery could pick different rows.
 fn subquery_column(number: usize) -> String {
@@ -110,7 +104,7 @@ fn subquery_column(number: usize) -> String {
 
 fn with_subqueries(mut rows: LogicalPlan, subqueries: Vec<Expr>) -> Result<LogicalPlan> {
     for (number, subquery) in subqueries.into_iter().enumerate() {
-        rows = extend(rows, subquery, &subquery_column(number))?.build()?;
+        rows = build::extend(rows, [subquery.alias(subquery_column(number))])?;
     }
     Ok(rows)
 }
@@ -173,10 +167,7 @@ impl Change<'_> {
         if let Some(row_id) = self.lineage.first() {
             output.push(column(rows.schema(), self.columns.fields.len() + 2).alias(&row_id.name));
         }
-        LogicalPlanBuilder::from(rows)
-            .project(output)
-            .and_then(|plan| plan.build())
-            .map_err(plan_error)
+        build::project(rows, output).map_err(plan_error)
     }
 
     fn nulls(&self) -> Result<Vec<Expr>> {
@@ -212,9 +203,8 @@ impl Change<'_> {
                 return Err(invalid_at(message, span));
             }
         };
-        let members = row.subquery.schema().columns().into_iter().map(Expr::Column).collect();
-        let rows = LogicalPlanBuilder::new_from_arc(Arc::clone(&row.subquery));
-        row.subquery = Arc::new(rows.project([r#struct(members)])?.build()?);
+        let (members, rows) = (build::columns(row.subquery.schema()), row.subquery);
+        row.subquery = Arc::new(build::project(Arc::unwrap_or_clone(rows), [r#struct(members)])?);
         Ok(Expr::ScalarSubquery(row))
     }
 
@@ -304,7 +294,7 @@ impl Change<'_> {
     fn join(&self, merge: &Merge) -> Result<LogicalPlan> {
         let rows = |relation: &TableFactor| self.rows(vec![selects::alone(relation.clone())], None);
         let target = rows(&merge.table)?;
-        let source = extend(rows(&merge.source)?, lit(true), SOURCE_COLUMN)?.build()?;
+        let source = build::extend(rows(&merge.source)?, [lit(true).alias(SOURCE_COLUMN)])?;
         let both = target.schema().join(source.schema())?;
         let mut on = (*merge.on).clone();
         using::rename_own_keys(&mut on, &both);
@@ -376,8 +366,8 @@ impl Change<'_> {
             new_rows.push((lit(number), values));
         }
         let clause = ident(CLAUSE_COLUMN);
-        let rows = extend(joined, choose(None, conditions), CLAUSE_COLUMN)?;
-        let rows = rows.filter(clause.clone().gt_eq(lit(0_i64)))?.build()?;
+        let rows = build::extend(joined, [choose(None, conditions).alias(CLAUSE_COLUMN)])?;
+        let rows = build::filter(rows, Some(clause.clone().gt_eq(lit(0_i64))))?;
         let rows = with_subqueries(rows, subqueries)?;
         if new_rows.is_empty() {
             return self.finish(rows, lit(false), self.nulls()?);
