@@ -1,5 +1,5 @@
 //! One batch of one column, in the form that the column cache holds. Arrow takes 16 bytes for each decimal and string,
-//! so integers, dates and decimals are stored as narrow offsets from their minimum, and repeated strings as codes.
+//! so integers, dates and decimals are stored as narrow offsets from their minimum, repeated strings as codes, and others without views.
 //! Rows can be selected in that form, so only those that pass a scan's filters are widened. The bytes of strings, and
 //! all other types, are shared with the query without a copy.
 
@@ -9,10 +9,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use datafusion::arrow::array::{
     Array, ArrayData, ArrayRef, ArrowNativeTypeOp, ArrowNumericType, ArrowPrimitiveType, AsArray,
-    PrimitiveArray, StringViewArray, UInt8Array, UInt16Array, UInt32Array, make_array,
+    PrimitiveArray, StringBuilder, StringViewArray, UInt8Array, UInt16Array, UInt32Array,
+    make_array,
 };
 use datafusion::arrow::buffer::{BooleanBuffer, Buffer, NullBuffer};
-use datafusion::arrow::compute::{FilterPredicate, max, min, take};
+use datafusion::arrow::compute::{FilterPredicate, cast, max, min, take};
 use datafusion::arrow::datatypes::{
     ArrowNativeType, DataType, Date32Type, Decimal128Type, Int32Type, Int64Type, TimeUnit,
     TimestampMicrosecondType, UInt8Type, UInt16Type, UInt32Type,
@@ -40,6 +41,8 @@ type Widen = Arc<dyn Fn(&dyn Array) -> ArrayRef + Send + Sync>;
 enum Encoding {
     Values,
     Offsets(Widen),
+    /// Strings with an offset of 4 bytes in place of each view.
+    Text,
     /// Indexes into these values, one of which may be null.
     Codes(ArrayRef),
 }
@@ -96,6 +99,10 @@ impl Packed {
     }
 
     pub fn retain(&mut self, rows: &FilterPredicate) -> Result<()> {
+        // Selecting text copies its bytes, which is faster than making all views only if few rows are left.
+        if matches!(self.encoding, Encoding::Text) && rows.count() > self.array.len() / 8 {
+            self.unpack()?;
+        }
         self.array = rows.filter(&self.array)?;
         Ok(())
     }
@@ -104,6 +111,7 @@ impl Packed {
     pub fn unpack(&mut self) -> Result<ArrayRef> {
         match &self.encoding {
             Encoding::Values => {}
+            Encoding::Text => *self = Self::plain(cast(&self.array, &DataType::Utf8View)?),
             Encoding::Offsets(widen) => *self = Self::plain(widen(&self.array)),
             Encoding::Codes(values) => *self = Self::plain(take(values, &self.array, None)?),
         }
@@ -245,7 +253,8 @@ fn number_keys<K: Eq + Hash>(keys: impl ExactSizeIterator<Item = K>) -> (Vec<u16
 
 fn pack_strings(strings: &StringViewArray) -> Result<Packed> {
     // Long strings have equal views only if they come from a Parquet dictionary.
-    let (codes, mut first_rows) = if strings.lengths().all(|bytes| bytes <= INLINE_BYTES_MAX) {
+    let are_inline = strings.lengths().all(|bytes| bytes <= INLINE_BYTES_MAX);
+    let (codes, mut first_rows) = if are_inline {
         let views = strings.views().iter().enumerate();
         number_keys(views.map(|(row, &view)| if strings.is_null(row) { NULL_VIEW } else { view }))
     } else {
@@ -253,6 +262,12 @@ fn pack_strings(strings: &StringViewArray) -> Result<Packed> {
     };
     // Codes would take as much memory as so few repeats, and time to unpack.
     if first_rows.len() > strings.len() - strings.len() / 8 {
+        let bytes: usize = strings.lengths().map(|bytes| bytes as usize).sum();
+        if !are_inline && i32::try_from(bytes).is_ok() {
+            let mut texts = StringBuilder::with_capacity(strings.len(), bytes);
+            texts.extend(strings);
+            return Ok(Packed { array: Arc::new(texts.finish()), encoding: Encoding::Text });
+        }
         first_rows = (0..strings.len() as u32).collect();
     }
     let values = take(strings, &UInt32Array::from(first_rows), None)?;
@@ -268,7 +283,7 @@ fn pack_strings(strings: &StringViewArray) -> Result<Packed> {
 #[cfg(test)]
 mod tests {
     use datafusion::arrow::array::{BooleanArray, Int64Array};
-    use datafusion::arrow::compute::{FilterBuilder, cast, is_null};
+    use datafusion::arrow::compute::{FilterBuilder, is_null};
     use proptest::collection::vec;
     use proptest::prelude::*;
 
@@ -324,13 +339,19 @@ mod tests {
     }
 
     #[test]
-    fn batches_in_one_block_report_their_own_sizes() {
+    fn distinct_strings_share_a_block_and_need_no_views() {
         let rows = StringViewArray::from_iter_values((0..8192).map(|row| format!("{row:0100}")));
         let (copy, mut batches) = (Packed::copy_of(&rows).unwrap(), Batches::default());
         (0..7).for_each(|_| batches.push(copy.clone()).unwrap());
         for mut batch in batches.finish().unwrap() {
-            assert!((8192 * 116..8192 * 117).contains(&batch.memory_bytes()));
+            assert!((8192 * 104..8192 * 105).contains(&batch.memory_bytes()));
             assert_eq!(batch.unpack().unwrap().as_string_view(), &rows);
+        }
+        for step in [2, 100] {
+            let kept = BooleanArray::from(Vec::from_iter((0..8000).map(|row| row % step == 0)));
+            let (filter, mut batch) = (FilterBuilder::new(&kept).build(), copy.slice(5, 8000));
+            batch.retain(&filter).unwrap();
+            assert_eq!(&batch.unpack().unwrap(), &filter.filter(&rows.slice(5, 8000)).unwrap());
         }
     }
 }
