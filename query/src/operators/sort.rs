@@ -6,7 +6,7 @@ mod order;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
-use datafusion::arrow::compute::interleave;
+use datafusion::arrow::compute::{concat_batches, interleave};
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::internal_datafusion_err;
 use datafusion::error::Result;
@@ -30,6 +30,8 @@ const RUN_ROWS_MAX: usize = 16 << 20;
 const POSITION_BYTES: usize = 4;
 /// What a row takes in addition while its run is sorted.
 const SCRATCH_BYTES: usize = 24;
+/// Batches are joined up to this size. The allocator rounds up the arrays of a single batch by a quarter.
+const JOINED_BYTES: usize = 8 << 20;
 
 pub fn supports(plan: &Plan) -> bool {
     let schema = plan.schema();
@@ -59,7 +61,7 @@ async fn run(task: Task, mut input: SendableRecordBatchStream, mut output: Outpu
             files.extend(task.timed(|| std::mem::take(&mut run).spill(&task, keys, &memory))?);
             memory.try_grow(bytes)?;
         }
-        run.push(batch);
+        task.timed(|| run.push(batch, bytes))?;
     }
     drop(input);
     if files.is_empty() {
@@ -108,15 +110,29 @@ struct Run {
     /// The number of each batch's first row.
     starts: Vec<usize>,
     rows: usize,
+    /// How many of the batches are final, and the size of the others.
+    joined: usize,
+    loose_bytes: usize,
 }
 
 impl Run {
-    fn push(&mut self, batch: RecordBatch) {
-        if batch.num_rows() > 0 {
-            self.starts.push(self.rows);
-            self.rows += batch.num_rows();
-            self.batches.push(batch);
+    fn push(&mut self, batch: RecordBatch, bytes: usize) -> Result<()> {
+        if batch.num_rows() == 0 {
+            return Ok(());
         }
+        if self.loose_bytes + bytes > JOINED_BYTES {
+            if self.batches.len() > self.joined + 1 {
+                let loose = self.batches.split_off(self.joined);
+                self.batches.push(concat_batches(&batch.schema(), &loose)?);
+                self.starts.truncate(self.batches.len());
+            }
+            (self.joined, self.loose_bytes) = (self.batches.len(), 0);
+        }
+        self.starts.push(self.rows);
+        self.rows += batch.num_rows();
+        self.loose_bytes += bytes;
+        self.batches.push(batch);
+        Ok(())
     }
 
     fn order(&self, keys: &LexOrdering, reservation: &MemoryReservation) -> Result<Vec<u32>> {
