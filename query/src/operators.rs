@@ -8,6 +8,7 @@ mod replacement;
 mod sort;
 mod source;
 mod spill;
+mod statistics;
 mod window;
 
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitio
 
 use self::replacement::replace;
 pub use self::source::{RowSource, SourceExec};
+use self::statistics::UnfilteredTotals;
 
 type Plan = Arc<dyn ExecutionPlan>;
 type Expression = Arc<dyn PhysicalExpr>;
@@ -31,6 +33,9 @@ type Expression = Arc<dyn PhysicalExpr>;
 /// DataFusion's physical optimiser, with the rules that bring in these operators.
 pub fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let mut rules = PhysicalOptimizer::new().rules;
+    for rule in rules.iter_mut().filter(|rule| rule.name() == UnfilteredTotals.name()) {
+        *rule = Arc::new(UnfilteredTotals);
+    }
     let partitioning = rules.iter().position(|rule| rule.name() == "EnsureRequirements");
     let partitioning = partitioning.expect("DataFusion has a rule that partitions and sorts");
     let mark_distinct =

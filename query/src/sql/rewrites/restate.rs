@@ -78,6 +78,10 @@ pub fn expression(expr: &mut Expr) -> Result<()> {
                 *expr = replacement;
             }
         }
+        // Within `[...]`, DataFusion forgets the `WITH` queries.
+        Expr::Array(list) if walk::any(&list.elem, super::outer_columns::has_query) => {
+            *expr = call("make_array", std::mem::take(&mut list.elem));
+        }
         Expr::AtTimeZone { timestamp, time_zone } => {
             *expr = call("timezone", vec![take(time_zone), take(timestamp)]);
         }

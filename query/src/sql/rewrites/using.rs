@@ -8,8 +8,8 @@ use datafusion::error::Result as PlanResult;
 use datafusion::functions::core::expr_fn::coalesce;
 use datafusion::logical_expr::{self as logical, JoinType, LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::sqlparser::ast::{
-    Expr, GroupByExpr, Ident, Join, JoinConstraint, JoinOperator, OrderBy, Select, SelectItem,
-    SetExpr, Spanned, TableFactor, TableWithJoins, VisitMut,
+    AccessExpr, Expr, GroupByExpr, Ident, Join, JoinConstraint, JoinOperator, OrderBy, Select,
+    SelectItem, SetExpr, Spanned, TableFactor, TableWithJoins, VisitMut,
 };
 
 use super::select_items::{belongs_to, name_of};
@@ -210,18 +210,28 @@ pub fn rename_own_keys(node: &mut impl VisitMut, from: &DFSchema) {
         return;
     }
     let _ = walk::edit_with_inner_tables(node, |step, inner| {
+        let rename = |table: &[Ident], name: &mut Ident| {
+            let is_meant =
+                |key: &&Column| key_name(&key.name) == name.value && belongs_to(key, table);
+            if let Some(key) = keys.iter().find(is_meant)
+                && !inner.iter().any(|tables| tables.contains(&table[table.len() - 1].value))
+            {
+                name.value.clone_from(&key.name);
+            }
+        };
         match step {
             Step::EnterSelect(select) if !inner.is_empty() => keep_names(select, &keys),
             Step::EnterExpr(Expr::CompoundIdentifier(parts)) => {
                 for at in 1..parts.len() {
-                    let is_meant = |key: &&Column| {
-                        key_name(&key.name) == parts[at].value && belongs_to(key, &parts[..at])
-                    };
-                    if let Some(key) = keys.iter().find(is_meant)
-                        && !inner.iter().any(|tables| tables.contains(&parts[at - 1].value))
-                    {
-                        parts[at].value.clone_from(&key.name);
-                    }
+                    let (table, rest) = parts.split_at_mut(at);
+                    rename(table, &mut rest[0]);
+                }
+            }
+            Step::EnterExpr(Expr::CompoundFieldAccess { root, access_chain }) => {
+                if let (Expr::Identifier(table), [AccessExpr::Dot(Expr::Identifier(name)), ..]) =
+                    (&**root, &mut access_chain[..])
+                {
+                    rename(std::slice::from_ref(table), name);
                 }
             }
             _ => {}
