@@ -1053,6 +1053,7 @@ components:
         cpu: {type: number}
         attempts: {type: integer}
         concurrency: {type: integer}
+        position_name: {type: string, description: "The name in the worker's positions and idempotency keys, if that is not its own"}
         follow_redo: {type: boolean, description: Present if it is true}
         triggers: {type: array, items: {$ref: "#/components/schemas/Trigger"}}
         outputs: {type: object, additionalProperties: {$ref: "#/components/schemas/Output"}}

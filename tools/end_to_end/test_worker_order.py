@@ -398,4 +398,4 @@ def test_a_queue_stops_when_its_output_has_lost_rows(lake, flow):
     flow.send(2, 3)
     assert "has lost the rows" in flow.stopped()
     lake.call("POST", f"/v1/runs/{lake.runs(flow.name)[-1]['id']}/retry")
-    assert flow.consumed() == [2, 3]
+    assert flow.consumed() == [1, 2, 3]

@@ -42,6 +42,9 @@ const ATTEMPTS_DEFAULT: u32 = 5;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Record {
     pub name: String,
+    /// Set by the registry, and read through [`Record::position_name`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub position_name: Option<String>,
     pub kind: Kind,
     /// The program's path within the code. It is empty for an image or a database.
     pub main: String,
@@ -194,6 +197,7 @@ impl Record {
     pub fn new(name: impl Into<String>, kind: Kind) -> Record {
         Record {
             name: name.into(),
+            position_name: None,
             kind,
             main: String::new(),
             placement: Placement::Local,
@@ -212,6 +216,11 @@ impl Record {
             container: None,
             database: None,
         }
+    }
+
+    /// The name in a worker's positions and idempotency keys. It stays the same when the worker is renamed.
+    pub fn position_name(&self) -> &str {
+        self.position_name.as_deref().unwrap_or(&self.name)
     }
 
     /// The image of a container that has one.

@@ -2,6 +2,7 @@
 //!
 //! `prepare` checks an upload, `code` stores it, `change` decides the next revision, and `journal` makes that durable.
 
+pub mod adoption;
 mod archive;
 mod change;
 pub mod code;

@@ -104,6 +104,22 @@ impl Tables {
         Ok(())
     }
 
+    /// Why `/delta` refuses the changes between two snapshots for good, if it does.
+    pub async fn delta_refusal(
+        &self,
+        name: &TableName,
+        since: i64,
+        until: i64,
+    ) -> Result<Option<String>> {
+        let table = self.path_segment(name);
+        let route = format!("/v1/tables/{table}/delta?since={since}&until={until}&limit=1");
+        match self.send::<IgnoredAny>(self.post(&route)?.method("GET"), Bytes::new()).await {
+            Err(error) if error.kind == ErrorKind::Gone => Ok(Some(error.message)),
+            Err(error) if error.kind == ErrorKind::Unavailable => Err(error),
+            _ => Ok(None),
+        }
+    }
+
     /// Posts JSON to a route that may work for `time_max` before it responds.
     pub async fn call<T: DeserializeOwned>(
         &self,
@@ -200,6 +216,7 @@ fn refusal(status: StatusCode, body: &[u8]) -> Option<ApiError> {
         400 => ErrorKind::InvalidInput.error(message),
         404 => ErrorKind::NotFound.error(message),
         409 => ErrorKind::Conflict.error(message),
+        410 => ErrorKind::Gone.error(message),
         // The platform's caller is not at fault.
         401 | 403 => ErrorKind::Unavailable.error(format!(
             "nilas-query refused the platform: {message}; check platform.access_key"

@@ -2,6 +2,7 @@
 //! so one that has lost its lease cannot overwrite what its successor has stored. A container's replicas share them.
 
 pub(super) mod owners;
+pub(super) mod tables;
 
 use std::sync::Arc;
 

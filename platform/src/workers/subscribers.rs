@@ -40,6 +40,7 @@ use crate::shared::mutation::{Mutation, is_planted};
 use crate::shared::runner::stopped;
 use crate::shared::tables::TableName;
 use crate::workers::attempt::Attempt;
+use crate::workers::state;
 
 /// What an attempt has to do.
 enum Work {
@@ -67,6 +68,19 @@ struct EventType {
 
 /// Runs an attempt of any job, with the event that is due.
 pub(super) async fn run(attempt: &Attempt<'_>) -> Result<(), Failure> {
+    let compare_state = |is_starting| {
+        let compared =
+            state::tables::compare(attempt.workers, &attempt.deployed.record, is_starting);
+        attempt.stop.run_until_cancelled(Box::pin(compared))
+    };
+    compare_state(true).await.ok_or_else(stopped)?.map_err(Failure::before_start)?;
+    let result = Box::pin(deliver(attempt)).await;
+    // This notes the run's commit. If it fails, the next attempt does.
+    let _ = compare_state(false).await;
+    result
+}
+
+async fn deliver(attempt: &Attempt<'_>) -> Result<(), Failure> {
     let work = decide(attempt).await.map_err(Failure::before_start)?;
     let Delivery { event, identity, advance } = match work {
         Work::Unordered => return attempt.execute_checked().await,

@@ -5,7 +5,7 @@ use deadpool_postgres::Transaction;
 
 use super::prepare::{self, Prepared};
 use super::revision::{self, Action, Revision, State};
-use super::{code, cycles, databases};
+use super::{adoption, code, cycles, databases};
 use crate::shared::Context;
 use crate::shared::error::{ApiError, Result};
 use crate::shared::record::{Kind, Record};
@@ -27,6 +27,7 @@ pub(super) struct Target {
     pub state: State,
     pub record: Record,
     pub code: String,
+    pub warnings: Vec<String>,
 }
 
 impl Target {
@@ -64,7 +65,13 @@ impl Change {
         };
         let current = revision::live(transaction, name).await?;
         current.refuse_database()?;
-        Ok(Target { action, state, record: current.record, code: current.code })
+        Ok(Target {
+            action,
+            state,
+            record: current.record,
+            code: current.code,
+            warnings: Vec::new(),
+        })
     }
 }
 
@@ -101,10 +108,15 @@ async fn with_code(
     check_databases(transaction, prepared).await?;
     check_cycles(context, transaction, prepared).await?;
     prepared.create_outputs(&context.tables).await?;
+    let (mut record, mut warnings) = (prepared.record.clone(), Vec::new());
+    if record.kind == Kind::Worker {
+        warnings =
+            adoption::decide(&context.tables, transaction, &mut record, latest.as_ref()).await?;
+    }
     // Only `resume` ends a pause, so that an automated deploy cannot undo an operator's decision.
     let is_paused = latest.is_some_and(|latest| latest.state == State::Paused);
     let state = if is_paused { State::Paused } else { State::Active };
-    Ok(Target { action, state, record: prepared.record.clone(), code: prepared.code.clone() })
+    Ok(Target { action, state, record, code: prepared.code.clone(), warnings })
 }
 
 /// A copied record with a forgotten name must not replace something else.

@@ -81,7 +81,7 @@ pub(super) async fn target(
             database.generation = generation;
         }
     }
-    Ok(Target { action, state, record, code: String::new() })
+    Ok(Target { action, state, record, code: String::new(), warnings: Vec::new() })
 }
 
 /// The history shows it as a deploy. But like a recovery, it must not bring back a database that was just deleted.

@@ -214,10 +214,9 @@ async fn apply_in_rounds(context: &Context, change: &Change, author: &str) -> Re
         owner::check(context, Occasion::OwnRevisions).await?;
         match locked.commit(&revision).await {
             Ok(cancelled) => {
-                return Ok(Applied {
-                    cancelled,
-                    ..Applied::new(context, revision, latest.as_ref())
-                });
+                let mut applied = Applied::new(context, revision, latest.as_ref());
+                applied.warnings.extend(target.warnings);
+                return Ok(Applied { cancelled, ..applied });
             }
             Err(error) if error.kind == ErrorKind::Conflict => {}
             Err(error) => {

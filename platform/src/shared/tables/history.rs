@@ -34,6 +34,7 @@ struct Snapshot {
     snapshot_id: i64,
     parent_snapshot_id: Option<i64>,
     sequence_number: Option<i64>,
+    schema_id: Option<i64>,
     timestamp_ms: i64,
     #[serde(default, deserialize_with = "key_properties")]
     summary: Vec<(String, Value)>,
@@ -85,6 +86,11 @@ impl History {
     /// The idempotency key with which a snapshot was committed.
     pub fn key_of(&self, snapshot_id: i64) -> Option<&str> {
         self.snapshots.iter().find(|it| it.snapshot_id == snapshot_id)?.property(KEY)
+    }
+
+    /// The schema with which each snapshot was written, by the snapshot's ID. Early writers do not say.
+    pub fn schema_ids(&self) -> BTreeMap<i64, Option<i64>> {
+        self.snapshots.iter().map(|it| (it.snapshot_id, it.schema_id)).collect()
     }
 
     /// The ID and time of the newest snapshot whose key starts with `prefix`.

@@ -28,7 +28,7 @@ pub(super) enum DirectWrites {
 impl Attempt<'_> {
     /// It leaves out the revision, so that a retry after a deploy repeats no write.
     pub(super) fn key_prefix(&self) -> String {
-        format!("{}/{}", self.deployed.record.name, self.identity)
+        format!("{}/{}", self.deployed.record.position_name(), self.identity)
     }
 
     pub(super) fn all_outputs_key(&self) -> String {
@@ -75,7 +75,7 @@ pub async fn is_position_enough(
             || !it.grants.queues.is_empty()
             || !it.written_tables().all(is_output)
     };
-    Ok(!any_record_since(workers, &record.name, since, writes_elsewhere).await?
+    Ok(!any_record_since(workers, record.position_name(), since, writes_elsewhere).await?
         && subscribers::remembers_all_messages(workers, record).await?)
 }
 
@@ -150,7 +150,7 @@ async fn check_not_overtaken(attempt: &Attempt<'_>, since: Timestamp) -> Result<
     if record.concurrency > 1 {
         return Ok(());
     }
-    let (own, others) = (attempt.key_prefix(), format!("{}/", record.name));
+    let (own, others) = (attempt.key_prefix(), format!("{}/", record.position_name()));
     let histories = written_histories(attempt).await?;
     if !histories.iter().any(|it| it.is_removal_overtaken(&own, &others, since)) {
         return Ok(());
@@ -178,19 +178,19 @@ async fn needs_expired_snapshots(attempt: &Attempt<'_>, since: Timestamp) -> Res
         let mut outputs = earlier.outputs.iter();
         outputs.any(|(name, old)| record.outputs.get(name).is_none_or(|it| it.table != old.table))
     };
-    any_record_since(attempt.workers, &record.name, since, has_other_outputs).await
+    any_record_since(attempt.workers, record.position_name(), since, has_other_outputs).await
 }
 
 /// Whether a record that was deployed at any time from `since` on matches, or is unreadable.
 async fn any_record_since(
     workers: &Workers,
-    name: &str,
+    position_name: &str,
     since: Timestamp,
     matches: impl Fn(&Record) -> bool,
 ) -> Result<bool> {
-    let select = "SELECT document FROM revisions WHERE name = $1 ORDER BY sequence DESC";
+    let select = "SELECT document FROM revisions WHERE position_name = $1 ORDER BY sequence DESC";
     let client = workers.database.client().await?;
-    for row in client.query(select, &[&name]).await? {
+    for row in client.query(select, &[&position_name]).await? {
         let Ok(earlier) = serde_json::from_value::<Revision>(row.get(0)) else { return Ok(true) };
         if matches(&earlier.record) {
             return Ok(true);

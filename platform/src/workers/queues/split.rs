@@ -89,7 +89,7 @@ async fn has_effects(workers: &Workers, job: &Job, record: &Record, row: &Row) -
     if row.get::<_, Option<Timestamp>>("forgotten_since").is_some() {
         return Ok(true);
     }
-    let prefix = format!("{}/{}/", record.name, job.identity);
+    let prefix = format!("{}/{}/", record.position_name(), job.identity);
     let created_at: Timestamp = row.get("created_at");
     let since = row.get::<_, Option<Timestamp>>("first_started_at").unwrap_or(created_at);
     let tables: Vec<_> = record.written_tables().collect();

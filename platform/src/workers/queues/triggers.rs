@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use deadpool_postgres::Transaction;
+use jiff::Timestamp;
 use serde::Serialize;
 
 use super::log::{self, Message};
@@ -104,6 +105,50 @@ async fn start(transaction: Transaction<'_>, deployment: &str, queue: &str) -> R
     transaction.execute(note_sent, &[&job.id, &first.sent_at]).await?;
     transaction.execute(ADVANCE, &[&deployment, &queue, &last.offset, &job.id]).await?;
     Ok(transaction.commit().await?)
+}
+
+/// Has the retained messages delivered again. Marks the worker if it had handled an `oldest` one that has expired.
+pub(crate) async fn rewind(
+    workers: &Workers,
+    deployment: &str,
+    queue: &str,
+    oldest: Option<Timestamp>,
+) -> Result<()> {
+    // A batch with the identity of an earlier job would get no new one.
+    let rewind = r#"
+        WITH renamed AS (
+            UPDATE jobs SET identity = gen_random_uuid() WHERE deployment = $1 AND trigger = 'queue'
+                AND strpos(left(event, 1000), format('"source":"/queues/%s"', $2::text)) > 0
+        ), parts AS (
+            DELETE FROM queue_parts WHERE deployment = $1 AND queue = $2
+        ), marked AS (
+            INSERT INTO losses SELECT $1, format('its outputs were created again, but some messages of the queue %s have expired', $2)
+            WHERE $3 < (SELECT coalesce(min(sent_at), 'infinity') FROM queue_messages WHERE queue = $2) ON CONFLICT DO NOTHING
+        ) UPDATE queue_triggers SET position = first_offset - 1 FROM queue_bounds
+        WHERE deployment = $1 AND queue = $2 AND name = $2"#;
+    workers.database.client().await?.execute(rewind, &[&deployment, &queue, &oldest]).await?;
+    Ok(())
+}
+
+/// Gives an idle trigger a job without messages, whose attempt only compares the outputs with the position.
+pub(crate) async fn start_empty_batch(
+    workers: &Workers,
+    deployment: &str,
+    queue: &str,
+) -> Result<()> {
+    let start = "
+        WITH idle AS (
+            SELECT FROM queue_triggers WHERE deployment = $1 AND queue = $2 AND is_deployed AND NOT EXISTS (
+                SELECT FROM jobs WHERE id = job AND (finished_at IS NULL OR state = 'failed' AND stops_queue)
+            ) FOR UPDATE
+        ), added AS (
+            INSERT INTO jobs (deployment, identity, trigger, event) SELECT $1, gen_random_uuid(), 'queue', $3 FROM idle RETURNING id
+        ) UPDATE queue_triggers SET job = id FROM added WHERE deployment = $1 AND queue = $2";
+    let event = CloudEvent::new(EVENT_TYPE, &format!("/queues/{queue}"), "empty")
+        .with_data(&Batch { queue, missed: 0, messages: &[] });
+    let event = serde_json::to_string(&event).expect("an event has a JSON form");
+    workers.database.client().await?.execute(start, &[&deployment, &queue, &event]).await?;
+    Ok(())
 }
 
 /// The event for at least one message.

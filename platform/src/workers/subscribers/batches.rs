@@ -15,8 +15,8 @@ use crate::shared::cloud_event::CloudEvent;
 use crate::shared::error::Result;
 use crate::shared::logs::Kind;
 use crate::shared::record::Record;
-use crate::workers::Workers;
 use crate::workers::attempt::{Attempt, late};
+use crate::workers::{Workers, queues};
 
 pub(super) const EVENT_TYPE: &str = "nilas.queue.batch";
 /// A position has at most 5 KB. Only a backup from before this many gaps could repeat messages.
@@ -133,17 +133,10 @@ pub(super) async fn decide(attempt: &Attempt<'_>) -> Result<Work> {
     let Batch { queue, missed, messages } = serde_json::from_str(data).map_err(unreadable)?;
     let mut positions = Positions::load(attempt.workers, &attempt.deployed.record).await?;
     let mut handled = Handled::of(&positions, &queue);
-    if let Some(table) = positions.undone_output(&queue) {
-        let cause = format!(
-            "{table} has lost the rows of earlier messages; restore them or send those again, \
-             and continue with `nilas retry {}`",
-            attempt.run_id
-        );
-        if stop_once(attempt, &cause).await? {
-            return Ok(Work::Stop(cause));
+    if positions.undone_output(&queue).is_some() {
+        if let Some(work) = after_loss(attempt, &mut positions, &queue, &handled).await? {
+            return Ok(work);
         }
-        let accepted = positions.next(Place::Queue(handled.clone()));
-        positions.store(attempt.workers, &queue, accepted).await?;
     } else if attempt.number > 1 {
         store::update_job(attempt, "stops_queue = false").await?;
     }
@@ -180,6 +173,47 @@ pub(super) async fn decide(attempt: &Attempt<'_>) -> Result<Work> {
     members.insert("messages".to_owned(), to_raw_value(&new).map_err(unreadable)?);
     let event = serde_json::to_string(&event.with_data(&members)).map_err(unreadable)?;
     Ok(Work::Deliver(Box::new(Delivery { event, identity: attempt.identity.to_owned(), advance })))
+}
+
+/// Handles an output that has lost rows. Returns `None` if the batch can run, since an operator has accepted the loss.
+async fn after_loss(
+    attempt: &Attempt<'_>,
+    positions: &mut Positions,
+    queue: &str,
+    handled: &Handled,
+) -> Result<Option<Work>> {
+    let Some(table) = positions.undone_output(queue) else { return Ok(None) };
+    let (workers, grants) = (attempt.workers, &attempt.deployed.record.grants);
+    let can_repeat = positions.are_outputs_new(queue)
+        && grants.write.is_empty()
+        && grants.queues.is_empty()
+        && grants.databases.is_empty();
+    let is_rebuild = can_repeat && positions.are_outputs_empty();
+    let cause = format!(
+        "{table} has lost the rows of earlier messages; restore them or {}, and continue with \
+         `nilas retry {}`",
+        if can_repeat {
+            "leave it empty to get the queue's messages again"
+        } else {
+            "send those again"
+        },
+        attempt.run_id
+    );
+    // Whoever has created a table by hand may be about to copy the old rows into it.
+    if !(is_rebuild && positions.has_deploy_created_outputs()) && stop_once(attempt, &cause).await?
+    {
+        return Ok(Some(Work::Stop(cause)));
+    }
+    let mut remaining = handled.clone();
+    if is_rebuild {
+        let message = format!("{table} is new, so the messages of {queue} are delivered again");
+        attempt.log.write(Kind::Warning, message).await;
+        let oldest_us = remaining.0.drain(..).map(|it| it.sent_at_us[0]).min();
+        let oldest = oldest_us.and_then(|it| Timestamp::from_microsecond(it).ok());
+        queues::rewind(workers, &attempt.deployed.record.name, queue, oldest).await?;
+    }
+    positions.store(workers, queue, positions.next(Place::Queue(remaining))).await?;
+    Ok(is_rebuild.then_some(Work::Done))
 }
 
 /// False if a position is full, and so may have dropped its oldest messages.

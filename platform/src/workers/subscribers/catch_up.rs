@@ -1,5 +1,6 @@
 //! Makes a job for the commits that the feed recorded while a subscriber was away, or before Postgres was lost.
 //! It also stores a new subscriber's first position, and notes which subscribers have lost their table.
+//! A request with an empty stream compares a worker's outputs with its queues' positions and its state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,13 +10,15 @@ use tokio_postgres::types::Json;
 
 use super::event::{self, Announced};
 use super::plan::{Branch, Mark, Step};
+use super::positions::Positions;
 use super::subscriber::{Subscriber, metadata};
 use super::{store, unreadable};
 use crate::shared::cloud_event::CloudEvent;
 use crate::shared::error::Result;
 use crate::shared::postgres::notify;
+use crate::shared::record::{Record, Trigger};
 use crate::shared::tables::TableName;
-use crate::workers::{Workers, jobs};
+use crate::workers::{Workers, jobs, queues, state};
 
 /// Notified when a request is added.
 pub(super) const TOPIC: &str = "subscribers";
@@ -29,14 +32,16 @@ pub(crate) async fn request(client: &impl GenericClient, table: &TableName) -> R
     Ok(())
 }
 
-/// Has the subscribers that may write a table check their outputs. A needless request changes nothing.
+/// Has the workers that may write a table check their outputs. A needless request changes nothing.
 pub(crate) async fn request_for_writers(
     client: &impl GenericClient,
     table: &TableName,
 ) -> Result<()> {
     let insert = "INSERT INTO catch_ups (deployment, stream)
-        SELECT deployment, stream FROM subscribers JOIN deployments ON name = deployment
-        WHERE is_deployed AND stream NOT IN ($1, '*') AND strpos(record::text, $2) > 0
+        SELECT deployment, stream FROM (
+            SELECT deployment, stream FROM subscribers WHERE is_deployed AND stream NOT IN ($1, '*')
+            UNION SELECT deployment, '' FROM queue_triggers UNION SELECT deployment, '' FROM state_tables
+        ) AS checks JOIN deployments ON name = deployment WHERE strpos(record::text, $2) > 0
         RETURNING pg_notify('nilas', $3)";
     client.execute(insert, &[&table.to_string(), &table.table, &TOPIC]).await?;
     Ok(())
@@ -66,17 +71,20 @@ async fn serve(
     stream: &str,
     requests: Vec<i64>,
 ) -> Result<()> {
-    let name: TableName = stream.parse().map_err(unreadable)?;
     let delete = "DELETE FROM catch_ups WHERE id = ANY ($1)";
     let record = store::record(workers, deployment).await?;
     let subscriber = match &record {
-        Some(record) => Subscriber::load(workers, record, &name).await?,
+        Some(record) if stream.is_empty() => check_outputs(workers, record).await.map(|()| None)?,
+        Some(record) => {
+            Subscriber::load(workers, record, &stream.parse().map_err(unreadable)?).await?
+        }
         None => None,
     };
     let Some(mut subscriber) = subscriber else {
         workers.database.client().await?.execute(delete, &[&requests]).await?;
         return Ok(());
     };
+    let name: TableName = stream.parse().map_err(unreadable)?;
     let table = workers.tables.load(&name).await?.map(|it| metadata(&name, &it)).transpose()?;
     let mut located = None;
     if let Some(main) = table.as_ref().map(Branch::of) {
@@ -104,6 +112,19 @@ async fn serve(
     }
     notify(&transaction, jobs::TOPIC).await?;
     Ok(transaction.commit().await?)
+}
+
+async fn check_outputs(workers: &Workers, record: &Record) -> Result<()> {
+    state::tables::compare(workers, record, false).await?;
+    let positions = Positions::load(workers, record).await?;
+    for trigger in &record.triggers {
+        if let Trigger::Queue { queue, .. } = trigger
+            && positions.undone_output(queue).is_some()
+        {
+            queues::start_empty_batch(workers, &record.name, queue).await?;
+        }
+    }
+    Ok(())
 }
 
 /// The event of a job that leads as far as the feed is, unless one does already. Later commits get theirs from the feed.

@@ -10,6 +10,7 @@ use super::subscriber::{Subscriber, metadata};
 use super::{Delivery, Work, catch_up, store, unreadable};
 use crate::shared::error::Result;
 use crate::shared::harness::Failure;
+use crate::shared::logs::Kind;
 use crate::shared::mutation::{Mutation, is_planted};
 use crate::shared::tables::TableName;
 use crate::workers::attempt::{Attempt, forgotten, keys};
@@ -38,7 +39,15 @@ pub(super) async fn decide(attempt: &Attempt<'_>) -> Result<Work, Failure> {
         return withdraw(attempt, &name, "was dropped or renamed").await;
     };
     let table = metadata(&name, &table)?;
-    let Some(next) = choose(attempt, &mut subscriber, &name, &Branch::of(&table)).await? else {
+    let main = Branch::of(&table);
+    let mut mark = subscriber.locate(&main).await?;
+    if !job.is_skipped
+        && let Some(cause) = delta_refusal(attempt, &subscriber, &name, &main, &mark).await?
+    {
+        attempt.log.write(Kind::Warning, format!("the worker gets a reset: {cause}")).await;
+        mark = subscriber.move_to(Mark::unknown(main.table_uuid, mark.epoch)).await?;
+    }
+    let Some(next) = choose(attempt, &mut subscriber, &name, &main, mark).await? else {
         return Ok(Work::Done);
     };
     let committed_at = Timestamp::from_millisecond(next.mark.timestamp_ms).unwrap_or_default();
@@ -61,11 +70,40 @@ async fn withdraw(attempt: &Attempt<'_>, name: &TableName, cause: &str) -> Resul
     Err(Failure::outage(format!("{name} {cause}; the worker keeps its position")))
 }
 
+/// Why `/delta` cannot return the changes of the step after `mark`. To save a request for each commit, it is asked about
+/// two snapshots of one schema only once the program has failed. That failure does not count if a reset follows.
+async fn delta_refusal(
+    attempt: &Attempt<'_>,
+    subscriber: &Subscriber<'_>,
+    name: &TableName,
+    main: &Branch<'_>,
+    mark: &Mark,
+) -> Result<Option<String>> {
+    let goal = main.index_of(&Announced::read(attempt.event)?.mark);
+    let Some(Step { snapshot, kind, .. }) = main.step(mark, goal, subscriber.wants_existing) else {
+        return Ok(None);
+    };
+    let has_same_schema = main.has_schema_of(mark, snapshot);
+    let since = match kind {
+        StepKind::First if attempt.has_run => None,
+        StepKind::Change if attempt.has_run || has_same_schema != Some(true) => {
+            main.index_of(mark).map_or(snapshot.parent_id, |_| mark.snapshot_id)
+        }
+        _ => return Ok(None),
+    };
+    match attempt.workers.tables.delta_refusal(name, since.unwrap_or(-1), snapshot.id).await {
+        // The program meets the same error if it reads the changes.
+        Err(_) if has_same_schema != Some(false) => Ok(None),
+        refusal => refusal,
+    }
+}
+
 async fn choose(
     attempt: &Attempt<'_>,
     subscriber: &mut Subscriber<'_>,
     name: &TableName,
     main: &Branch<'_>,
+    mut mark: Mark,
 ) -> Result<Option<Next>> {
     let own = Announced::read(attempt.event)?;
     let own_identity =
@@ -94,7 +132,6 @@ async fn choose(
         let event = serde_json::to_string(&event).expect("an event has a JSON form");
         Some(Next { event, identity, mark, due_ms, is_last: step.is_last })
     };
-    let mut mark = subscriber.locate(main).await?;
     let mut next = after(&mark);
     while let Some(step) = &next
         && step.identity != own_identity

@@ -1,5 +1,8 @@
 //! Chooses a subscriber's next commit from its position and the table's history, without I/O.
 //! Whoever applies the steps in order, and reads the whole table at each reset, has the table's rows.
+//! Whether the changes of a step can be read is for `/delta` to say (`commits`).
+
+use std::collections::BTreeMap;
 
 use nilas_iceberg::metadata::{Operation, Snapshot, TableMetadata};
 use serde::{Deserialize, Serialize};
@@ -42,17 +45,30 @@ pub(super) struct Step<'a> {
     pub is_last: bool,
 }
 
+/// The metadata of a table that is subscribed to.
+pub(super) struct Source {
+    pub table: TableMetadata,
+    /// By the snapshot's ID.
+    pub schema_ids: BTreeMap<i64, Option<i64>>,
+}
+
 /// The retained history of a table's `main`.
 pub(super) struct Branch<'a> {
     pub table_uuid: &'a str,
     /// Oldest first.
     pub snapshots: Vec<&'a Snapshot>,
-    table: &'a TableMetadata,
+    source: &'a Source,
 }
 
 impl<'a> Branch<'a> {
-    pub fn of(table: &'a TableMetadata) -> Branch<'a> {
-        Branch { table_uuid: table.identity(), snapshots: ancestors(table), table }
+    pub fn of(source: &'a Source) -> Branch<'a> {
+        Branch { table_uuid: source.table.identity(), snapshots: ancestors(&source.table), source }
+    }
+
+    /// Whether a snapshot was written with the schema of the mark's. `None` if the history does not tell.
+    pub fn has_schema_of(&self, mark: &Mark, snapshot: &Snapshot) -> Option<bool> {
+        let schema_of = |id: i64| *self.source.schema_ids.get(&id)?;
+        Some(schema_of(mark.snapshot_id?)? == schema_of(snapshot.id)?)
     }
 
     pub fn mark(&self, snapshot: Option<&Snapshot>, epoch: i64) -> Mark {
@@ -69,17 +85,16 @@ impl<'a> Branch<'a> {
         self.snapshots.iter().position(|it| it.id == id)
     }
 
-    /// The index of the snapshot after `mark`, or `None` if the changes since cannot be read.
+    /// The index of the snapshot after `mark`, or `None` if the history does not lead from there.
     pub fn index_after(&self, mark: &Mark) -> Option<usize> {
         let id = mark.snapshot_id.filter(|_| mark.table_uuid == self.table_uuid);
-        if let Some(index) = id.and_then(|id| index_with_rows_of(self.table, &self.snapshots, id)) {
+        if let Some(index) =
+            id.and_then(|id| index_with_rows_of(&self.source.table, &self.snapshots, id))
+        {
             return Some(index + 1);
         }
-        // An append names its own files, and a compaction changes no row, so neither needs its parent.
         let is_continued = self.snapshots.first().is_some_and(|oldest| {
-            mark.table_uuid == self.table_uuid
-                && oldest.parent_id == mark.snapshot_id
-                && matches!(oldest.summary.operation, Some(Operation::Append | Operation::Replace))
+            mark.table_uuid == self.table_uuid && oldest.parent_id == mark.snapshot_id
         });
         (mark.snapshot_id.is_none() || is_continued).then_some(0)
     }
@@ -88,7 +103,10 @@ impl<'a> Branch<'a> {
     pub fn past_compactions(&self, mark: Mark) -> Mark {
         let next = self.index_after(&mark).filter(|_| mark.snapshot_id.is_some());
         let later = &self.snapshots[next.unwrap_or(self.snapshots.len())..];
-        match later.iter().copied().take_while(|it| is_compaction(it)).last() {
+        // Passing a change of the schema would hide a replaced column from `/delta`.
+        let is_same =
+            |it: &&Snapshot| is_compaction(it) && self.has_schema_of(&mark, it) != Some(false);
+        match later.iter().copied().take_while(is_same).last() {
             Some(last) => self.mark(Some(last), mark.epoch),
             None => mark,
         }
@@ -129,8 +147,6 @@ fn is_compaction(snapshot: &Snapshot) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use proptest::prelude::*;
     use serde_json::{Value, json};
 
@@ -141,12 +157,13 @@ mod tests {
             "manifest-list": "s3://b/l", "summary": {"operation": operation}})
     }
 
-    fn metadata(snapshots: &BTreeMap<i64, Value>, current: i64) -> TableMetadata {
+    fn metadata(snapshots: &BTreeMap<i64, Value>, current: i64) -> Source {
         let document = json!({
             "format-version": 1, "location": "s3://b/t", "schema": {"type": "struct", "fields": []},
             "current-snapshot-id": current, "snapshots": Vec::from_iter(snapshots.values()),
         });
-        TableMetadata::parse("", document.to_string().as_bytes()).unwrap()
+        let table = TableMetadata::parse("", document.to_string().as_bytes()).unwrap();
+        Source { table, schema_ids: BTreeMap::new() }
     }
 
     #[test]

@@ -2,7 +2,8 @@
 //!
 //! The commit of a run's rows sets the property, so no crash can separate the two. Unlike a snapshot's summary, a
 //! property outlives expiry. The document is written after the run, and so also covers runs without rows and workers
-//! without outputs. Of these copies, the one with the highest number counts.
+//! without outputs. Of these copies, the one with the highest number counts. `NAME` is the record's position name, which a
+//! rename does not change (`registry::adoption`).
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,8 @@ use crate::shared::document::{Document, Format};
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::harness;
 use crate::shared::record::Record;
-use crate::shared::tables::{History, TableName};
+use crate::shared::registry::adoption::{self, POSITION_PREFIX};
+use crate::shared::tables::{CREATED_BY, History, TableName};
 use crate::workers::Workers;
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -66,6 +68,8 @@ struct Output {
     history: History,
     /// Each stream's position, and the text of its property.
     streams: BTreeMap<String, (Position, String)>,
+    /// The properties of other workers and programs.
+    others: BTreeMap<String, String>,
 }
 
 /// All positions of a deployment, as they were when they were loaded.
@@ -73,6 +77,8 @@ pub(super) struct Positions {
     deployment: String,
     stored: Stored,
     outputs: Vec<Output>,
+    /// What other workers have left in the outputs, for streams without a position.
+    adopted: BTreeMap<String, Position>,
 }
 
 /// The move of a position by one run.
@@ -85,9 +91,38 @@ pub(super) struct Advance {
 impl Positions {
     pub async fn load(workers: &Workers, record: &Record) -> Result<Positions> {
         // In the other order, a commit in between would look like an output that has gone back.
-        let stored = document(workers, &record.name).read().await?.unwrap_or_default();
+        let deployment = record.position_name().to_owned();
+        let stored = document(workers, &deployment).read().await?.unwrap_or_default();
         let outputs = load_outputs(workers, record).await?;
-        Ok(Positions { deployment: record.name.clone(), stored, outputs })
+        let mut positions = Positions { deployment, stored, outputs, adopted: BTreeMap::new() };
+        for stream in adoption::sources(record) {
+            if positions.streams().all(|it| *it != stream)
+                && let Some(position) = positions.find_abandoned(workers, &stream).await?
+            {
+                positions.adopted.insert(stream, position);
+            }
+        }
+        Ok(positions)
+    }
+
+    async fn find_abandoned(&self, workers: &Workers, stream: &str) -> Result<Option<Position>> {
+        for Output { table, others, .. } in &self.outputs {
+            for (name, text) in others {
+                let parts = name.strip_prefix(POSITION_PREFIX).and_then(|it| it.split_once('.'));
+                if let Some((owner, _)) = parts.filter(|it| it.1 == stream)
+                    && adoption::is_abandoned(
+                        &workers.database.client().await?,
+                        owner,
+                        table,
+                        stream,
+                    )
+                    .await?
+                {
+                    return parse(table, name, text).map(Some);
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Some may be repeated.
@@ -106,7 +141,8 @@ impl Positions {
         let stored = self.stored.streams.get(stream).filter(|it| !is_ahead(it));
         let committed = self.committed(stream).into_iter();
         // Of equal numbers the last wins, since only the document moves past compactions.
-        committed.chain(stored.map(|it| &it.position)).max_by_key(|it| it.number)
+        let own = committed.chain(stored.map(|it| &it.position)).max_by_key(|it| it.number);
+        own.or(self.adopted.get(stream))
     }
 
     /// The copies in the outputs.
@@ -149,6 +185,14 @@ impl Positions {
         let is_new =
             |it: &Output| !entry.outputs.contains_key(&it.uuid) && it.position(stream).is_none();
         !entry.outputs.is_empty() && !self.outputs.is_empty() && self.outputs.iter().all(is_new)
+    }
+
+    pub fn are_outputs_empty(&self) -> bool {
+        self.outputs.iter().all(|it| it.history.is_empty())
+    }
+
+    pub fn has_deploy_created_outputs(&self) -> bool {
+        self.outputs.iter().all(|it| it.others.contains_key(CREATED_BY))
     }
 
     /// A position that supersedes all that were loaded.
@@ -237,30 +281,34 @@ impl Output {
 }
 
 async fn load_outputs(workers: &Workers, record: &Record) -> Result<Vec<Output>> {
-    let (prefix, mut outputs) = (property(&record.name, ""), Vec::new());
+    let (prefix, mut outputs) = (property(record.position_name(), ""), Vec::new());
     for output in record.outputs.values() {
         let Some(table) = workers.tables.load(&output.table).await? else { continue };
         let history = History::of(&table)?;
         let uuid = history.table_uuid.clone().unwrap_or_default();
-        let mut streams = BTreeMap::new();
+        let (mut streams, mut others) = (BTreeMap::new(), BTreeMap::new());
         for (name, text) in table.properties {
-            let Some(stream) = name.strip_prefix(&prefix) else { continue };
-            let position: Position = serde_json::from_str(&text).map_err(|error| {
-                ErrorKind::Conflict.error(format!(
-                    "the property {name} of {} is damaged ({error}); remove it",
-                    output.table
-                ))
-            })?;
-            streams.insert(stream.to_owned(), (position, text));
+            if let Some(stream) = name.strip_prefix(&prefix) {
+                streams.insert(stream.to_owned(), (parse(&output.table, &name, &text)?, text));
+            } else {
+                others.insert(name, text);
+            }
         }
-        outputs.push(Output { table: output.table.clone(), uuid, history, streams });
+        outputs.push(Output { table: output.table.clone(), uuid, history, streams, others });
     }
     Ok(outputs)
 }
 
+fn parse(table: &TableName, property: &str, text: &str) -> Result<Position> {
+    serde_json::from_str(text).map_err(|error| {
+        ErrorKind::Conflict
+            .error(format!("the property {property} of {table} is damaged ({error}); remove it"))
+    })
+}
+
 /// The names of deployments and queues have no dots, and those of tables do, so no two streams share a property.
 fn property(deployment: &str, stream: &str) -> String {
-    format!("nilas.position.{deployment}.{stream}")
+    format!("{POSITION_PREFIX}{deployment}.{stream}")
 }
 
 fn document<'a>(workers: &'a Workers, deployment: &str) -> Document<'a, Stored> {

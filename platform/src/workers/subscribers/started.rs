@@ -67,7 +67,7 @@ pub(super) async fn note(
 ) -> Result<Option<String>> {
     let (platform, record) = (&attempt.workers.platform, &attempt.deployed.record);
     let (Some(&first), Some(&last)) = (messages.first(), messages.last()) else { return Ok(None) };
-    let name = format!("{}.{queue}.json", record.name);
+    let name = format!("{}.{queue}.json", record.position_name());
     let document =
         platform.documents.at::<Stored>(platform.storage.path("_nilas/batches").join(name));
     for earlier in document.read().await?.unwrap_or_default().batches {

@@ -57,7 +57,9 @@ pub(crate) async fn put(
     transaction.execute(&revive, &[&name]).await?;
     let request = "INSERT INTO catch_ups (deployment, stream)
         SELECT deployment, stream FROM commit_triggers WHERE deployment = $1 AND stream <> '*'
-        UNION SELECT deployment, table_name FROM commit_triggers, feed_marks WHERE deployment = $1 AND stream = '*'";
+        UNION SELECT deployment, table_name FROM commit_triggers, feed_marks WHERE deployment = $1 AND stream = '*'
+        UNION SELECT deployment, '' FROM queue_triggers WHERE deployment = $1 AND job IS NOT NULL
+        UNION SELECT deployment, '' FROM state_values WHERE deployment = $1";
     transaction.execute(request, &[&name]).await?;
     notify(transaction, catch_up::TOPIC).await
 }

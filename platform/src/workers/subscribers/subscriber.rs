@@ -7,12 +7,12 @@ use tokio_postgres::Row;
 use tokio_postgres::types::Json;
 
 use super::event::{Announced, source_and_subject};
-use super::plan::{Branch, Mark};
+use super::plan::{Branch, Mark, Source};
 use super::positions::{Place, Position, Positions};
 use crate::shared::cloud_event::COMMIT_TYPE;
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::record::{Record, Trigger};
-use crate::shared::tables::{Table, TableName};
+use crate::shared::tables::{History, Table, TableName};
 use crate::workers::Workers;
 
 const START: &str = "
@@ -197,8 +197,9 @@ fn wants_existing(record: &Record, table: &TableName, allows_any: bool) -> Optio
     matching.max()
 }
 
-pub(super) fn metadata(name: &TableName, table: &Table) -> Result<TableMetadata> {
-    TableMetadata::parse("", &table.metadata).map_err(|fault| {
+pub(super) fn metadata(name: &TableName, table: &Table) -> Result<Source> {
+    let parsed = TableMetadata::parse("", &table.metadata).map_err(|fault| {
         ErrorKind::Conflict.error(format!("cannot read the metadata of {name}: {fault}"))
-    })
+    })?;
+    Ok(Source { table: parsed, schema_ids: History::of(table)?.schema_ids() })
 }
