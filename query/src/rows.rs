@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use self::cursor::{Cursor, Place};
 pub(crate) use self::delta::delta;
+pub(crate) use self::delta::times::{TimesRequest, times};
 pub use self::page::Page;
 use self::page::PageBuilder;
 use self::reader::{Part, Reader};

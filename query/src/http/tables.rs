@@ -39,6 +39,7 @@ pub(super) fn routes() -> Router<Arc<Service>> {
         .route("/v1/tables/{name}/snapshot", get(snapshot))
         .route("/v1/tables/{name}/rows", get(rows))
         .route("/v1/tables/{name}/delta", get(delta))
+        .route("/v1/tables/{name}/delta/times", post(times))
         .route("/v1/tables/{name}/commit", post(commit))
 }
 
@@ -104,6 +105,16 @@ async fn delta(request: Admitted, uri: Uri, headers: HeaderMap) -> Result<Respon
     let wanted: PageRequest = parameters(&uri)?;
     let page = query.read(&|| rows::delta(query, name, wanted.clone()).boxed()).await?;
     page_response(request, &headers, page).await
+}
+
+async fn times(Admitted { query, name }: Admitted, body: Body) -> Result<Json<Value>> {
+    let body = query.run(read(&query, body)).await?;
+    let wanted: rows::TimesRequest = serde_json::from_slice(&body).map_err(|error| {
+        ErrorKind::InvalidInput
+            .error(format!("the body must be JSON with since, until and column: {error}"))
+    })?;
+    let ranges = query.read(&|| rows::times(&query, &name, &wanted).boxed()).await?;
+    Ok(Json(json!({ "ranges": ranges })))
 }
 
 pub(super) fn parameters<T: DeserializeOwned>(uri: &Uri) -> Result<T> {

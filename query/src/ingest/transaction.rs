@@ -30,7 +30,7 @@ use crate::lakehouse::{Access, NameDefaults, Table, TableName};
 use crate::scan::{Reads, TableScan, Version};
 use crate::service::Query;
 use crate::write::Target;
-use crate::write::transaction::{self, Action, Position, Rows, TableWrite};
+use crate::write::transaction::{self, Action, Intervals, Position, Rows, TableWrite};
 
 /// The built-in catalog takes no more in one transaction.
 const WRITES_MAX: usize = 100;
@@ -58,6 +58,7 @@ struct Write {
     new_columns: bool,
     idempotency_keys: Vec<String>,
     position: Option<Position>,
+    intervals: Option<Intervals>,
 }
 
 /// The result of a write.
@@ -161,6 +162,7 @@ impl Load {
             action: self.action(),
             rows: self,
             position: self.write.position.as_ref(),
+            intervals: self.write.intervals.as_ref(),
         }
     }
 

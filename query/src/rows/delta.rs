@@ -1,6 +1,8 @@
 //! The rows that each commit between two snapshots deleted and inserted, oldest commit first.
 //! Applying them in order to the table at `since` gives the table at `until`.
 
+pub(super) mod times;
+
 use std::sync::Arc;
 
 use iceberg::spec::{Operation, SchemaRef, SnapshotRef, TableMetadata};

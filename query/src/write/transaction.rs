@@ -12,6 +12,7 @@
 //! | Some keys, each for the same rows as now | Commits the remaining tables |
 //! | Some keys, one of them for other rows | Fails: the tables would mix the rows of two requests |
 
+mod intervals;
 mod member;
 mod send;
 
@@ -23,6 +24,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde::Deserialize;
 
+pub(crate) use self::intervals::Intervals;
 use self::member::Member;
 use super::delivery::Delivery;
 use super::retries::Retries;
@@ -41,6 +43,7 @@ pub(crate) struct TableWrite<'a> {
     pub action: Action,
     pub rows: &'a dyn Rows,
     pub position: Option<&'a Position>,
+    pub intervals: Option<&'a Intervals>,
 }
 
 /// How the rows are written.

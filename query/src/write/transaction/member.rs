@@ -81,6 +81,9 @@ impl<'a> Member<'a> {
     }
 
     pub(super) fn check_position(&self) -> Result<()> {
+        if let Some(intervals) = self.write.intervals {
+            intervals.check(&self.table, self.write.target.branch)?;
+        }
         let Some(position) = self.write.position else { return Ok(()) };
         if self.write.target.branch.is_some() {
             let message =

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use iceberg::spec::Snapshot;
 use iceberg::{TableRequirement, TableUpdate};
 
-use super::{Position, Transaction};
+use super::{Intervals, Position, Transaction};
 use crate::error::Result;
 use crate::lakehouse::{Table, TableChange};
 use crate::write::delivery::{Delivery, Request};
@@ -18,6 +18,7 @@ struct Staged<'a> {
     table: Arc<Table>,
     snapshot: Snapshot,
     position: Option<&'a Position>,
+    intervals: Option<&'a Intervals>,
 }
 
 impl Staged<'_> {
@@ -31,6 +32,11 @@ impl Staged<'_> {
         }
         if let Some(Position { property, value, .. }) = self.position {
             let updates = std::iter::once((property.clone(), value.clone())).collect();
+            request.updates.push(TableUpdate::SetProperties { updates });
+        }
+        if let Some(intervals) = self.intervals {
+            let update = (intervals.property.clone(), intervals.added_to(&self.table));
+            let updates = std::iter::once(update).collect();
             request.updates.push(TableUpdate::SetProperties { updates });
         }
         request
@@ -84,7 +90,9 @@ impl<'a> Transaction<'a> {
             let key = last_key.or(member.write.keys.first());
             let snapshot = member.snapshot(key).await?;
             let position = member.write.position.filter(|_| self.is_atomic || is_last);
-            staged.push(Staged { index, table: member.table.clone(), snapshot, position });
+            let intervals = member.write.intervals.filter(|_| self.is_atomic || is_last);
+            let table = member.table.clone();
+            staged.push(Staged { index, table, snapshot, position, intervals });
         }
         Ok(staged)
     }
