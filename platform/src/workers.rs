@@ -76,8 +76,6 @@ pub fn spawn(workers: &Arc<Workers>, maintenance: Arc<dyn DailyPass>, tasks: &mu
     tasks.spawn(upkeep::run(workers.clone(), maintenance));
     tasks.spawn(jobs::retention::run(workers.clone()));
     tasks.spawn(restores::run(workers.clone()));
-    tasks.spawn(schedule::followers::run(workers.clone()));
-    tasks.spawn(schedule::late_runs::run(workers.clone()));
+    tasks.spawn(schedule::checks::run(workers.clone()));
     tasks.spawn(schedule::ticker::run(workers.clone()));
-    tasks.spawn(schedule::writers::run(workers.clone()));
 }

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use self::output::Reporter;
 use crate::shared::logs::Kind;
 use crate::shared::pods::Bundle;
+use crate::shared::schedule::Ranges;
 
 /// The argument that starts the harness.
 pub const COMMAND: &str = "run";
@@ -69,6 +70,16 @@ pub struct WriteOptions {
     pub interval: Option<ReplacedInterval>,
     pub merge_key: Vec<String>,
     pub new_columns: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub intervals: Option<CoveredIntervals>,
+}
+
+/// What the commit adds to the position of a schedule in the table with this UUID.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct CoveredIntervals {
+    pub property: String,
+    pub table_uuid: String,
+    pub(crate) ranges: Ranges,
 }
 
 /// The times have the offsets of the schedule's zone, which decide their dates.

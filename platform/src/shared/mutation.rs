@@ -12,6 +12,10 @@ pub(crate) enum Mutation {
     RetryOvertaken,
     /// A subscriber does not get the commits that it missed.
     CommitSkipped,
+    /// Commits make no interval stale.
+    StaleIgnored,
+    /// The intervals that a schedule has missed are neither run nor marked.
+    HoleForgotten,
 }
 
 pub(crate) fn is_planted(mutation: Mutation) -> bool {
@@ -20,6 +24,8 @@ pub(crate) fn is_planted(mutation: Mutation) -> bool {
         Mutation::OldGenerationAccepted => "old-generation-accepted",
         Mutation::RetryOvertaken => "retry-overtaken",
         Mutation::CommitSkipped => "commit-skipped",
+        Mutation::StaleIgnored => "stale-ignored",
+        Mutation::HoleForgotten => "hole-forgotten",
     };
     cfg!(debug_assertions) && std::env::var_os("PLANTED_MUTATION").is_some_and(|it| it == name)
 }

@@ -7,6 +7,7 @@ mod document;
 mod folder;
 mod output;
 mod parse;
+mod reruns;
 #[cfg(test)]
 mod tests;
 mod trigger;
@@ -61,9 +62,12 @@ pub struct Record {
     pub attempts: u32,
     /// The most jobs that run at once, over all processes.
     pub concurrency: u32,
-    /// Its author's word that an interval can run twice, so that it may follow a redo of what it reads.
+    /// Its author's word that an interval can run twice, so that a stale one runs again by itself.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub follow_redo: bool,
+    /// The time column of tables that it reads. With `None`, the table's commits make no interval stale.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub time_columns: BTreeMap<TableName, Option<String>>,
     /// At most one is a schedule, and at most one a webhook.
     pub triggers: Vec<Trigger>,
     pub outputs: BTreeMap<String, Output>,
@@ -210,6 +214,7 @@ impl Record {
             attempts: ATTEMPTS_DEFAULT,
             concurrency: 1,
             follow_redo: false,
+            time_columns: BTreeMap::new(),
             triggers: Vec::new(),
             outputs: BTreeMap::new(),
             grants: Grants::default(),
@@ -245,21 +250,6 @@ impl Record {
     /// The tables of the outputs, and those granted for writing.
     pub fn written_tables(&self) -> impl Iterator<Item = &TableName> {
         self.outputs.values().map(|output| &output.table).chain(&self.grants.write)
-    }
-
-    /// Whether another deployment may write a table that it reads, or send it messages or events.
-    pub(crate) fn reads_from(&self, writer: &Record) -> bool {
-        let is_sent_by_writer = |trigger: &Trigger| match trigger {
-            Trigger::Queue { queue, .. } => writer.grants.queues.contains(queue),
-            Trigger::Event { source: Some(source), .. } => {
-                let path = source.strip_prefix("/deployments/");
-                path.and_then(|it| it.split('/').next()) == Some(&writer.name)
-            }
-            _ => false,
-        };
-        writer.name != self.name
-            && (writer.written_tables().any(|it| self.grants.read.contains(it))
-                || self.triggers.iter().any(is_sent_by_writer))
     }
 
     /// The secrets that it needs, each after the path of its key in `deployment.toml`.

@@ -17,6 +17,7 @@ mod placement;
 mod prepare;
 mod retention;
 mod revision;
+mod sources;
 mod system_table;
 
 use std::path::PathBuf;
@@ -37,7 +38,8 @@ pub use outputs::extend_table;
 pub use placement::check_placement;
 pub use prepare::{Prepared, Upload};
 pub use retention::remove_unused_code;
-pub use revision::{Deployed, Revision, State, all_latest, is_container, live};
+pub use revision::{Deployed, Revision, State, is_container, live};
+pub(crate) use sources::{RowTime, row_time};
 
 use crate::shared::caller::Admin;
 use crate::shared::error::{ApiError, ErrorKind, Result};

@@ -3,6 +3,8 @@
 //! This file has the arithmetic. Postgres holds each schedule's next interval, and the one after it always
 //! starts at its end. That is why intervals join, whatever happens to the clocks or to the expression.
 
+mod position;
+mod ranges;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +15,8 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+pub(crate) use self::position::Position;
+pub(crate) use self::ranges::Ranges;
 use crate::shared::cloud_event::CloudEvent;
 
 const EXPRESSION_BYTES_MAX: usize = 1024;
@@ -20,6 +24,9 @@ const EXPRESSION_BYTES_MAX: usize = 1024;
 const LATENESS_MAX: SignedDuration = SignedDuration::from_mins(5);
 /// The intervals of one schedule that get their jobs in one transaction.
 const INTERVALS_AT_ONCE_MAX: usize = 100;
+const DAY: SignedDuration = SignedDuration::from_hours(24);
+/// A clock change takes up to two hours from a day.
+const SHORTEST_DAY: SignedDuration = SignedDuration::from_hours(22);
 /// Stands for the tick that does not exist: the year 9000.
 const NEVER: Timestamp = Timestamp::constant(221_845_392_000, 0);
 
@@ -110,7 +117,7 @@ impl Schedule {
         Interval { start, end: self.tick_after(start) }
     }
 
-    fn containing(&self, time: Timestamp) -> Interval {
+    pub fn containing(&self, time: Timestamp) -> Interval {
         let tick = self.cron.find_previous_occurrence(&self.local(time), true);
         self.starting_at(tick.map_or(time, |tick| tick.timestamp()))
     }
@@ -128,6 +135,48 @@ impl Schedule {
     /// `first`, and all intervals after it.
     pub fn intervals(&self, first: Interval) -> impl Iterator<Item = Interval> {
         std::iter::successors(Some(first), |previous| Some(self.starting_at(previous.end)))
+    }
+
+    /// All intervals that have any of the times.
+    pub fn widen(&self, times: &Ranges) -> Ranges {
+        let whole = |Interval { start, end }| Interval {
+            start: self.containing(start).start,
+            end: self.containing(end - SignedDuration::from_micros(1)).end,
+        };
+        times.iter().map(whole).collect()
+    }
+
+    /// Divides the times at the ticks. A range that stems from another expression can begin or end between two ticks.
+    pub fn cut(&self, times: &Ranges) -> impl Iterator<Item = Interval> {
+        times.iter().flat_map(|range| {
+            let all = self.intervals(self.starting_at(range.start));
+            all.take_while(move |it| it.start < range.end)
+                .map(move |it| Interval { start: it.start, end: it.end.min(range.end) })
+        })
+    }
+
+    /// The last of those intervals.
+    pub fn last_of(&self, times: &Ranges) -> Option<Interval> {
+        let Interval { start, end } = times.iter().next_back()?;
+        let last = self.containing(end - SignedDuration::from_micros(1));
+        Some(Interval { start: last.start.max(start), end })
+    }
+
+    /// The times to which rows belong whose dates are `days`, which are whole days in UTC.
+    /// A daily interval has the dates from that of its start to before that of its end, whatever its time of day.
+    pub fn times_of_dates(&self, days: &Ranges) -> Ranges {
+        let local = |time: Timestamp| {
+            let midnight = TimeZone::UTC.to_datetime(time);
+            self.zone.to_timestamp(midnight).unwrap_or(time)
+        };
+        let times = |days: Interval| {
+            let last_second = local(days.start + DAY) - SignedDuration::from_secs(1);
+            let owner = self.containing(last_second);
+            let is_daily = owner.end.duration_since(owner.start) >= SHORTEST_DAY;
+            let start = if is_daily { last_second } else { local(days.start) };
+            Interval { start, end: local(days.end) }
+        };
+        days.iter().map(times).collect()
     }
 
     /// The first interval of a new schedule.

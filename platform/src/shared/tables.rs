@@ -2,6 +2,7 @@
 //! The built-in catalog is reached like any other, through its `[[catalog]]` entry.
 
 mod catalog;
+mod changes;
 mod column_type;
 mod expired_keys;
 mod history;
@@ -24,6 +25,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
 pub use catalog::Table;
+pub(crate) use changes::{Column, Seen, Timeline};
 pub use column_type::fits_type;
 pub use history::History;
 pub use name::{SCRATCH_NAMESPACE_PREFIX, TableName, is_self_contained, split_column};

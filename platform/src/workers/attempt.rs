@@ -15,7 +15,7 @@ use nilas_launcher::Spec;
 use tokio_util::sync::CancellationToken;
 
 use self::keys::DirectWrites;
-use crate::shared::harness::{Failure, Position};
+use crate::shared::harness::{CoveredIntervals, Failure, Position};
 use crate::shared::logs::{self, Kind, Log};
 use crate::shared::pods;
 use crate::shared::record::Placement;
@@ -24,7 +24,7 @@ use crate::shared::runner::{Program, stopped};
 use crate::shared::services::capacity::{Demand, Reservation, WAITING_FOR_ROOM};
 use crate::shared::tables::TableName;
 use crate::workers::jobs::{Job, Outcome};
-use crate::workers::{Workers, queues, schedule, subscribers};
+use crate::workers::{Workers, queues, subscribers};
 
 /// One execution of a deployment's program.
 pub struct Attempt<'a> {
@@ -42,6 +42,8 @@ pub struct Attempt<'a> {
     pub has_run: bool,
     /// For a subscription's event, the position that each output table gets with its rows.
     pub positions: Option<&'a BTreeMap<TableName, Position>>,
+    /// The same for an interval.
+    pub intervals: Option<&'a BTreeMap<TableName, CoveredIntervals>>,
     /// A URL that replaces those of `nilas-query` and the platform.
     pub proxy: Option<&'a str>,
     pub log: &'a Log,
@@ -69,6 +71,7 @@ pub async fn run(workers: &Arc<Workers>, job: &Job, stop: CancellationToken) -> 
             event: &job.event,
             has_run: job.run.generation > 1,
             positions: None,
+            intervals: None,
             proxy: None,
             log: &log,
             stop: &stop,
@@ -133,7 +136,6 @@ impl Attempt<'_> {
     pub(super) async fn execute_checked(&self) -> Result<(), Failure> {
         let writes = keys::check(self).await?;
         late::check(self).await?;
-        schedule::order::check(self).await?;
         let mut result = self.execute_with(writes).await;
         if let (Err(failure), DirectWrites::Refused(since)) = (&mut result, writes) {
             let refusal = keys::refusal(self.run_id, since);

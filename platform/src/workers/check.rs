@@ -259,6 +259,7 @@ impl Check {
                 event,
                 has_run: number > 1,
                 positions: None,
+                intervals: None,
                 proxy,
                 log,
                 stop,

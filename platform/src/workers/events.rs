@@ -124,7 +124,6 @@ async fn store(workers: &Workers, caller: &Caller, events: &[CloudEvent]) -> Res
     }
     if let Some(hops) = hops {
         emitted::count(&transaction, &jobs, hops).await?;
-        emitted::note_receivers(&transaction, caller, &jobs).await?;
     }
     transaction.commit().await?;
     Ok(jobs)

@@ -1,26 +1,40 @@
-//! Gives each interval of a cron schedule its job. `store` keeps the next interval, `ticker` advances it, `writers`
-//! delays a job until its input is there, and `backfill` runs past intervals. The arithmetic is in `shared::schedule`.
+//! Gives each interval of a cron schedule its job, and keeps the schedule's *position*: the times that have rows.
+//!
+//! 1. **A run's commit adds its interval to a property of the output tables** (`run`). Postgres has the working copy,
+//!    which also covers runs without rows. It follows the tables when they are ahead, rolled back or new (`tables`).
+//! 2. **A commit to a table that the worker reads makes the intervals that it touches stale** (`tables`). A run catches
+//!    up with the commits before it starts, and clears its own interval. So any later commit makes that stale again.
+//! 3. **What the position lacks is run, or the worker is marked** (`holes`, `queue`). `checks` has this decided after
+//!    each commit and each job.
+//! 4. **A position changes only under the lock of its row, and no table is read under that lock** (`store`).
+//!
+//! `ticker` advances the schedule, and `backfill` runs past intervals. The arithmetic is in `shared::schedule`.
 
 mod backfill;
-pub(super) mod order;
+pub(super) mod checks;
+pub(super) mod holes;
+mod listing;
+mod queue;
+pub(super) mod run;
 pub(crate) mod store;
+mod tables;
 pub(crate) mod ticker;
-mod upstream;
-pub(super) mod writers;
 
 use std::sync::Arc;
 
 use axum::Router;
 use axum::routing::{get, post};
 
-pub(super) use self::backfill::{followers, late_runs, missed};
 use crate::workers::Workers;
 
 /// Notified when a schedule may have become due.
 const TOPIC: &str = "schedules";
+/// The intervals that get their jobs at once. A year has 8,784 hours at most.
+const INTERVALS_MAX: usize = 10_000;
 
 pub(crate) fn routes() -> Router<Arc<Workers>> {
     Router::new()
-        .route("/v1/schedules", get(store::list))
+        .route("/v1/schedules", get(listing::schedules))
+        .route("/v1/deployments/{name}/intervals", get(listing::intervals))
         .route("/v1/deployments/{name}/backfill", post(backfill::post))
 }

@@ -31,7 +31,6 @@ use serde::Deserialize;
 pub(super) use self::batches::remembers_all_messages;
 use self::positions::Advance;
 pub(super) use self::routes::routes;
-pub(super) use self::subscriber::has_reached;
 use crate::shared::cloud_event::COMMIT_TYPE;
 use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::harness::{Failure, Position};
@@ -40,7 +39,7 @@ use crate::shared::mutation::{Mutation, is_planted};
 use crate::shared::runner::stopped;
 use crate::shared::tables::TableName;
 use crate::workers::attempt::Attempt;
-use crate::workers::state;
+use crate::workers::{schedule, state};
 
 /// What an attempt has to do.
 enum Work {
@@ -83,7 +82,7 @@ pub(super) async fn run(attempt: &Attempt<'_>) -> Result<(), Failure> {
 async fn deliver(attempt: &Attempt<'_>) -> Result<(), Failure> {
     let work = decide(attempt).await.map_err(Failure::before_start)?;
     let Delivery { event, identity, advance } = match work {
-        Work::Unordered => return attempt.execute_checked().await,
+        Work::Unordered => return schedule::run::execute(attempt).await,
         Work::Done => return Ok(()),
         Work::Stop(cause) => return Err(Failure::fatal(cause)),
         Work::Deliver(delivery) => *delivery,

@@ -23,6 +23,7 @@ const MIGRATIONS: &[&str] = &[
     include_str!("../../../migrations/12_state_owners.sql"),
     include_str!("../../../migrations/13_missed_changes.sql"),
     include_str!("../../../migrations/14_waiting_readers.sql"),
+    include_str!("../../../migrations/15_intervals.sql"),
     include_str!("../../../migrations/16_adoption.sql"),
 ];
 

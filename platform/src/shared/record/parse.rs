@@ -20,8 +20,8 @@ const FILE_BYTES_MAX: u64 = 64 * KIB;
 /// The top-level keys of both workers and containers.
 const COMMON_KEYS: [&str; 10] =
     ["name", "kind", "main", "placement", "network", "secrets", "env", "memory", "cpu", "grants"];
-const WORKER_KEYS: [&str; 6] =
-    ["timeout", "attempts", "concurrency", "follow_redo", "trigger", "output"];
+const WORKER_KEYS: [&str; 7] =
+    ["timeout", "attempts", "concurrency", "follow_redo", "time_columns", "trigger", "output"];
 const PLACEMENTS: [(&str, Placement); 2] =
     [("local", Placement::Local), ("kubernetes", Placement::Kubernetes)];
 const NETWORKS: [(&str, Network); 2] = [("isolated", Network::Isolated), ("host", Network::Host)];
@@ -82,8 +82,24 @@ fn record(top: Entry<'_>) -> Result<Record> {
             .optional("concurrency", |it| it.count(CONCURRENCY))?
             .unwrap_or(default.concurrency),
         follow_redo: top.optional("follow_redo", Entry::boolean)?.unwrap_or_default(),
+        time_columns: top.optional("time_columns", time_columns)?.unwrap_or_default(),
         ..default
     })
+}
+
+fn time_columns(section: Entry<'_>) -> Result<BTreeMap<TableName, Option<String>>> {
+    let mut columns = BTreeMap::new();
+    for entry in section.members()? {
+        let column = match entry.value.as_bool() {
+            Some(false) => None,
+            _ if entry.value.is_str() => Some(entry.text()?),
+            _ => {
+                return Err(entry.expected("a column or false, as in \"shop.orders\" = \"placed\""));
+            }
+        };
+        columns.insert(entry.key.parse().map_err(|cause: String| entry.error(cause))?, column);
+    }
+    Ok(columns)
 }
 
 fn kind(entry: Entry<'_>) -> Result<Kind> {

@@ -8,6 +8,7 @@ use crate::shared::error::Result;
 pub(super) async fn find(context: &Context, revision: &Revision) -> Vec<String> {
     // An outage of Postgres must not make the applied change look like a failed one.
     let mut warnings = stops(context, &revision.name).await.unwrap_or_default();
+    warnings.extend(super::sources::warnings(context, &revision.record).await.unwrap_or_default());
     for (_, name) in revision.record.needed_secrets() {
         if let Err(error) = context.secret(name).await {
             warnings.push(error.message);

@@ -89,6 +89,7 @@ pub(super) async fn check(context: &Context, archive: &Archive) -> Result<(Recor
             return Err(lines.error(&path, message).into());
         }
     }
+    super::sources::check(context, &mut record, &lines).await?;
     Ok((record, lines))
 }
 

@@ -126,11 +126,6 @@ pub async fn all_live(client: &impl GenericClient) -> Result<Vec<Revision>> {
     select(client, sql, &[]).await
 }
 
-/// The newest revision of each name, also of those that are undeployed.
-pub async fn all_latest(client: &impl GenericClient) -> Result<Vec<Revision>> {
-    latest_after(client, 0).await
-}
-
 /// The newest revision of each name that has changed after a sequence number.
 pub(super) async fn latest_after(
     client: &impl GenericClient,

@@ -1,7 +1,7 @@
 //! Keeps an event that is retried by hand from overwriting the rows of later ones, in outputs that replace or merge.
 //! Such a worker runs one job at a time, so nothing commits between the check and the run.
 //!
-//! Intervals have their own order (`schedule::order`), and so have the attempts of a batch (`subscribers::batches`).
+//! Intervals have their own order (`schedule::queue`), and so have the attempts of a batch (`subscribers::batches`).
 
 use super::Attempt;
 use crate::shared::error::{ErrorKind, Result};

@@ -49,6 +49,7 @@ pub(super) fn destinations(
                 interval: interval.transpose()?,
                 merge_key: output.key.clone(),
                 new_columns: output.new_columns,
+                intervals: attempt.intervals.and_then(|all| all.get(&output.table)).cloned(),
             },
             idempotency_key: has_keys().then(|| attempt.output_key(name)),
             position: attempt.positions.and_then(|all| all.get(&output.table)).cloned(),

@@ -60,20 +60,6 @@ pub(super) async fn count(
     Ok(())
 }
 
-/// Remembers that the caller is upstream of the jobs' workers, for `schedule::upstream`.
-pub(super) async fn note_receivers(
-    transaction: &impl GenericClient,
-    caller: &Caller,
-    jobs: &[Enqueued],
-) -> Result<()> {
-    let Some(sender) = caller.deployment() else { return Ok(()) };
-    let ids: Vec<i64> = jobs.iter().map(|job| job.id).collect();
-    let insert = "INSERT INTO event_senders
-        SELECT DISTINCT deployment, $2::text FROM jobs WHERE id = ANY ($1) ORDER BY 1 ON CONFLICT DO NOTHING";
-    transaction.execute(insert, &[&ids, &sender]).await?;
-    Ok(())
-}
-
 /// The hops of a job that is about to emit.
 pub(super) async fn hops(workers: &Workers, job: i64) -> Result<i32> {
     let select = "SELECT hops FROM jobs WHERE id = $1";

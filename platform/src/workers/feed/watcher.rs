@@ -19,6 +19,7 @@ use crate::shared::postgres::in_time;
 use crate::shared::registry;
 use crate::shared::tables::{TableName, Tables};
 use crate::workers::Workers;
+use crate::workers::schedule::checks;
 use crate::workers::subscribers::catch_up;
 
 /// With more hints waiting, all tables are polled instead.
@@ -44,7 +45,7 @@ pub(super) struct Watcher {
 struct State {
     /// The tables to poll, each with the version that Postgres is known to have.
     watched: BTreeMap<Name, Option<Version>>,
-    /// The subjects of triggers. They are polled even while they do not exist.
+    /// The subjects of triggers, and the tables that schedules follow. They are polled even while they do not exist.
     subjects: BTreeSet<Name>,
     hints: BTreeSet<Name>,
     /// When a hint was last left to the next poll, which then accepts no older response.
@@ -173,8 +174,10 @@ impl Watcher {
         let select = "SELECT DISTINCT subject FROM subscriptions WHERE type = $1 AND source = $2 AND subject IS NOT NULL";
         let source = store::source(&self.settings().name);
         let rows = workers.database.client().await?.query(select, &[&COMMIT_TYPE, &source]).await?;
-        self.state().subjects = names(&rows).collect();
-        names(&rows).for_each(|name| self.watch(name));
+        let followed = checks::followed_tables(workers, &self.settings().name).await?;
+        let all = || names(&rows).chain(followed.iter().map(TableName::in_catalog));
+        self.state().subjects = all().collect();
+        all().for_each(|name| self.watch(name));
         Ok(None)
     }
 
@@ -253,6 +256,7 @@ impl Watcher {
                     in_time(catch_up::request(&workers.database.client().await?, &full_name))
                         .await?;
                 }
+                in_time(checks::request_for_table(workers, &full_name)).await?;
                 self.state().watched.insert(name, Some(table.version));
                 return Ok(());
             }

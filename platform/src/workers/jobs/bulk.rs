@@ -18,6 +18,7 @@ use crate::shared::{registry, request};
 use crate::workers::Workers;
 use crate::workers::attempt::keys::{self, HAS_POSITION};
 use crate::workers::attempt::late;
+use crate::workers::schedule::holes;
 
 const SELECT: &str = "SELECT coalesce(array_agg(id), '{}') FROM jobs
     WHERE deployment = $1 AND state = ANY ($2) AND NOT is_split AND (is_backfill OR NOT $3)
@@ -111,13 +112,13 @@ async fn cancel(
 ) -> Result<Json<Value>> {
     let filter: Filter = request::json(body).await?;
     let ids = filter.select(&workers, &name, &["waiting", "running"], "failed").await?;
-    let client = workers.database.client().await?;
+    let mut client = workers.database.client().await?;
+    let transaction = client.transaction().await?;
     let count = if filter.state.as_deref() == Some("failed") {
-        let give_up =
-            "UPDATE jobs SET state = 'cancelled' WHERE id = ANY ($1) AND state = 'failed'";
-        client.execute(give_up, &[&ids]).await?
+        holes::give_up(&transaction, &name, &ids).await?
     } else {
-        runs::cancel_where(&client, "id = ANY ($1)", &ids).await?
+        runs::cancel_where(&transaction, "id = ANY ($1)", &ids).await?
     };
+    transaction.commit().await?;
     Ok(Json(json!({ "runs": count })))
 }

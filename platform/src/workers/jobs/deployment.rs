@@ -32,8 +32,7 @@ pub(crate) async fn put(transaction: &impl GenericClient, deployment: &Deploymen
     let (secret, record) = (&deployment.webhook_secret, &deployment.record);
     let upsert = "INSERT INTO deployments VALUES ($1, $2, $3, $4, $5, $6, $7)
         ON CONFLICT (name) DO UPDATE SET
-            revision = $2, paused = $3, concurrency = $4, attempts = $5, webhook_secret = $6, record = $7,
-            late_before = CASE WHEN deployments.paused THEN now() ELSE deployments.late_before END";
+            revision = $2, paused = $3, concurrency = $4, attempts = $5, webhook_secret = $6, record = $7";
     transaction
         .execute(upsert, &[name, revision, is_paused, concurrency, attempts, secret, record])
         .await?;
@@ -44,15 +43,13 @@ pub(crate) async fn put(transaction: &impl GenericClient, deployment: &Deploymen
     }
     subscribers::store::put(transaction, name, deployment.is_restored).await?;
     schedule::store::put(transaction, deployment).await?;
-    notify(transaction, schedule::followers::TOPIC).await?;
     announce(transaction).await
 }
 
 /// Removes a deployment and cancels its jobs. Its finished jobs stay.
 pub(crate) async fn remove(transaction: &impl GenericClient, name: &str) -> Result<()> {
-    schedule::store::remove(transaction, name).await?;
-    schedule::missed::keep_steps(transaction, name).await?;
     transaction.execute("DELETE FROM deployments WHERE name = $1", &[&name]).await?;
+    schedule::store::remove(transaction, name).await?;
     subscribers::store::remove(transaction, name).await?;
     super::runs::cancel_where(transaction, "deployment = $1", &name).await?;
     announce(transaction).await

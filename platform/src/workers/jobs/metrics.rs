@@ -23,7 +23,7 @@ const READ_TIME_MAX: Duration = Duration::from_secs(5);
 const BACKLOG: &str = "
     SELECT count(*) AS waiting, (SELECT count(*) FROM jobs WHERE state = 'running') AS running,
         (SELECT count(*) FROM stopped_subscriptions) + (SELECT count(*) FROM losses JOIN deployments ON name = deployment)
-            + (SELECT count(refusal) FROM redo_steps) AS stopped,
+            + (SELECT count(*) FROM schedules WHERE mark IS NOT NULL AND state <> 'removed') AS stopped,
         greatest(date_part('epoch', now() - min(run_at) FILTER (WHERE NOT paused)), 0) AS oldest_seconds
     FROM jobs JOIN deployments ON name = deployment WHERE jobs.state = 'waiting'";
 

@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use deadpool_postgres::{GenericClient, Transaction};
+use deadpool_postgres::GenericClient;
 use http::{StatusCode, Uri};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,6 @@ use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::postgres::notify;
 use crate::shared::request;
 use crate::workers::attempt::keys;
-use crate::workers::schedule::writers;
 use crate::workers::{Workers, events};
 
 const LISTED_DEFAULT: i64 = 100;
@@ -33,9 +32,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long a cancellation waits for the program to end before it responds.
 const CANCEL_WAIT_MAX: Duration = Duration::from_secs(10);
 const STATES: [&str; 5] = ["waiting", "running", "succeeded", "failed", "cancelled"];
-/// A job that is held for its writers (`schedule::writers`) shows as due.
-const COLUMNS: &str = "id, deployment, trigger, state, generation, revision, created_at,
-    coalesce(nullif(run_at, '9999-01-01Z'), created_at) AS run_at,
+const COLUMNS: &str = "id, deployment, trigger, state, generation, revision, created_at, run_at,
     started_at, finished_at, interval_start, interval_end, error";
 
 const SUMMARY: &str = "
@@ -267,16 +264,18 @@ pub(crate) async fn require_keys(
 
 /// Gives those of the jobs that failed or were cancelled all their attempts again. Returns their number.
 /// With `force`, later attempts no longer require the keys of earlier ones, and may overwrite newer rows.
-pub(crate) async fn revive(transaction: &Transaction<'_>, ids: &[i64], force: bool) -> Result<u64> {
+pub(crate) async fn revive(
+    transaction: &impl GenericClient,
+    ids: &[i64],
+    force: bool,
+) -> Result<u64> {
     let update =
         "UPDATE jobs SET state = 'waiting', failures = 0, interruptions = 0, run_at = now(), finished_at = NULL,
             precedence = CASE WHEN stream IS NULL THEN 0 ELSE greatest(precedence, -2) END, is_withdrawn = false,
             is_retried = true, is_forced = $2, is_settled = false,
             first_started_at = CASE WHEN NOT $2 THEN first_started_at END
         WHERE id = ANY ($1) AND state IN ('failed', 'cancelled') AND NOT is_split";
-    let count = transaction.execute(update, &[&ids, &force]).await?;
-    writers::hold(transaction, ids).await?;
-    Ok(count)
+    Ok(transaction.execute(update, &[&ids, &force]).await?)
 }
 
 async fn cancel(

@@ -152,10 +152,6 @@ pub(super) async fn start_part(
     };
     let event: CloudEvent = request::parse(part.get::<_, &str>(0).as_bytes())?;
     let job = jobs::enqueue(transaction, deployment, jobs::Trigger::Queue, &event).await?;
-    // The trigger's job is still the batch that was split, or an earlier part of it.
-    let mark = "UPDATE jobs SET is_part = true, expected_at = (
-        SELECT expected_at FROM jobs WHERE id = (SELECT job FROM queue_triggers WHERE deployment = $1 AND queue = $2)
-    ) WHERE id = $3";
-    transaction.execute(mark, &[&deployment, &queue, &job.id]).await?;
+    transaction.execute("UPDATE jobs SET is_part = true WHERE id = $1", &[&job.id]).await?;
     Ok(Some(job.id))
 }

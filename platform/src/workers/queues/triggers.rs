@@ -23,7 +23,6 @@ const DUE: &str = r#"
     SELECT deployment, queue, CASE WHEN due.wait_ms > 0 AND NOT has_parts AND last_offset - due.position < due.batch THEN (
         SELECT date_part('epoch', min(sent_at) - now()) + due.wait_ms / 1000.0::float8 FROM queue_messages
         WHERE queue = due.queue AND "offset" > due.position HAVING sum(octet_length(body)) < $1
-            AND min(sent_at) > (SELECT flush_before FROM deployments WHERE name = due.deployment)
     ) END FROM due_queue_triggers AS due"#;
 /// Replaces the trigger's job, and counts the earlier one if the current revision has set it aside.
 const ADVANCE: &str = "
@@ -101,8 +100,6 @@ async fn start(transaction: Transaction<'_>, deployment: &str, queue: &str) -> R
     }
     let event = event(queue, missed, &messages);
     let job = jobs::enqueue(&transaction, deployment, jobs::Trigger::Queue, &event).await?;
-    let note_sent = "UPDATE jobs SET expected_at = $2 WHERE id = $1";
-    transaction.execute(note_sent, &[&job.id, &first.sent_at]).await?;
     transaction.execute(ADVANCE, &[&deployment, &queue, &last.offset, &job.id]).await?;
     Ok(transaction.commit().await?)
 }

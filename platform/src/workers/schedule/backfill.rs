@@ -1,43 +1,29 @@
-//! `POST /v1/deployments/NAME/backfill`: runs the past intervals that have not succeeded.
+//! `POST /v1/deployments/NAME/backfill`: runs the past intervals that the position lacks.
 //! With `redo` it also runs the others again, as after the fix of a bug.
-
-pub(crate) mod followers;
-pub(crate) mod late_runs;
-pub(crate) mod missed;
-mod readers;
-mod redo;
 
 use std::sync::Arc;
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Path, State};
-use deadpool_postgres::Transaction;
+use deadpool_postgres::GenericClient;
 use http::StatusCode;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
-use nilas_base::HashSet;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio_postgres::Row;
 
-use self::redo::Redo;
-use super::{order, store, writers};
+use super::queue::{self, Flags, Unfinished};
+use super::store::{self, SELECT, Stored, not_scheduled};
+use super::tables::Findings;
+use super::{INTERVALS_MAX, holes};
 use crate::shared::caller::Admin;
 use crate::shared::error::{ErrorKind, Result};
-use crate::shared::record::Record;
+use crate::shared::record::{OutputMode, Record};
 use crate::shared::request;
-use crate::shared::schedule::{Interval, Schedule};
-use crate::workers::jobs::{Enqueued, runs};
-use crate::workers::{Workers, subscribers};
-
-/// In one request. A year has 8,784 hours at most.
-const INTERVALS_MAX: usize = 10_000;
-const MARK_FORCED: &str =
-    "UPDATE jobs SET is_forced = true WHERE id = ANY ($1) AND state = 'waiting'";
-/// The intervals of these failed jobs have got new ones.
-const SETTLE: &str = "UPDATE jobs SET is_settled = true
-    WHERE deployment = $1 AND state = 'failed' AND interval_start >= $2 AND interval_end <= $3";
+use crate::shared::schedule::{Interval, Ranges, Schedule};
+use crate::workers::Workers;
+use crate::workers::jobs::runs;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -57,77 +43,62 @@ pub(super) async fn post(
     body: Body,
 ) -> Result<(StatusCode, Json<Value>)> {
     let backfill: Backfill = request::json(body).await?;
-    Ok((StatusCode::ACCEPTED, Json(backfill.start(&workers, &name, None).await?)))
-}
-
-/// Marks the new jobs, and those about to be retried. One that the schedule has queued, or waits for, keeps its turn.
-async fn yield_to_others(transaction: &Transaction<'_>, jobs: &[Enqueued]) -> Result<()> {
-    let ids: Vec<i64> = jobs.iter().map(|job| job.id).collect();
-    let mark = "UPDATE jobs SET is_backfill = true
-        WHERE id = ANY ($1) AND (created_at = now() OR state IN ('failed', 'cancelled'))
-            AND NOT EXISTS (SELECT FROM schedules WHERE awaited_job = jobs.id)";
-    transaction.execute(mark, &[&ids]).await?;
-    Ok(())
+    let (flags, missing) =
+        (Flags { redo: backfill.redo, force: backfill.force }, || not_scheduled(&name));
+    let mut stored = Stored::load(&workers, &name).await?.ok_or_else(missing)?;
+    let intervals = backfill.intervals(&stored)?;
+    let times = Ranges::from_iter(intervals.iter().copied());
+    let findings = Findings::of_outputs(&workers, stored.clone()).await?;
+    findings.apply(&mut stored);
+    match flags {
+        Flags { force: true, .. } => {}
+        Flags { redo: true, .. } => refuse_redo(&stored.record)?,
+        Flags { .. } => require_keys(&workers, &stored, &times).await?,
+    }
+    let mut client = workers.database.client().await?;
+    let transaction = client.transaction().await?;
+    // With this lock, the second of two requests finds the waiting jobs of the first.
+    let mut stored = Stored::lock(&transaction, &name).await?.ok_or_else(missing)?;
+    findings.apply(&mut stored);
+    let mut wanted = times.clone();
+    if !flags.redo {
+        // Only the keys of these times can tell whether they have run.
+        stored.position.presumed.remove(&times);
+        let owed =
+            if stored.record.can_repeat() { &stored.position.owed } else { &Ranges::default() };
+        wanted.remove(&stored.position.covered.minus(owed));
+    }
+    let unfinished = Unfinished::load(&transaction, &name).await?;
+    let queued = queue::enqueue(&transaction, &mut stored, &unfinished, &wanted, flags).await?;
+    holes::resolve(&transaction, &mut stored).await?;
+    let skipped = intervals.iter().filter(|it| !queued.times.overlaps(**it)).count();
+    let mut counts =
+        json!({ "created": queued.created, "retried": queued.retried, "skipped": skipped });
+    if flags.redo {
+        add_readers(&transaction, &name, &times.union(&queued.times), &mut counts).await?;
+    }
+    transaction.commit().await?;
+    // After a restore of Postgres, this tells the operator what to start again.
+    let kind = if flags.redo { "redo" } else { "backfill" };
+    let (start, end) = (intervals[0].start, intervals[intervals.len() - 1].end);
+    tracing::info!("started a {kind} of {name} from {start} to {end}");
+    Ok((StatusCode::ACCEPTED, Json(counts)))
 }
 
 impl Backfill {
-    /// Queues the intervals, and returns the response. `step` is set if this follows the redo of another worker.
-    async fn start(&self, workers: &Workers, name: &str, step: Option<i64>) -> Result<Value> {
-        let stored = store::load(workers, name).await?.ok_or_else(|| {
-            ErrorKind::NotFound.error(format!(
-                "{name:?} is not deployed with a cron trigger; `nilas deployments` lists the triggers"
-            ))
-        })?;
-        let intervals = self.intervals(&store::schedule(&stored)?, stored.get("now"))?;
-        let range = Interval { start: intervals[0].start, end: intervals[intervals.len() - 1].end };
-        let record = subscribers::store::record(workers, name).await?;
-        let again = Redo::of(workers, name, self).await?;
-        if !self.force && !self.redo {
-            refuse_repeated_rows(workers, &stored, &intervals).await?;
-        }
-        let mut client = workers.database.client().await?;
-        let transaction = client.transaction().await?;
-        let jobs = again.enqueue(&transaction, name, &intervals).await?;
-        let is_ordered = record.as_ref().is_some_and(Record::overwrites_rows);
-        if !is_ordered {
-            yield_to_others(&transaction, &jobs).await?;
-        }
-        let existing: Vec<i64> = jobs.iter().filter(|job| !job.is_new).map(|job| job.id).collect();
-        let retried = runs::revive(&transaction, &existing, self.force).await?;
-        let ids: Vec<i64> = jobs.iter().map(|job| job.id).collect();
-        if self.force {
-            transaction.execute(MARK_FORCED, &[&ids]).await?;
-        }
-        if record.as_ref().is_some_and(|it| order::must_be_newest(it, self.force)) {
-            order::require_newest(&transaction, name, &ids, self.redo).await?;
-        }
-        let queued = if is_ordered { order::sort_waiting(&transaction, name).await? } else { ids };
-        writers::hold(&transaction, &queued).await?;
-        let (created, skipped) = (jobs.len() - existing.len(), existing.len() as u64 - retried);
-        let mut counts = json!({ "created": created, "retried": retried, "skipped": skipped });
-        if self.redo {
-            transaction.execute(SETTLE, &[&name, &range.start, &range.end]).await?;
-            followers::mark_queued(&transaction, name, range, step).await?;
-            if step.is_none() {
-                let pipeline = readers::Pipeline::load(&transaction, name).await?;
-                let readers = pipeline.plan(&transaction, range, readers::Reason::Redo).await?;
-                counts["followers"] = readers.followers.into();
-                counts["next_commands"] = readers.commands.into();
-            }
-        }
-        transaction.commit().await?;
-        // After a restore of Postgres, this tells the operator what to start again.
-        let kind = if self.redo { "redo" } else { "backfill" };
-        tracing::info!("started a {kind} of {name} from {} to {}", range.start, range.end);
-        Ok(counts)
-    }
-
     /// The intervals that start in the range and have ended. There is at least one.
-    fn intervals(&self, schedule: &Schedule, now: Timestamp) -> Result<Vec<Interval>> {
+    fn intervals(&self, stored: &Stored) -> Result<Vec<Interval>> {
+        let (schedule, now): (_, Timestamp) = (&stored.schedule, stored.row.get("now"));
         let (from, to) = (parse_time(&self.from, schedule)?, parse_time(&self.to, schedule)?);
-        let all = schedule.intervals(schedule.first_from(from));
-        let chosen = all.take_while(|interval| interval.start < to && interval.end <= now);
-        let intervals: Vec<Interval> = chosen.take(INTERVALS_MAX + 1).collect();
+        let (first, last) =
+            (schedule.first_from(from).start, schedule.first_from(to.min(now)).start);
+        let mut times = Ranges::between(first, last.min(schedule.containing(now).start));
+        // After a change of the expression, a hole can begin or end between two ticks.
+        let holes = [stored.position.missing(), stored.position.outdated()];
+        let starts = holes.iter().flat_map(|it| it.iter().map(|hole| hole.start));
+        let start = starts.filter(|it| (from..to).contains(it)).fold(first, Timestamp::min);
+        times.add(&stored.position.known().intersection(&Ranges::between(start, last)));
+        let intervals = Vec::from_iter(schedule.cut(&times).take(INTERVALS_MAX + 1));
         if intervals.is_empty() {
             return Err(ErrorKind::InvalidInput.error(format!(
                 "no interval that has ended starts from {from} to before {to}; the range must \
@@ -144,7 +115,7 @@ impl Backfill {
 }
 
 /// A time without an offset is in the schedule's zone.
-fn parse_time(text: &str, schedule: &Schedule) -> Result<Timestamp> {
+pub(super) fn parse_time(text: &str, schedule: &Schedule) -> Result<Timestamp> {
     let time = text.parse().or_else(|_| schedule.zone.to_timestamp(text.parse::<DateTime>()?));
     time.ok().filter(|time| *time >= Timestamp::UNIX_EPOCH).ok_or_else(|| {
         ErrorKind::InvalidInput.error(format!(
@@ -153,37 +124,59 @@ fn parse_time(text: &str, schedule: &Schedule) -> Result<Timestamp> {
     })
 }
 
-/// Idempotency keys protect only the same interval, and only until they expire.
-async fn refuse_repeated_rows(
-    workers: &Workers,
-    stored: &Row,
-    intervals: &[Interval],
-) -> Result<()> {
-    let name: &str = stored.get("deployment");
-    let (from, to) = (intervals[0].start, intervals[intervals.len() - 1].end);
-    // The schedule's next interval counts as a waiting job. One row beyond the limit must be of another interval.
-    let select = "SELECT * FROM (
-            (SELECT DISTINCT ON (interval_start, interval_end) interval_start, interval_end, state, first_started_at FROM jobs
-            WHERE deployment = $1 AND (state <> 'cancelled' OR generation > 0) ORDER BY interval_start, interval_end, id DESC)
-            UNION ALL SELECT interval_start, interval_end, 'waiting', NULL FROM schedules WHERE deployment = $1
-        ) AS known WHERE interval_end > $2 AND interval_start < $3 LIMIT $4 + 2";
-    let limit = INTERVALS_MAX as i32;
-    let jobs = workers.database.client().await?.query(select, &[&name, &from, &to, &limit]).await?;
-    let known: HashSet<Interval> = jobs.iter().map(store::interval).collect();
-    let wanted: HashSet<Interval> = intervals.iter().copied().collect();
-    if let Some(Interval { start, end }) = known.difference(&wanted).next() {
-        return Err(ErrorKind::Conflict.error(format!(
-            "the interval from {start} to {end} stems from an earlier schedule and overlaps the \
-             range, so its rows could be written twice; narrow the range, or use --force"
-        )));
+fn refuse_redo(record: &Record) -> Result<()> {
+    let name = &record.name;
+    let appending = record.outputs.values().find(|output| output.mode == OutputMode::Append);
+    match appending.map(|output| &output.table).or(record.grants.write.first()) {
+        Some(table) => Err(ErrorKind::Conflict.error(format!(
+            "{name} could add the intervals' rows to {table} a second time; deploy it with \
+             outputs of the mode replace_interval or merge, or delete those rows and add --force"
+        ))),
+        None if record.may_count_twice() => Err(ErrorKind::Conflict.error(format!(
+            "{name} reads its own output or uses queues, so the intervals could count twice; undo \
+             what they added or sent, and add --force"
+        ))),
+        None => Ok(()),
     }
-    let forgotten_until: Option<Timestamp> = stored.get("forgotten_until");
-    let forgotten =
-        wanted.difference(&known).map(|it| it.end).filter(|end| Some(*end) <= forgotten_until);
-    let retried = jobs.iter().filter(|job| matches!(job.get("state"), "failed" | "cancelled"));
-    let earliest = retried.filter_map(|job| job.get("first_started_at")).chain(forgotten).min();
-    match earliest {
+}
+
+/// The position does not show what an unfinished or a forgotten run has written. Idempotency keys do, until they expire.
+async fn require_keys(workers: &Workers, stored: &Stored, times: &Ranges) -> Result<()> {
+    let (name, position) = (&stored.record.name, &stored.position);
+    let times = times.minus(&position.covered);
+    let unfinished = Unfinished::load(&workers.database.client().await?, name).await?;
+    let retried = unfinished.rows(&["failed", "cancelled", "settled"]);
+    let retried = retried.filter(|job| times.overlaps(store::interval(job)));
+    let forgotten_until: Option<Timestamp> = stored.row.get("forgotten_until");
+    let forgotten = stored.schedule.cut(&times.minus(&position.wanted)).next().map(|it| it.end);
+    let forgotten = forgotten.filter(|end| Some(*end) <= forgotten_until);
+    match retried.filter_map(|job| job.get("first_started_at")).chain(forgotten).min() {
         Some(since) => runs::require_keys(workers, name, since).await,
         None => Ok(()),
     }
+}
+
+/// Lists the scheduled workers that read the tables of a redo: those that follow, and the commands for the others.
+async fn add_readers(
+    client: &impl GenericClient,
+    name: &str,
+    times: &Ranges,
+    counts: &mut Value,
+) -> Result<()> {
+    let select = format!(
+        "{SELECT} WHERE state <> 'removed' AND name <> $1
+            AND inputs_of(record) && (SELECT outputs_of(record) FROM deployments WHERE name = $1) ORDER BY name"
+    );
+    let (mut followers, mut commands) = (Vec::new(), Vec::new());
+    for reader in client.query(&select, &[&name]).await?.into_iter().flat_map(Stored::of) {
+        if reader.record.can_follow() {
+            followers.push(reader.record.name);
+        } else {
+            let affected = reader.schedule.widen(times).intersection(&reader.position.past());
+            commands.extend(holes::redo_command(&reader, &affected));
+        }
+    }
+    counts["followers"] = followers.into();
+    counts["next_commands"] = commands.into();
+    Ok(())
 }

@@ -1,28 +1,72 @@
-//! Schedules and their next intervals in Postgres, and what a new revision changes about them.
+//! Schedules in Postgres, with their next intervals and their positions, and what a new revision changes about them.
 
-use std::sync::Arc;
-
-use axum::Json;
-use axum::extract::State;
 use deadpool_postgres::GenericClient;
-use http::Uri;
 use jiff::Timestamp;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio_postgres::Row;
+use tokio_postgres::types::Json;
 
-use super::TOPIC;
-use crate::shared::caller::Admin;
+use super::{TOPIC, checks, holes};
 use crate::shared::cloud_event::CloudEvent;
-use crate::shared::error::{ErrorKind, Result};
+use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::postgres::notify;
-use crate::shared::request;
-use crate::shared::schedule::{Catchup, Interval, Schedule};
+use crate::shared::record::Record;
+use crate::shared::registry::Deployed;
+use crate::shared::schedule::{Catchup, Interval, Position, Ranges, Schedule};
 use crate::workers::Workers;
 use crate::workers::jobs::deployment::Deployment;
 
+pub(super) const SELECT: &str =
+    "SELECT schedules.*, record, now() FROM schedules JOIN deployments ON name = deployment";
+pub(super) const LOCK: &str = "FOR NO KEY UPDATE OF schedules";
+
+/// The schedule of a deployed worker.
+#[derive(Clone)]
+pub(super) struct Stored {
+    pub record: Record,
+    pub schedule: Schedule,
+    pub position: Position,
+    /// The result of `SELECT`.
+    pub row: Row,
+}
+
+impl Stored {
+    pub fn of(row: Row) -> Result<Stored> {
+        let record = row.try_get::<_, Json<Deployed>>("record")?.0.record;
+        Ok(Stored { record, schedule: schedule(&row)?, position: position(&row)?, row })
+    }
+
+    pub async fn load(workers: &Workers, name: &str) -> Result<Option<Stored>> {
+        Stored::select(&workers.database.client().await?, name, "").await
+    }
+
+    pub async fn lock(transaction: &impl GenericClient, name: &str) -> Result<Option<Stored>> {
+        Stored::select(transaction, name, LOCK).await
+    }
+
+    async fn select(client: &impl GenericClient, name: &str, lock: &str) -> Result<Option<Stored>> {
+        let select = format!("{SELECT} WHERE deployment = $1 AND state <> 'removed' {lock}");
+        client.query_opt(&select, &[&name]).await?.map(Stored::of).transpose()
+    }
+
+    /// The schedule as it treats the intervals that it has missed.
+    pub fn catching_up(&self) -> Schedule {
+        let mut schedule = self.schedule.clone();
+        if schedule.catchup == Catchup::None && self.record.fills_holes() {
+            schedule.catchup = Catchup::Parallel;
+        }
+        schedule
+    }
+}
+
+pub(super) fn not_scheduled(name: &str) -> ApiError {
+    ErrorKind::NotFound.error(format!(
+        "{name:?} is not deployed with a cron trigger; `nilas deployments` lists the triggers"
+    ))
+}
+
 /// The schedule in a row of `schedules`. This fails if a time zone is unknown on this machine.
-pub(super) fn schedule(row: &Row) -> Result<Schedule> {
+fn schedule(row: &Row) -> Result<Schedule> {
     let catchup = serde_json::from_value(Value::String(row.get("catchup")));
     let catchup = catchup.map_err(|error| ErrorKind::Internal.error(error.to_string()))?;
     Schedule::new(row.get("cron"), row.get("timezone"), row.get("start"), catchup)
@@ -34,16 +78,25 @@ pub(super) fn interval(row: &Row) -> Interval {
     Interval { start: row.get("interval_start"), end: row.get("interval_end") }
 }
 
-/// A deployment's row of `schedules`, with the database's time as `now`.
-pub(super) async fn load(workers: &Workers, name: &str) -> Result<Option<Row>> {
-    let select = "SELECT *, now() FROM schedules WHERE deployment = $1 AND state <> 'removed'";
-    Ok(workers.database.client().await?.query_opt(select, &[&name]).await?)
+pub(super) fn position(row: &Row) -> Result<Position> {
+    Ok(row.try_get::<_, Json<Position>>("position")?.0)
+}
+
+pub(super) async fn save(
+    client: &impl GenericClient,
+    name: &str,
+    position: &Position,
+) -> Result<()> {
+    let update = "UPDATE schedules SET position = $2 WHERE deployment = $1 AND position <> $2";
+    client.execute(update, &[&name, &Json(position)]).await?;
+    Ok(())
 }
 
 /// The event of the last interval that has ended, if the deployment has a schedule.
 pub(crate) async fn last_event(workers: &Workers, name: &str) -> Result<Option<CloudEvent>> {
-    let Some(row) = load(workers, name).await? else { return Ok(None) };
-    let schedule = schedule(&row)?;
+    let Some(Stored { schedule, row, .. }) = Stored::load(workers, name).await? else {
+        return Ok(None);
+    };
     Ok(Some(schedule.event(name, schedule.last_ended(row.get("now")))))
 }
 
@@ -55,13 +108,41 @@ pub(crate) async fn put(transaction: &impl GenericClient, deployment: &Deploymen
     let old = transaction.query_opt(select, &[name]).await?;
     let now: Timestamp = transaction.query_one("SELECT clock_timestamp()", &[]).await?.get(0);
     let next = match &old {
-        Some(old) => next_after_revision(old, new, now),
+        Some(old) if schedule(old).is_ok_and(|old| old == *new) => interval(old),
+        Some(old) if old.get("has_run") => new.continued(interval(old), now),
         None if deployment.is_restored => new.skipped_to(new.first(now), now),
-        None => new.first(now),
+        _ => new.first(now),
     };
+    store_next(transaction, deployment, new, old.as_ref(), next).await?;
+    let mut stored = Stored::lock(transaction, name).await?.ok_or_else(|| not_scheduled(name))?;
+    if let Some(old) = &old {
+        let (cron, zone): (String, String) = (old.get("cron"), old.get("timezone"));
+        if cron != new.expression || zone != new.timezone() {
+            stored.position.earlier.push((cron, zone, next.start));
+        }
+        if old.get::<_, &str>("state") != "active" {
+            let resumed = stored.catching_up().resumed(next, now);
+            stored.position.wanted.add(&Ranges::between(next.start, resumed.start));
+            store_next(transaction, deployment, new, Some(old), resumed).await?;
+        }
+    }
+    // The runs that an undeploy has cancelled come before the next tick.
+    holes::resolve(transaction, &mut stored).await?;
+    checks::request(transaction, name).await?;
+    notify(transaction, TOPIC).await
+}
+
+async fn store_next(
+    transaction: &impl GenericClient,
+    deployment: &Deployment,
+    new: &Schedule,
+    old: Option<&Row>,
+    next: Interval,
+) -> Result<()> {
+    let name = &deployment.name;
     // A start after the interval that failed is the way to give that interval up.
     let keeps_waiting = new.catchup == Catchup::Sequential
-        && old.is_some_and(|old| new.start.is_none_or(|start| start < interval(&old).start));
+        && old.is_some_and(|old| new.start.is_none_or(|start| start < interval(old).start));
     let state = if deployment.is_paused { "paused" } else { "active" };
     let catchup = json!(new.catchup);
     let upsert = "INSERT INTO schedules
@@ -87,54 +168,16 @@ pub(crate) async fn put(transaction: &impl GenericClient, deployment: &Deploymen
             ],
         )
         .await?;
-    notify(transaction, TOPIC).await
-}
-
-fn next_after_revision(old: &Row, new: &Schedule, now: Timestamp) -> Interval {
-    let next = if schedule(old).is_ok_and(|old| old == *new) {
-        interval(old)
-    } else if old.get("has_run") {
-        new.continued(interval(old), now)
-    } else {
-        new.first(now)
-    };
-    if old.get::<_, &str>("state") == "active" { next } else { new.resumed(next, now) }
+    Ok(())
 }
 
 pub(crate) async fn remove(transaction: &impl GenericClient, name: &str) -> Result<()> {
     let update = "UPDATE schedules SET state = 'removed' WHERE deployment = $1";
     transaction.execute(update, &[&name]).await?;
+    // An undeploy cancels these. Their intervals stay owed, and run when the schedule returns.
+    let settle = "UPDATE jobs SET is_settled = true
+        WHERE deployment = $1 AND trigger = 'cron' AND (state = 'waiting' OR state = 'running')
+            AND NOT EXISTS (SELECT FROM deployments WHERE name = $1)";
+    transaction.execute(settle, &[&name]).await?;
     notify(transaction, TOPIC).await
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Filter {
-    deployment: Option<String>,
-}
-
-pub(super) async fn list(
-    _: Admin,
-    State(workers): State<Arc<Workers>>,
-    uri: Uri,
-) -> Result<Json<Value>> {
-    let Filter { deployment } = request::query(&uri)?;
-    let select = "SELECT *,
-            (SELECT id FROM jobs WHERE id = awaited_job AND state IN ('failed', 'cancelled')) AS blocked_by
-        FROM schedules WHERE state <> 'removed' AND (deployment = $1 OR $1 IS NULL) ORDER BY deployment";
-    let rows = workers.database.client().await?.query(select, &[&deployment]).await?;
-    let describe = |row: &Row| {
-        let text = |column: &str| row.get::<_, String>(column);
-        json!({
-            "deployment": text("deployment"),
-            "cron": text("cron"),
-            "timezone": text("timezone"),
-            "catchup": text("catchup"),
-            "paused": text("state") == "paused",
-            "interval_start": interval(row).start,
-            "next_tick": interval(row).end,
-            "blocked_by": row.get::<_, Option<i64>>("blocked_by"),
-        })
-    };
-    Ok(Json(json!({ "schedules": rows.iter().map(describe).collect::<Vec<_>>() })))
 }

@@ -21,8 +21,6 @@ struct Next {
     event: String,
     identity: String,
     mark: Mark,
-    /// When the first change that it delivers was due, or 0 if that is unknown.
-    due_ms: i64,
     is_last: bool,
 }
 
@@ -51,8 +49,7 @@ pub(super) async fn decide(attempt: &Attempt<'_>) -> Result<Work, Failure> {
         return Ok(Work::Done);
     };
     let committed_at = Timestamp::from_millisecond(next.mark.timestamp_ms).unwrap_or_default();
-    let expected_at = Timestamp::from_millisecond(next.due_ms).ok().filter(|_| next.due_ms > 0);
-    store::replace_event(attempt, &next.event, &next.identity, expected_at, !next.is_last).await?;
+    store::replace_event(attempt, &next.event, &next.identity, !next.is_last).await?;
     forgotten::mark(attempt, Some(committed_at)).await?;
     if job.is_skipped {
         subscriber.move_to(next.mark).await?;
@@ -109,7 +106,6 @@ async fn choose(
     let own_identity =
         Trigger::Event.identity(&serde_json::from_str(attempt.event).map_err(unreadable)?);
     let (goal, wants_existing) = (main.index_of(&own.mark), subscriber.wants_existing);
-    let deployed_ms = subscriber.deployed_at().as_millisecond();
     let after = |mark: &Mark| {
         let mut step = main.step(mark, goal, wants_existing)?;
         if is_planted(Mutation::CommitSkipped) {
@@ -120,17 +116,11 @@ async fn choose(
             StepKind::Reset => mark.epoch + 1,
             StepKind::Change | StepKind::First => mark.epoch,
         };
-        let due_ms = match step.kind {
-            StepKind::Change => step.snapshot.timestamp_ms,
-            StepKind::First => main.snapshots[0].timestamp_ms.max(deployed_ms),
-            // The changes that it stands for came at some time after the position.
-            StepKind::Reset => mark.timestamp_ms,
-        };
         let mark = main.mark(Some(step.snapshot), epoch);
         let event = event::of_step(name, step, &mark, own.seq);
         let identity = Trigger::Event.identity(&event);
         let event = serde_json::to_string(&event).expect("an event has a JSON form");
-        Some(Next { event, identity, mark, due_ms, is_last: step.is_last })
+        Some(Next { event, identity, mark, is_last: step.is_last })
     };
     let mut next = after(&mark);
     while let Some(step) = &next

@@ -10,11 +10,10 @@ use serde_json::{Value, json};
 
 use crate::shared::caller::Admin;
 use crate::shared::error::Result;
-use crate::shared::postgres::notify;
 use crate::shared::registry;
 use crate::workers::Workers;
 use crate::workers::jobs::runs;
-use crate::workers::schedule::followers;
+use crate::workers::schedule::holes;
 
 pub(crate) fn routes() -> Router<Arc<Workers>> {
     Router::new()
@@ -29,7 +28,7 @@ async fn list(_: Admin, State(workers): State<Arc<Workers>>) -> Result<Json<Valu
 }
 
 /// The jobs take their turn once more, so that the position passes their commits in order.
-/// It also dismisses the notices of lost events, and of a redo that the worker cannot follow.
+/// It also dismisses the notices of lost events, and of missing and stale intervals.
 async fn skip(
     _: Admin,
     State(workers): State<Arc<Workers>>,
@@ -38,15 +37,13 @@ async fn skip(
     let mut client = workers.database.client().await?;
     let transaction = client.transaction().await?;
     registry::live(&transaction, &name).await?;
+    let intervals = u64::from(holes::dismiss(&transaction, &name).await?);
     let mark = "UPDATE jobs SET is_skipped = true
         WHERE id IN (SELECT id FROM open_commits WHERE deployment = $1) AND state IN ('failed', 'cancelled') RETURNING id";
     let ids: Vec<i64> =
         transaction.query(mark, &[&name]).await?.iter().map(|row| row.get(0)).collect();
     let skipped = runs::revive(&transaction, &ids, false).await?;
     let losses = transaction.execute("DELETE FROM losses WHERE deployment = $1", &[&name]).await?;
-    let give_up = "DELETE FROM redo_steps WHERE deployment = $1 AND refusal IS NOT NULL";
-    let redos = transaction.execute(give_up, &[&name]).await?;
-    notify(&transaction, followers::TOPIC).await?;
     transaction.commit().await?;
-    Ok(Json(json!({ "skipped": skipped, "dismissed": losses + redos })))
+    Ok(Json(json!({ "skipped": skipped, "dismissed": losses + intervals })))
 }

@@ -2,7 +2,6 @@
 //! None of them decides what has been handled: an attempt checks its job against the position.
 
 use deadpool_postgres::GenericClient;
-use jiff::Timestamp;
 use tokio_postgres::types::Json;
 
 use super::catch_up;
@@ -169,12 +168,11 @@ pub(super) async fn replace_event(
     attempt: &Attempt<'_>,
     event: &str,
     identity: &str,
-    expected_at: Option<Timestamp>,
     needs_successor: bool,
 ) -> Result<()> {
     let replace = "
         WITH replaced AS (
-            UPDATE jobs SET event = $3, delivered_identity = nullif($6::text, identity), expected_at = $7
+            UPDATE jobs SET event = $3, delivered_identity = nullif($6::text, identity)
             WHERE id = $1 AND generation = $2 AND state = 'running'
             RETURNING deployment, stream, created_at
         ), successor AS (
@@ -192,7 +190,6 @@ pub(super) async fn replace_event(
                 &attempt.event,
                 &needs_successor,
                 &identity,
-                &expected_at,
             ],
         )
         .await?;

@@ -58,11 +58,6 @@ impl<'a> Subscriber<'a> {
         self.row.get("now")
     }
 
-    /// When the trigger was first deployed. For one of an earlier release, that can be unknown; then it is now.
-    pub fn deployed_at(&self) -> Timestamp {
-        self.row.get::<_, Timestamp>("since").min(self.loaded_at())
-    }
-
     /// When the stream's first job was made. The feed may have yet to make it.
     pub fn waiting_since(&self) -> Timestamp {
         self.row.get::<_, Option<Timestamp>>("created_at").unwrap_or_else(|| self.loaded_at())
@@ -152,30 +147,6 @@ impl<'a> Subscriber<'a> {
             head => main.before(since_ms, head.map_or(0, |it| it.before().epoch)),
         })
     }
-}
-
-/// Whether a worker has handled all commits up to `time` of the tables that it reads and subscribes to.
-pub(crate) async fn has_reached(
-    workers: &Workers,
-    record: &Record,
-    time: Timestamp,
-) -> Result<bool> {
-    for name in &record.grants.read {
-        let name = with_catalog(workers, name);
-        let Some(mut subscriber) = Subscriber::load(workers, record, &name).await? else {
-            continue;
-        };
-        let Some(table) = workers.tables.load(&name).await? else { continue };
-        let table = metadata(&name, &table)?;
-        let main = Branch::of(&table);
-        let Some(next) = main.index_after(&subscriber.locate(&main).await?) else {
-            return Ok(false);
-        };
-        if main.snapshots.get(next).is_some_and(|it| it.timestamp_ms <= time.as_millisecond()) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }
 
 pub(super) fn with_catalog(workers: &Workers, name: &TableName) -> TableName {

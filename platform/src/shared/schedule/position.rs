@@ -1,0 +1,106 @@
+//! The position of a schedule: which times have rows in the worker's tables, and which should have.
+//! It holds times and not ticks, so it stays valid when the cron expression changes.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::{Catchup, Ranges, Schedule};
+use crate::shared::tables::{Seen, TableName};
+
+/// More stale ranges than this are joined, so that a worker which nobody attends to stays cheap.
+const STALE_RANGES_MAX: usize = 1000;
+
+/// The column `position` of the table `schedules`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Position {
+    /// The schedule has passed these times, or a backfill has asked for them. It includes `covered`.
+    pub wanted: Ranges,
+    /// Their runs have succeeded, with the tables that the worker has now.
+    pub covered: Ranges,
+    /// They may have run before positions existed, and their jobs had been deleted by then.
+    pub presumed: Ranges,
+    /// They had run before the worker's tables were created again.
+    pub lost: Ranges,
+    /// A commit has touched them since their last run began.
+    pub stale: Ranges,
+    /// A run has been ordered for them, and has not succeeded yet.
+    pub owed: Ranges,
+    /// The tables that the worker writes, unless they have never been loaded.
+    pub outputs: Option<BTreeMap<TableName, Seen>>,
+    /// The commits up to these are reflected in `stale`.
+    pub sources: BTreeMap<TableName, Seen>,
+    /// Why the later commits of a source could not be read.
+    pub trouble: Option<String>,
+    /// Earlier cron expressions, each with its time zone and the end of its last interval.
+    pub earlier: Vec<(String, String, Timestamp)>,
+}
+
+impl Position {
+    /// The times whose rows the tables may have.
+    pub fn past(&self) -> Ranges {
+        self.covered.union(&self.presumed)
+    }
+
+    pub fn known(&self) -> Ranges {
+        self.wanted.union(&self.presumed)
+    }
+
+    pub fn missing(&self) -> Ranges {
+        self.wanted.minus(&self.past())
+    }
+
+    /// The times that have run, and have to run again.
+    pub fn outdated(&self) -> Ranges {
+        self.stale.union(&self.owed).intersection(&self.past())
+    }
+
+    pub fn order(&mut self, times: &Ranges) {
+        self.wanted.add(times);
+        self.owed.add(times);
+    }
+
+    pub fn cover(&mut self, times: &Ranges) {
+        self.wanted.add(times);
+        self.covered.add(times);
+        for other in [&mut self.owed, &mut self.presumed, &mut self.lost] {
+            other.remove(times);
+        }
+    }
+
+    /// Accepts the rows of these times as they are.
+    pub fn give_up(&mut self, times: &Ranges) {
+        self.wanted.remove(&times.minus(&self.covered));
+        self.stale.remove(times);
+        self.owed.remove(times);
+    }
+
+    /// Notes that the tables have none of their earlier rows.
+    pub fn lose_all(&mut self) {
+        let past = self.past();
+        self.wanted.add(&past);
+        self.lost.add(&past);
+        for other in [&mut self.covered, &mut self.presumed, &mut self.stale] {
+            *other = Ranges::default();
+        }
+    }
+
+    /// Makes each interval stale that has any of the changed times.
+    pub fn touch(&mut self, changed: &Ranges, schedule: &Schedule) {
+        let known = self.known();
+        let mut touched = changed.intersection(&known);
+        // A row can stand for a whole interval of the expression under which it was written.
+        for (cron, zone, until) in &self.earlier {
+            if let Ok(earlier) = Schedule::new(cron, Some(zone), None, Catchup::None) {
+                let then = Ranges::before(*until);
+                touched.add(&earlier.widen(&touched.intersection(&then)).intersection(&then));
+            }
+        }
+        self.stale.add(&schedule.widen(&touched).intersection(&known));
+        if self.stale.iter().len() > STALE_RANGES_MAX {
+            self.stale = Ranges::from_iter(self.stale.span()).intersection(&known);
+        }
+    }
+}

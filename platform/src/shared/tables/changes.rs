@@ -1,0 +1,208 @@
+//! Compares a table's metadata with a state that was seen earlier, without I/O.
+//! Scheduled workers learn from this which commits have come since, or have been rolled back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use nilas_iceberg::idempotency::{KEY, REPLACED_SNAPSHOT};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::Table;
+use crate::shared::error::{ErrorKind, Result};
+
+/// A state of a table.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Seen {
+    pub uuid: String,
+    snapshot_id: Option<i64>,
+    timestamp_ms: i64,
+    schema_id: Option<i64>,
+}
+
+/// The parts of a table's metadata that show its changes. Format version 1 can lack any of them.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct Timeline {
+    table_uuid: Option<String>,
+    current_snapshot_id: Option<i64>,
+    snapshots: Option<Vec<Snapshot>>,
+    current_schema_id: Option<i64>,
+    schemas: Vec<Schema>,
+    schema: Option<Schema>,
+    default_spec_id: Option<i64>,
+    partition_specs: Vec<Value>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Snapshot {
+    snapshot_id: i64,
+    parent_snapshot_id: Option<i64>,
+    sequence_number: Option<i64>,
+    timestamp_ms: i64,
+    summary: Option<BTreeMap<String, Value>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Schema {
+    schema_id: Option<i64>,
+    fields: Vec<Column>,
+}
+
+#[derive(Clone, Deserialize)]
+pub(crate) struct Column {
+    id: i64,
+    pub name: String,
+    #[serde(rename = "type")]
+    kind: Value,
+}
+
+/// The commits that lie between two states, without compactions.
+#[derive(Default)]
+pub(crate) struct Difference<'a> {
+    /// The `since` and `until` of the requests to `/delta` that return their rows.
+    pub deltas: Vec<(Option<i64>, i64)>,
+    /// The idempotency keys of those that were rolled back.
+    pub undone_keys: Vec<&'a str>,
+    pub added_keys: Vec<&'a str>,
+}
+
+impl Column {
+    pub fn is_date(&self) -> bool {
+        self.kind == "date"
+    }
+
+    fn is_time(&self) -> bool {
+        self.is_date() || self.kind.as_str().is_some_and(|it| it.starts_with("timestamp"))
+    }
+}
+
+impl Snapshot {
+    fn property(&self, name: &str) -> Option<&str> {
+        self.summary.as_ref()?.get(name)?.as_str()
+    }
+
+    fn changes_rows(&self) -> bool {
+        self.property("operation") != Some("replace")
+    }
+}
+
+impl Timeline {
+    pub fn of(table: &Table) -> Result<Timeline> {
+        serde_json::from_slice(&table.metadata).map_err(|error| {
+            ErrorKind::Unavailable.error(format!("the catalog sent invalid metadata: {error}"))
+        })
+    }
+
+    pub fn seen(&self) -> Seen {
+        let mut all = self.snapshots.iter().flatten();
+        let head = all.find(|it| Some(it.snapshot_id) == self.current_snapshot_id);
+        Seen {
+            uuid: self.table_uuid.clone().unwrap_or_default(),
+            snapshot_id: head.map(|it| it.snapshot_id),
+            timestamp_ms: head.map_or(0, |it| it.timestamp_ms),
+            schema_id: self.current_schema_id,
+        }
+    }
+
+    fn columns_of(&self, schema_id: Option<i64>) -> &[Column] {
+        let schema = self.schemas.iter().find(|it| it.schema_id == schema_id);
+        schema.or(self.schema.as_ref()).map_or(&[], |it| &it.fields)
+    }
+
+    /// The date or timestamp column of this name, in any letter case.
+    pub fn time_column(&self, name: &str) -> Option<&Column> {
+        let all = || self.columns_of(self.current_schema_id).iter().filter(|it| it.is_time());
+        let similar = || all().find(|it| it.name.to_lowercase() == name.to_lowercase());
+        all().find(|it| it.name == name).or_else(similar)
+    }
+
+    /// The only date or timestamp column by which the table is partitioned, or else the only one that it has.
+    pub fn evident_time_column(&self) -> Option<&Column> {
+        let spec =
+            self.partition_specs.iter().find(|it| it["spec-id"].as_i64() == self.default_spec_id);
+        let fields = || spec.and_then(|it| it["fields"].as_array()).into_iter().flatten();
+        let is_partition = |column: &&Column| {
+            fields().any(|it| it["source-id"] == column.id && it["transform"] != "void")
+        };
+        let all = || self.columns_of(self.current_schema_id).iter().filter(|it| it.is_time());
+        let choices = [Vec::from_iter(all().filter(is_partition)), Vec::from_iter(all())];
+        choices.iter().find(|it| it.len() == 1).map(|it| it[0])
+    }
+
+    /// Whether a name has passed to another column since, which changes every row without a commit.
+    pub fn has_replaced_column(&self, seen: &Seen) -> bool {
+        if seen.schema_id.is_none() || seen.schema_id == self.current_schema_id {
+            return false;
+        }
+        let then = self.columns_of(seen.schema_id);
+        self.columns_of(self.current_schema_id).iter().any(|column| {
+            let mut ever = self.schemas.iter().flat_map(|it| &it.fields);
+            !then.iter().any(|it| it.name == column.name && it.id == column.id)
+                && ever.any(|it| it.name == column.name && it.id != column.id)
+        })
+    }
+
+    /// The retained ancestors of a snapshot, from itself back.
+    fn ancestors(&self, mut next: Option<i64>) -> Vec<&Snapshot> {
+        let mut by_id: BTreeMap<i64, &Snapshot> =
+            self.snapshots.iter().flatten().map(|it| (it.snapshot_id, it)).collect();
+        let mut ancestors = Vec::new();
+        while let Some(snapshot) = next.and_then(|id| by_id.remove(&id)) {
+            next = snapshot.parent_snapshot_id;
+            ancestors.push(snapshot);
+        }
+        ancestors
+    }
+
+    /// Whether the snapshot that was seen has left the history, although it cannot have expired.
+    pub fn has_gone_back(&self, seen: &Seen) -> bool {
+        let Some(id) = seen.snapshot_id else { return false };
+        let main = self.ancestors(self.current_snapshot_id);
+        main.iter().all(|it| it.snapshot_id != id)
+            && main.last().is_none_or(|oldest| {
+                oldest.timestamp_ms < seen.timestamp_ms
+                    || oldest.sequence_number == Some(1)
+                    || oldest.property(REPLACED_SNAPSHOT).is_some()
+            })
+    }
+
+    /// `None` if it is another table, or if snapshots between the two states have expired.
+    pub fn since(&self, seen: &Seen) -> Option<Difference<'_>> {
+        if self.table_uuid.as_deref().unwrap_or_default() != seen.uuid {
+            return None;
+        }
+        let main = self.ancestors(self.current_snapshot_id);
+        let retained: BTreeSet<i64> = main.iter().map(|it| it.snapshot_id).collect();
+        let mut undone = self.ancestors(seen.snapshot_id);
+        undone.truncate(undone.iter().take_while(|it| !retained.contains(&it.snapshot_id)).count());
+        let mut base = undone.last().map_or(seen.snapshot_id, |it| it.parent_snapshot_id);
+        let added =
+            Vec::from_iter(main.iter().copied().take_while(|it| Some(it.snapshot_id) != base));
+        let mut difference = Difference {
+            deltas: Vec::new(),
+            undone_keys: undone.iter().filter_map(|it| it.property(KEY)).collect(),
+            added_keys: added.iter().filter_map(|it| it.property(KEY)).collect(),
+        };
+        if undone.iter().any(|it| it.changes_rows()) {
+            difference.deltas.push((base, undone[0].snapshot_id));
+        }
+        let mut later = &added[..];
+        if base.is_some_and(|id| !retained.contains(&id)) {
+            // An append names its own files, and a compaction changes no row, so neither needs its parent.
+            let (oldest, rest) = added.split_last()?;
+            match oldest.property("operation") {
+                _ if oldest.parent_snapshot_id != base || !undone.is_empty() => return None,
+                Some("append") => difference.deltas.push((base, oldest.snapshot_id)),
+                Some("replace") => {}
+                _ => return None,
+            }
+            (base, later) = (Some(oldest.snapshot_id), rest);
+        }
+        if later.iter().any(|it| it.changes_rows() || base.is_none()) {
+            difference.deltas.push((base, later[0].snapshot_id));
+        }
+        Some(difference)
+    }
+}

@@ -1,0 +1,150 @@
+//! Gives past intervals their jobs, for a backfill or because the position lacks them.
+//! An interval that runs again gets a new job with another event ID, and so with other idempotency keys.
+
+use deadpool_postgres::GenericClient;
+use tokio_postgres::Row;
+
+use super::INTERVALS_MAX;
+use super::store::{self, Stored};
+use crate::shared::error::Result;
+use crate::shared::record::OutputMode;
+use crate::shared::schedule::{Interval, Ranges};
+use crate::workers::jobs::{self, Enqueued, Trigger, runs};
+
+/// In the ID of an event that is not the first of its interval.
+pub(super) const REDO: &str = "/redo/";
+/// At the end of such an ID if the tables lack the interval, so that the job must not run once they have it.
+pub(super) const REFILL: &str = "/refill";
+/// The runs of a worker that overwrites rows go oldest first. One that has started, or is delayed, keeps its turn.
+const SORT: &str = "UPDATE jobs SET run_at = now() - place * interval '1 microsecond' FROM (
+        SELECT id, row_number() OVER (ORDER BY interval_end DESC) AS place FROM jobs
+        WHERE deployment = $1 AND state = 'waiting' AND trigger = 'cron' AND precedence = 0 AND run_at <= now()
+    ) AS sorted WHERE jobs.id = sorted.id";
+/// Other backfills give way to the schedule, unless that waits for them.
+const FLAG: &str = "UPDATE jobs SET is_forced = $2,
+    is_backfill = $3 AND NOT EXISTS (SELECT FROM schedules WHERE awaited_job = jobs.id) WHERE id = ANY ($1)";
+
+/// A worker's intervals whose jobs have not succeeded, newest first.
+pub(super) struct Unfinished(Vec<Row>);
+
+/// The flags of a backfill.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Flags {
+    pub redo: bool,
+    pub force: bool,
+}
+
+pub(super) struct Queued {
+    pub times: Ranges,
+    pub created: usize,
+    pub retried: usize,
+}
+
+impl Unfinished {
+    pub async fn load(client: &impl GenericClient, name: &str) -> Result<Unfinished> {
+        let select = "SELECT id, interval_start, interval_end, first_started_at, CASE
+                WHEN finished_at IS NULL THEN CASE precedence WHEN 0 THEN 'waiting' ELSE 'started' END
+                WHEN is_settled THEN 'settled' ELSE state
+            END AS kind FROM jobs
+            WHERE deployment = $1 AND interval_end IS NOT NULL AND state <> 'succeeded' ORDER BY id DESC";
+        Ok(Unfinished(client.query(select, &[&name]).await?))
+    }
+
+    pub fn rows(&self, kinds: &[&str]) -> impl Iterator<Item = &Row> {
+        self.0.iter().filter(|job| kinds.contains(&job.get("kind")))
+    }
+
+    pub fn times(&self, kinds: &[&str]) -> Ranges {
+        self.rows(kinds).map(store::interval).collect()
+    }
+}
+
+/// The times among `past` that have to run after `times`, since older rows would otherwise overwrite theirs.
+/// Whoever forces a merge says that intervals which have never run share no key with the later ones.
+pub(super) fn later(stored: &Stored, times: &Ranges, past: &Ranges, is_forced: bool) -> Ranges {
+    let Stored { record, schedule, position, .. } = stored;
+    let is_exempt = is_forced && !record.has_mode(OutputMode::Replace);
+    let times =
+        if is_exempt { times.intersection(&past.union(&position.lost)) } else { times.clone() };
+    let Some(span) = times.span().filter(|_| record.overwrites_rows()) else {
+        return Ranges::default();
+    };
+    let later = past.intersection(&Ranges::since(span.start));
+    if record.keeps_intervals() { later } else { Ranges::from_iter(schedule.last_of(&later)) }
+}
+
+/// Runs the times that have no unfinished job. Those beyond the limit stay owed, so that a later check runs them.
+pub(super) async fn enqueue(
+    transaction: &impl GenericClient,
+    stored: &mut Stored,
+    unfinished: &Unfinished,
+    times: &Ranges,
+    flags: Flags,
+) -> Result<Queued> {
+    let (past, started) = (stored.position.past(), unfinished.times(&["started"]));
+    let mut times = times.minus(&started).minus(&unfinished.times(&["waiting"]));
+    let repeated = past.union(&started);
+    if stored.record.can_repeat() {
+        let later = later(stored, &times, &repeated, flags.force);
+        times.add(&later.minus(&unfinished.times(&["waiting"])));
+    }
+    stored.position.order(&times);
+    let (mut left, mut revived, mut superseded) = (times.clone(), Vec::new(), Vec::new());
+    for job in unfinished.rows(&["failed", "cancelled", "settled"]) {
+        let (id, interval): (i64, _) = (job.get("id"), store::interval(job));
+        // A retry has the keys of what the job has written. A redo that replaces its rows needs none of them.
+        let is_awaited = stored.row.get::<_, Option<i64>>("awaited_job") == Some(id);
+        let needs_keys = !flags.redo || stored.record.adds_rows() || is_awaited;
+        if needs_keys && left.contains(interval) && !repeated.overlaps(interval) {
+            left.remove(&interval.into());
+            revived.push(id);
+        } else if times.overlaps(interval) {
+            superseded.push(id);
+        }
+    }
+    let intervals = Vec::from_iter(stored.schedule.cut(&left).take(INTERVALS_MAX));
+    let mut ids = add_jobs(transaction, stored, &intervals, &repeated, flags).await?;
+    let queued = Queued { times, created: ids.len(), retried: revived.len() };
+    runs::revive(transaction, &revived, flags.force).await?;
+    transaction
+        .execute("UPDATE jobs SET is_settled = true WHERE id = ANY ($1)", &[&superseded])
+        .await?;
+    ids.extend(revived);
+    let is_ordered = stored.record.overwrites_rows();
+    transaction.execute(FLAG, &[&ids, &flags.force, &!is_ordered]).await?;
+    if is_ordered {
+        transaction.execute(SORT, &[&stored.record.name]).await?;
+    }
+    Ok(queued)
+}
+
+/// An interval keeps the ID of its tick if no job has that, so that the keys of a forgotten run still count.
+async fn add_jobs(
+    transaction: &impl GenericClient,
+    stored: &Stored,
+    intervals: &[Interval],
+    repeated: &Ranges,
+    flags: Flags,
+) -> Result<Vec<i64>> {
+    let (name, round) = (&stored.record.name, uuid::Uuid::new_v4());
+    let (mut ids, mut left) = (Vec::new(), intervals.to_vec());
+    for is_taken in [false, true] {
+        let event = |interval: &Interval| {
+            let mut event = stored.schedule.event(name, *interval);
+            let has_ticked = interval.start < store::interval(&stored.row).start;
+            if repeated.overlaps(*interval) {
+                event.id += &format!("{REDO}{round}");
+            } else if is_taken || (flags.redo && has_ticked) {
+                event.id += &format!("{REDO}{round}{REFILL}");
+            }
+            event
+        };
+        let events = Vec::from_iter(left.iter().map(event));
+        let jobs: Vec<Enqueued> =
+            jobs::enqueue_all(transaction, name, Trigger::Cron, &Vec::from_iter(&events), &left)
+                .await?;
+        ids.extend(jobs.iter().filter(|job| job.is_new).map(|job| job.id));
+        left = left.iter().zip(jobs).filter(|it| !it.1.is_new).map(|it| *it.0).collect();
+    }
+    Ok(ids)
+}

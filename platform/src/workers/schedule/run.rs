@@ -1,0 +1,169 @@
+//! Moves the position at the start and at the end of an interval's attempt.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use super::queue::{self, REDO, REFILL};
+use super::store::{self, Stored};
+use super::tables::{self, Findings};
+use crate::shared::error::{ApiError, Result};
+use crate::shared::harness::{CoveredIntervals, Failure};
+use crate::shared::logs::Kind;
+use crate::shared::runner::stopped;
+use crate::shared::schedule::{Interval, Ranges};
+use crate::shared::tables::TableName;
+use crate::workers::attempt::{Attempt, keys};
+
+#[derive(Deserialize)]
+struct Event {
+    id: String,
+    #[serde(rename = "type")]
+    kind: String,
+}
+
+struct Run<'a> {
+    attempt: &'a Attempt<'a>,
+    interval: Interval,
+    /// Whether the job is meant to run although its interval is covered.
+    is_repeat: bool,
+    is_forced: bool,
+}
+
+/// Executes an attempt that belongs to no subscription.
+pub(crate) async fn execute(attempt: &Attempt<'_>) -> Result<(), Failure> {
+    let Some(run) = Run::of(attempt).await.map_err(Failure::before_start)? else {
+        return attempt.execute_checked().await;
+    };
+    let begun = attempt.stop.run_until_cancelled(Box::pin(run.begin())).await;
+    let (intervals, is_done) = begun.ok_or_else(stopped)?.map_err(Failure::before_start)?;
+    if is_done {
+        attempt
+            .log
+            .write(Kind::Commit, "nothing is left to do: the tables have this interval")
+            .await;
+    } else if let Err(mut failure) =
+        (Attempt { intervals: Some(&intervals), ..*attempt }).execute_checked().await
+    {
+        // The program is not at fault if a table was created again meanwhile.
+        failure.is_outage |= failure.message.contains(&tables::property(&attempt.deployed.record));
+        return Err(failure);
+    }
+    Box::pin(run.finish(&intervals)).await.map_err(|error| Failure::outage(error.message))
+}
+
+impl<'a> Run<'a> {
+    async fn of(attempt: &'a Attempt<'a>) -> Result<Option<Run<'a>>> {
+        let event = serde_json::from_str::<Event>(attempt.event).ok();
+        let Some(Event { id, .. }) = event.filter(|it| it.kind == "nilas.cron") else {
+            return Ok(None);
+        };
+        let select = "SELECT interval_start, interval_end, is_forced FROM jobs WHERE id = $1 AND trigger = 'cron'";
+        let row =
+            attempt.workers.database.client().await?.query_opt(select, &[&attempt.run_id]).await?;
+        let is_repeat = id.contains(REDO) && !id.ends_with(REFILL);
+        Ok(row.map(|row| Run {
+            attempt,
+            interval: store::interval(&row),
+            is_repeat,
+            is_forced: row.get(2),
+        }))
+    }
+
+    /// Returns what the commit adds to each table's property, and whether the tables have the interval already.
+    async fn begin(&self) -> Result<(BTreeMap<TableName, CoveredIntervals>, bool), Failure> {
+        let (workers, record) = (self.attempt.workers, &self.attempt.deployed.record);
+        let Some(stored) = Stored::load(workers, &record.name).await? else {
+            return Ok(Default::default());
+        };
+        let findings = Findings::of_all(workers, stored).await?;
+        if !findings.has_all_outputs() {
+            return Err(Failure::retryable(
+                "one of the worker's tables does not exist; create it, or deploy the worker again",
+            ));
+        }
+        // A retry skips the writes that are done, so those keep the age of the attempt that made them.
+        let may_have_run = self.attempt.has_run || self.is_repeat;
+        let has_written = may_have_run && keys::has_written(self.attempt).await?;
+        let mut client = workers.database.client().await?;
+        let transaction = client.transaction().await.map_err(ApiError::from)?;
+        let stored =
+            Stored::lock(&transaction, &record.name).await?.filter(|it| it.record == *record);
+        let mut stored = stored.ok_or_else(|| Failure::outage("the worker was deployed again"))?;
+        findings.apply(&mut stored);
+        let is_done = !self.is_repeat && stored.position.covered.contains(self.interval);
+        if !is_done {
+            self.start(&mut stored, has_written)?;
+        }
+        store::save(&transaction, &record.name, &stored.position).await?;
+        transaction.commit().await.map_err(ApiError::from)?;
+        let ranges = stored.position.covered.union(&self.interval.into());
+        let intervals = tables::uuids(&stored.position).into_iter().map(|(name, table_uuid)| {
+            let property = tables::property(record);
+            (name, CoveredIntervals { property, table_uuid, ranges: ranges.clone() })
+        });
+        Ok((intervals.collect(), is_done))
+    }
+
+    fn start(&self, stored: &mut Stored, has_written: bool) -> Result<(), Failure> {
+        let is_doubled = !self.is_repeat && stored.position.covered.overlaps(self.interval);
+        if is_doubled && stored.record.adds_rows() && !self.is_forced {
+            return Err(Failure::fatal(
+                "a part of this interval has run under another schedule; give this run up, and \
+                 run the rest with `nilas backfill`",
+            ));
+        }
+        let own = Ranges::from(self.interval);
+        let later = queue::later(stored, &own, &stored.position.past(), self.is_forced);
+        stored.position.order(&own.union(&later));
+        if !has_written {
+            stored.position.stale.remove(&self.replaced(stored));
+        }
+        Ok(())
+    }
+
+    /// The times whose rows the run replaces.
+    fn replaced(&self, stored: &Stored) -> Ranges {
+        if stored.record.keeps_intervals() {
+            self.interval.into()
+        } else {
+            Ranges::before(self.interval.end)
+        }
+    }
+
+    /// The worker may have been undeployed by now, and the position must still learn of the run.
+    async fn finish(&self, intervals: &BTreeMap<TableName, CoveredIntervals>) -> Result<()> {
+        let (workers, name) = (self.attempt.workers, &self.attempt.deployed.record.name);
+        // Noting the commit lets a check see if it is rolled back. Without that, a later check notes it.
+        let findings = match Stored::load(workers, name).await? {
+            Some(stored) => Findings::of_outputs(workers, stored).await.ok(),
+            None => None,
+        };
+        let mut client = workers.database.client().await?;
+        let transaction = client.transaction().await?;
+        let lock = "SELECT deployment, position FROM schedules
+            WHERE deployment = (SELECT deployment FROM jobs WHERE id = $1) FOR NO KEY UPDATE";
+        let Some(row) = transaction.query_opt(lock, &[&self.attempt.run_id]).await? else {
+            return Ok(());
+        };
+        let (mut position, own) = (store::position(&row)?, Ranges::from(self.interval));
+        let uuids = tables::uuids(&position);
+        if intervals.is_empty() || uuids.values().eq(intervals.values().map(|it| &it.table_uuid)) {
+            position.cover(&own);
+        } else {
+            // The tables have changed during the run, so only their properties can say whether they have its rows.
+            position.owed.remove(&own);
+            position.stale.add(&own);
+        }
+        if let Some(mut stored) = Stored::lock(&transaction, name).await? {
+            stored.position = position;
+            stored.position.owed.remove(&self.replaced(&stored));
+            if let Some(findings) = findings {
+                findings.apply(&mut stored);
+            }
+            position = stored.position;
+        }
+        store::save(&transaction, row.get(0), &position).await?;
+        Ok(transaction.commit().await?)
+    }
+}
