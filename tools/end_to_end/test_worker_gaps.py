@@ -73,6 +73,17 @@ def test_a_failed_event_marks_its_worker_and_its_retry_overwrites_no_newer_row(l
     assert lake.finished(old)["state"] == "succeeded" and not incomplete(lake, kind)
 
 
+def test_a_retried_message_overwrites_no_row_of_another_trigger(lake):
+    script = r"""grep -q value-old "$NILAS_TRIGGER" && exit 65; printf "id\n1" >"$NILAS_OUTPUT/rows.csv" """
+    lake.deploy_script("mixed", script, 'trigger = [{queue = "mixed"}, {webhook = "HOOK"}]\n' + output("shop.mixed") + MERGE)
+    send(lake, "queue", "mixed", "value-old")
+    assert states(lake, "mixed", 1) == ["failed"]
+    send(lake, "webhook", "mixed", "value-new")
+    assert states(lake, "mixed", 2) == ["failed", "succeeded"]
+    with pytest.raises(QueryFailed, match="would overwrite"):
+        lake.call("POST", "/v1/deployments/mixed/retry")
+
+
 def test_a_merge_is_backfilled_in_order_or_by_force(lake):
     name = runs.deploy(lake, shell(""), DAILY + output("shop.history") + MERGE)
     lake.change(name, "pause")

@@ -266,6 +266,18 @@ def test_a_rebuilt_table_gets_the_messages_that_the_queue_still_has(lake, shop, 
     assert (shop.ids(), "have expired" in shop.mark("a")) == ([3] if has_expired else [1, 2], has_expired)
 
 
+def test_a_table_that_is_created_again_by_hand_stops_its_idle_queue_until_a_retry_fills_it(lake, shop):
+    shop.deploy("a")
+    shop.send(1, 2)
+    shop.ids()
+    lake.sql(f"DROP TABLE {shop.table()}")
+    lake.until(lambda: lake.postgres(f"SELECT 1 FROM feed_marks WHERE table_name = 'lake.{shop.table()}'") == "")
+    lake.sql(f"CREATE TABLE {shop.table()} (id bigint)")
+    lake.until(lambda: shop.mark("a"))
+    lake.nilas(*shop.mark("a").split("`")[1].split()[1:])
+    assert (shop.ids(), shop.mark("a")) == ([1, 2], "")
+
+
 @pytest.mark.parametrize("compacts", [False, True])
 def test_a_replaced_column_leads_to_a_reset(lake, shop, compacts):
     source = shop.table("source")

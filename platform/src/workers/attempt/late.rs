@@ -15,7 +15,8 @@ const OVERTAKEN: &str = "
     SELECT id FROM jobs AS own WHERE id = ANY ($1) AND trigger <> 'cron' AND stream IS NULL AND (
         trigger <> 'queue' AND created_at < now() - make_interval(days => $2)
         OR EXISTS (SELECT FROM jobs
-            WHERE deployment = own.deployment AND id > own.id AND trigger = own.trigger AND state = 'succeeded'))";
+            WHERE deployment = own.deployment AND id > own.id AND state = 'succeeded'
+                AND (trigger = own.trigger OR trigger <> 'manual')))";
 
 pub(crate) fn refusal(job: i64) -> String {
     format!(

@@ -257,6 +257,11 @@ impl Watcher {
                         .await?;
                 }
                 in_time(checks::request_for_table(workers, &full_name)).await?;
+                // The feed has no entry for a table that is created again and stays empty.
+                if table.metadata.as_ref().is_some_and(|it| it.current().is_none()) {
+                    let client = workers.database.client().await?;
+                    in_time(catch_up::request_for_writers(&client, &full_name)).await?;
+                }
                 self.state().watched.insert(name, Some(table.version));
                 return Ok(());
             }

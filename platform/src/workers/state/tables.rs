@@ -7,7 +7,7 @@ use tokio_postgres::types::Json;
 use crate::shared::error::Result;
 use crate::shared::postgres::notify;
 use crate::shared::record::Record;
-use crate::shared::tables::History;
+use crate::shared::tables::{CREATED_BY, History};
 use crate::workers::{Workers, jobs};
 
 const LOAD: &str = "SELECT (SELECT tables FROM state_tables WHERE deployment = $1),
@@ -31,14 +31,14 @@ struct Seen {
 }
 
 /// Compares the tables with those that the state was written for. `is_starting` says that the caller is an attempt
-/// whose program has yet to start. Other callers leave a rebuild to the next attempt while a program may hold a cursor.
+/// whose program has yet to start.
 pub(crate) async fn compare(workers: &Workers, record: &Record, is_starting: bool) -> Result<()> {
     if record.written_tables().next().is_none() {
         return Ok(());
     }
     let row = workers.database.client().await?.query_one(LOAD, &[&record.name]).await?;
     let stored: Option<Json<Vec<Seen>>> = row.try_get(0)?;
-    let (has_values, is_running): (bool, bool) = (row.get(1), row.get(2));
+    let (has_values, mut is_busy): (bool, bool) = (row.get(1), row.get(2));
     if stored.is_none() && !has_values {
         return Ok(());
     }
@@ -60,9 +60,11 @@ pub(crate) async fn compare(workers: &Workers, record: &Record, is_starting: boo
         };
         damaged = damaged.or(has_lost_rows.then_some(name));
         is_rebuild &= same.is_none() && history.is_empty();
+        is_busy |= !table.properties.contains_key(CREATED_BY);
         now.push(seen);
     }
-    if now == before || (is_rebuild && is_running && !is_starting) {
+    // A running program may hold a cursor, and whoever has created a table by hand may be about to copy the old rows.
+    if now == before || (is_rebuild && is_busy && !is_starting) {
         return Ok(());
     }
     let cause = damaged.filter(|_| has_values && !is_rebuild).map(|table| {
