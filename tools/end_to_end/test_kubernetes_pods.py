@@ -62,18 +62,18 @@ def test_the_examples_give_the_results_of_the_guide(cluster, keys, tmp_path, lan
     with platform_with_pods(cluster, tmp_path / "lake", keys) as pods:
         workers = pods.workers
         workers.secret("WEBHOOK_SECRET", "the-secret-of-the-hook")
-        for name, trigger in {"orders": "cron", "totals": "commit", "signups": "queue", "hook": "webhook"}.items():
+        for name, trigger in {"orders": "cron", "copy": "commit", "signups": "queue", "hook": "webhook"}.items():
             workers.nilas("init", tmp_path / name, "--language", language, "--trigger", trigger)
             record = tmp_path / name / "deployment.toml"
             record.write_text(IN_PODS + "attempts = 1\n" + record.read_text())
             workers.nilas("deploy", record.parent)
         workers.nilas("backfill", "orders", "--from=2026-01-01", "--to=2026-01-01T02:00")
         workers.call("POST", "/v1/hooks/hook", {"email": "first@example.com"}, credential="the-secret-of-the-hook")
-        for name in ("orders", "hook", "totals", "signups"):
+        for name in ("orders", "hook", "copy", "signups"):
             pods.wait_until(lambda name=name: {it["state"] for it in workers.runs(name)} == {"succeeded"})
             pods.await_none(name)
         assert workers.sql("SELECT city, cups FROM example.orders ORDER BY hour, city LIMIT 4") == [["Lima", 5], ["Oslo", 3]] * 2
-        assert workers.sql("SELECT DISTINCT sum(cups) FROM example.totals GROUP BY snapshot_id") == [[8]]
+        pods.wait_until(lambda: workers.sql("SELECT sum(cups) FROM example.orders_copy WHERE hour < '2026-01-02'") == [[16]])
         assert workers.sql("SELECT email FROM example.signups") == [["first@example.com"]]
 
 

@@ -25,6 +25,9 @@ pub(crate) struct InitArguments {
     /// Write an HTTP service that scales to zero, instead of a worker
     #[arg(long, conflicts_with = "trigger")]
     container: bool,
+    /// Write a scheduled worker that keeps hourly totals of a table
+    #[arg(long, conflicts_with_all = ["trigger", "container"])]
+    totals: bool,
     /// What starts the worker
     #[arg(long, default_value = "cron")]
     trigger: Trigger,
@@ -74,7 +77,7 @@ impl Trigger {
             Self::Cron => example!("on_cron", "It adds rows to example.orders every hour."),
             Self::Commit => example!(
                 "on_commit",
-                "It sums up each commit to example.orders, which the cron example creates."
+                "It keeps a copy of example.orders, which the cron example creates."
             ),
             Self::Webhook => example!(
                 "on_webhook",
@@ -93,6 +96,15 @@ impl InitArguments {
                 "container",
                 "server",
                 example!("container", "It responds to HTTP requests with a query's result."),
+            )
+        } else if self.totals {
+            (
+                "worker",
+                "worker",
+                example!(
+                    "totals",
+                    "It sums each hour of example.orders, which the cron example creates."
+                ),
             )
         } else {
             ("worker", "worker", self.trigger.example())

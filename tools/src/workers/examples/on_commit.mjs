@@ -1,10 +1,13 @@
-// Records by how many cups each commit has changed example.orders.
+// Keeps a copy of example.orders, through inserts, updates and deletes. For totals, see `nilas init --totals`.
 
 /** @param {import("nilas").Context} ctx */
 export async function worker(ctx) {
-  let cups = 0n;
-  for (const row of await ctx.changes()) {
-    cups += row._change_type === "insert" ? row.cups : -row.cups;
+  const copy = ctx.outputs.copy;
+  if (ctx.data.reset) {
+    // The changes cannot be read, for example after a rollback, so start over.
+    copy.clear();
+    copy.append(await ctx.client.sql(`SELECT * FROM example.orders VERSION AS OF ${ctx.data.snapshot_id}`));
+  } else {
+    copy.append(await ctx.changes());
   }
-  ctx.outputs.totals.append({ snapshot_id: ctx.data.snapshot_id, cups });
 }
