@@ -39,16 +39,19 @@ paths:
                       value: {type: [string, array], items: {type: string}}
                 catalog: {type: string, description: The catalog of tables that are named without one}
                 schema: {type: string, description: The namespace of tables that are named without one}
+                read_only: {type: boolean, default: false, description: Refuse a statement that changes anything. A result in Parquet implies it.}
       responses:
         "200":
           description: The result, in the format that `Accept` selects
           headers:
+            x-nilas-read-only: {required: true, schema: {type: boolean}, description: Whether the statement only read}
             x-nilas-query-id: {required: true, schema: {type: string}}
           content:
             application/json: {schema: {$ref: "#/components/schemas/Result"}}
             application/x-ndjson: {}
             text/csv: {}
             application/vnd.apache.arrow.stream: {}
+            application/vnd.apache.parquet: {}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/queries:
@@ -422,6 +425,7 @@ components:
         application/x-ndjson: {}
         text/csv: {}
         application/vnd.apache.arrow.stream: {}
+        application/vnd.apache.parquet: {}
     Traversal:
       description: The result, in the format that `Accept` selects
       headers:
@@ -432,6 +436,7 @@ components:
         application/x-ndjson: {}
         text/csv: {}
         application/vnd.apache.arrow.stream: {}
+        application/vnd.apache.parquet: {}
 
   schemas:
     EdgeTable: {type: string, description: "A table with an edge in each row. `@name` selects a branch, a tag or a snapshot ID."}

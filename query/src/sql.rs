@@ -64,6 +64,7 @@ pub(crate) async fn execute(
 
 async fn start(query: &Arc<Query>, sql: &str, values: Vec<ScalarValue>) -> Result<Output> {
     let (command, count) = parse::statement(sql)?;
+    query.declare(command.is_query())?;
     if values.len() != count {
         let message = format!("the statement takes {count} parameters, but got {}", values.len());
         return Err(ErrorKind::InvalidInput.error(message));
@@ -162,10 +163,7 @@ pub(crate) async fn describe(query: &Arc<Query>, sql: &str) -> Result<Descriptio
 
 async fn describe_statement(query: &Arc<Query>, sql: &str) -> Result<Description> {
     let (command, count) = parse::statement(sql)?;
-    let is_query = !matches!(
-        command,
-        Command::Write(_) | Command::Define(_) | Command::CreateIndex(_) | Command::Copy(_)
-    );
+    let is_query = command.is_query();
     if is_query {
         query.permit(Access::Read)?;
     }

@@ -1,4 +1,4 @@
-"""`POST /v1/query`: the request, the four result formats, and errors before and after the first byte."""
+"""`POST /v1/query`: the request, the result formats, and errors before and after the first byte."""
 
 import csv
 import datetime
@@ -10,9 +10,11 @@ import os
 import socket
 
 import pyarrow
+import pyarrow.parquet
 import pytest
 
 ARROW = "application/vnd.apache.arrow.stream"
+PARQUET = "application/vnd.apache.parquet"
 FORMATS = ["application/json", "application/x-ndjson", "text/csv", ARROW]
 TEXT = 'a,"b"\r\né\\'
 # Each expression, its type, and its value in JSON and in CSV.
@@ -86,6 +88,29 @@ def test_csv_tells_null_from_empty_and_escapes_formulas_on_request(query):
     assert post(query, text, "text/csv").body == b'a,b,@c,d,e\n,"",=1+1,-1,-1\n'
     escaped = post(query, text, "text/csv", "/v1/query?escape_formulas=true")
     assert escaped.body == b"""a,b,"'@c",d,e\n,"","'=1+1",-1,"'-1"\n"""
+
+
+def test_parquet_has_the_values_of_arrow(query):
+    def read(text):
+        return pyarrow.parquet.read_table(io.BytesIO(post(query, text, PARQUET).checked().body))
+
+    values = "9007199254740993 AS a, 12345678901234567890.10 AS b, DATE '2026-01-31' AS c, [1, NULL] AS d, named_struct('x', '=1') AS e"
+    for text in (f"SELECT {values}, NULL AS f", "SELECT value FROM range(100000) ORDER BY value DESC", "SELECT 1 AS a WHERE false", "SHOW CATALOGS"):
+        expected = pyarrow.ipc.open_stream(post(query, text, ARROW).checked().body).read_all()
+        assert read(text).to_pydict() == expected.to_pydict()
+    assert read("SELECT 1 AS id, 2 AS id").to_pylist() == [{"id": 1, "id_2": 2}]
+    assert "cast it" in post(query, "SELECT INTERVAL '1' DAY AS a", PARQUET).json()["message"]
+
+
+def test_a_read_only_request_and_one_for_parquet_change_nothing(query):
+    table = f"{query.namespace()}.t"
+    assert post(query, f"CREATE TABLE {table} AS SELECT 1 AS n", "*/*").headers["x-nilas-read-only"] == "false"
+    writes = [f"INSERT INTO {table} VALUES (2)", f"DELETE FROM {table}", f"DROP TABLE {table}", f"COPY {table} TO 's3://none/t.csv'"]
+    for text in writes:
+        for response in (query.request("POST", "/v1/query", {"sql": text, "read_only": True}), post(query, text, PARQUET)):
+            assert response.status == 400 and "was not run" in response.json()["message"]
+    response = query.request("POST", "/v1/query", {"sql": f"SELECT n FROM {table}", "read_only": True})
+    assert (response.json()["rows"], response.headers["x-nilas-read-only"]) == ([[1]], "true")
 
 
 def test_parameters_are_exact_values(query):

@@ -36,7 +36,7 @@ def test_every_operation_parameter_and_format_works_as_described(query):
     last = client.call("commitRows", table | {"Idempotency-Key": "b"}, {"rows": [{"id": 4}, {"id": 5}]})
     assert client.call("getSnapshot", table | fresh)["snapshot_id"] == last["snapshot_id"]
     select = {"sql": "SELECT * FROM t WHERE id = $1", "params": [1], "catalog": "lake", "schema": namespace}
-    assert client.call("query", fresh, select)["rows"] == [[1, "1.5000", "2026-01-02", None]]
+    assert client.call("query", fresh, select | {"read_only": True})["rows"] == [[1, "1.5000", "2026-01-02", None]]
     client.call("query", {"Idempotency-Key": "c"}, select | {"sql": "DELETE FROM t WHERE id = $1"})
     pages = {"getRows": {"columns": "id", "filter": "id > 1"}, "getDelta": {"since": first["snapshot_id"], "until": last["snapshot_id"]}}
     for operation, parameters in pages.items():

@@ -17,6 +17,7 @@ pub(super) enum Format {
     JsonLines,
     Csv { escapes_formulas: bool },
     Arrow,
+    Parquet,
 }
 
 impl Format {
@@ -38,6 +39,7 @@ impl Format {
                 "application/x-ndjson" | "application/jsonl" => Self::JsonLines,
                 "text/csv" | "text/*" => Self::Csv { escapes_formulas },
                 "application/vnd.apache.arrow.stream" => Self::Arrow,
+                "application/vnd.apache.parquet" => Self::Parquet,
                 _ => return None,
             };
             let thousandths = (quality.unwrap_or(1.0) * 1000.0) as u16;
@@ -46,7 +48,8 @@ impl Format {
         offers.max_by_key(|(rank, _)| *rank).map(|(_, format)| format).ok_or_else(|| {
             ErrorKind::InvalidInput.error(
                 "the Accept header names no available format; use application/json, \
-                 application/x-ndjson, text/csv or application/vnd.apache.arrow.stream",
+                 application/x-ndjson, text/csv, application/vnd.apache.arrow.stream or \
+                 application/vnd.apache.parquet",
             )
         })
     }
@@ -57,6 +60,7 @@ impl Format {
             Self::JsonLines => "application/x-ndjson",
             Self::Csv { .. } => "text/csv; charset=utf-8",
             Self::Arrow => "application/vnd.apache.arrow.stream",
+            Self::Parquet => "application/vnd.apache.parquet",
         }
     }
 }

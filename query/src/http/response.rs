@@ -18,6 +18,7 @@ use crate::error::{ErrorKind, Result};
 use crate::service::Query;
 use crate::sql::{Output, type_name};
 use crate::text::{csv, json};
+use crate::write::export::ParquetStream;
 
 /// The response for `output`. In the format JSON, the members of `extra` join the result's object.
 pub(crate) async fn respond(
@@ -33,7 +34,8 @@ pub(crate) async fn respond(
         rows = query.uuids.as_text(rows);
     }
     let output = Output { rows, ..output };
-    let mut writer = Writer { query, format, output, extra, arrow: None, rows: 0, is_done: false };
+    let mut writer =
+        Writer { query, format, output, extra, encoder: None, rows: 0, is_done: false };
     let mut first = writer.opening()?;
     writer.write_next(&mut first).await?;
     let rest = stream::try_unfold(writer, |mut writer| async move {
@@ -56,10 +58,15 @@ struct Writer {
     format: Format,
     output: Output,
     extra: Map<String, Value>,
-    /// Set for the format Arrow.
-    arrow: Option<StreamWriter<Vec<u8>>>,
+    encoder: Option<Encoder>,
     rows: u64,
     is_done: bool,
+}
+
+/// The state of a binary format.
+enum Encoder {
+    Arrow(Box<StreamWriter<Vec<u8>>>),
+    Parquet(Box<ParquetStream>),
 }
 
 impl Writer {
@@ -79,7 +86,14 @@ impl Writer {
             Format::Csv { escapes_formulas } => {
                 csv::write_header(&schema, escapes_formulas, &mut out)
             }
-            Format::Arrow => self.arrow = Some(StreamWriter::try_new(Vec::new(), &schema)?),
+            Format::Arrow => {
+                let arrow = StreamWriter::try_new(Vec::new(), &schema)?;
+                self.encoder = Some(Encoder::Arrow(Box::new(arrow)));
+            }
+            Format::Parquet => {
+                let parquet = ParquetStream::new(&self.query, &schema)?;
+                self.encoder = Some(Encoder::Parquet(Box::new(parquet)));
+            }
         }
         Ok(out)
     }
@@ -92,21 +106,25 @@ impl Writer {
             }
         }
         self.is_done = true;
-        if let Some(mut arrow) = self.arrow.take() {
-            arrow.finish()?;
-            out.append(arrow.get_mut());
-        } else if self.format == Format::Json {
-            self.write_summary(out);
+        match self.encoder.take() {
+            Some(Encoder::Arrow(mut arrow)) => {
+                arrow.finish()?;
+                out.append(arrow.get_mut());
+            }
+            Some(Encoder::Parquet(parquet)) => parquet.finish(out)?,
+            None if self.format == Format::Json => self.write_summary(out),
+            None => {}
         }
         Ok(())
     }
 
     fn write_batch(&mut self, batch: &RecordBatch, out: &mut Vec<u8>) -> Result<()> {
-        match (self.format, &mut self.arrow) {
-            (_, Some(arrow)) => {
+        match (self.format, &mut self.encoder) {
+            (_, Some(Encoder::Arrow(arrow))) => {
                 arrow.write(batch)?;
                 out.append(arrow.get_mut());
             }
+            (_, Some(Encoder::Parquet(parquet))) => parquet.write(batch, out)?,
             (Format::JsonLines, _) => json::write_lines(batch, out)?,
             (Format::Csv { escapes_formulas }, _) => csv::write_rows(batch, escapes_formulas, out)?,
             _ => json::write_arrays(batch, self.rows == 0, out)?,

@@ -11,7 +11,7 @@ use datafusion::arrow::array::{ArrayRef, Float64Array, Int64Array, StringArray};
 use datafusion::arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, TimeUnit};
 use datafusion::common::utils::SingleRowListArrayBuilder;
 use datafusion::scalar::ScalarValue;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue};
 use nilas_config::size_text;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -34,6 +34,8 @@ struct Statement {
     params: Option<Vec<Box<RawValue>>>,
     catalog: Option<String>,
     schema: Option<String>,
+    #[serde(default)]
+    read_only: bool,
 }
 
 pub(super) async fn run(
@@ -43,9 +45,9 @@ pub(super) async fn run(
     body: Body,
 ) -> Result<Response> {
     // A write must not commit and then fail over its `Accept` header.
-    Format::negotiate(&headers)?;
+    let format = Format::negotiate(&headers)?;
     let example = r#"{"sql": "SELECT $1", "params": [1]}"#;
-    let Statement { sql, params, catalog, schema } =
+    let Statement { sql, params, catalog, schema, read_only } =
         read_json(body, example, "load rows with /v1/ingest").await?;
     let parameters = (1..).zip(params.iter().flatten()).map(|(number, value)| {
         parameter(value.get()).ok_or_else(|| {
@@ -59,10 +61,15 @@ pub(super) async fn run(
     });
     let parameters = parameters.collect::<Result<Vec<_>>>()?;
     let defaults = NameDefaults { catalog, schema };
-    let options = QueryOptions { defaults, ..QueryOptions::from_headers(&headers)? };
+    // Parquet cannot hold every result, and a write must not commit before that shows.
+    let is_read_only = read_only || format == Format::Parquet;
+    let options = QueryOptions { defaults, is_read_only, ..QueryOptions::from_headers(&headers)? };
     let query = service.begin(caller, sql.clone(), options).await?;
     let output = crate::sql::execute(&query, &sql, parameters).await?;
-    respond(query, &headers, output, serde_json::Map::new()).await
+    let only_reads = HeaderValue::from_static(if query.only_reads() { "true" } else { "false" });
+    let mut response = respond(query, &headers, output, serde_json::Map::new()).await?;
+    response.headers_mut().insert("x-nilas-read-only", only_reads);
+    Ok(response)
 }
 
 /// A body that resembles `example`. The error for one that is too large ends with `advice`.

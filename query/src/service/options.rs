@@ -20,6 +20,8 @@ pub struct QueryOptions {
     pub idempotency_key: Option<String>,
     /// The digest of all rows of parameters, if the request runs its statement for several.
     pub rows_digest: Option<[u8; 32]>,
+    /// Whether a statement that changes anything is refused.
+    pub is_read_only: bool,
 }
 
 impl QueryOptions {
@@ -35,6 +37,7 @@ impl QueryOptions {
             defaults: NameDefaults::default(),
             idempotency_key: idempotency_key(headers)?,
             rows_digest: None,
+            is_read_only: false,
         })
     }
 }

@@ -40,6 +40,8 @@ pub struct Query {
     pub uuids: uuids::Sources,
     /// Set once the statement is known to write.
     is_write: AtomicBool,
+    /// Set once the statement is known to change nothing.
+    only_reads: AtomicBool,
     /// The tables that it has loaded.
     pub(super) tables: Mutex<Vec<TableName>>,
     ticket: Ticket,
@@ -61,6 +63,7 @@ impl Query {
             pool,
             uuids: uuids::Sources::default(),
             is_write: AtomicBool::new(false),
+            only_reads: AtomicBool::new(false),
             tables: Mutex::default(),
             ticket,
         }
@@ -83,6 +86,23 @@ impl Query {
             _ => return Ok(()),
         };
         Err(ErrorKind::Forbidden.error(message))
+    }
+
+    /// Notes whether the statement only reads, and refuses any other in a read-only request.
+    pub fn declare(&self, only_reads: bool) -> Result<()> {
+        if self.options.is_read_only && !only_reads {
+            return Err(ErrorKind::InvalidInput.error(
+                "this statement changes something, and was not run; with read_only or a result in \
+                 Parquet, send a statement that only reads",
+            ));
+        }
+        self.only_reads.store(only_reads, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Whether the statement has been declared to change nothing.
+    pub fn only_reads(&self) -> bool {
+        self.only_reads.load(Ordering::Relaxed)
     }
 
     /// Loads a table as this query's caller.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{Array, ArrayRef, AsArray, MapArray, RecordBatch};
 use datafusion::arrow::compute::{CastOptions, cast, cast_with_options};
-use datafusion::arrow::datatypes::{DataType, FieldRef, Float64Type};
+use datafusion::arrow::datatypes::{DataType, FieldRef, Float64Type, Schema};
 use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::json::writer::{
     Encoder, EncoderFactory, EncoderOptions, NullableEncoder, make_encoder,
@@ -54,7 +54,7 @@ pub fn write_arrays(batch: &RecordBatch, is_first: bool, out: &mut Vec<u8>) -> R
 pub fn write_lines(batch: &RecordBatch, out: &mut Vec<u8>) -> Result<()> {
     let options = options();
     let mut columns = encoders(batch, &options)?;
-    let names = distinct_names(batch).into_iter().map(Value::from);
+    let names = distinct_names(batch.schema_ref()).into_iter().map(Value::from);
     let keys: Vec<String> = names.map(|name| format!("{name}:")).collect();
     for row in 0..batch.num_rows() {
         out.push(b'{');
@@ -69,8 +69,8 @@ pub fn write_lines(batch: &RecordBatch, out: &mut Vec<u8>) -> Result<()> {
 }
 
 /// Parsers keep only one value of a repeated key, so a second `id` becomes `id_2`, or the next such name that is free.
-fn distinct_names(batch: &RecordBatch) -> Vec<String> {
-    let names = || batch.schema_ref().fields().iter().map(|field| field.name());
+pub fn distinct_names(schema: &Schema) -> Vec<String> {
+    let names = || schema.fields().iter().map(|field| field.name());
     let mut taken: HashSet<String> = names().cloned().collect();
     let mut numbers: HashMap<&String, usize> = HashMap::default();
     let mut distinct = Vec::new();

@@ -8,6 +8,7 @@ use datafusion::execution::SendableRecordBatchStream;
 use futures::TryStreamExt;
 
 use self::parquet::ParquetFile;
+pub(crate) use self::parquet::ParquetStream;
 use super::memory::Allowance;
 use super::reservation;
 use super::upload::{PART_BYTES, Upload};

@@ -32,6 +32,16 @@ pub enum Command {
     Copy(Box<CopyTo>),
 }
 
+impl Command {
+    /// Whether it only reads.
+    pub fn is_query(&self) -> bool {
+        match self {
+            Self::Select(_) | Self::Explain { .. } | Self::Show(_) | Self::PreviewVacuum(_) => true,
+            Self::Write(_) | Self::Define(_) | Self::CreateIndex(_) | Self::Copy(_) => false,
+        }
+    }
+}
+
 /// A listing.
 pub enum Show {
     Catalogs,

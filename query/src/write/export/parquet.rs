@@ -1,10 +1,10 @@
-//! The Parquet file of `COPY ... TO`. Its columns have the types that `CREATE TABLE AS` would give them, which every
-//! engine reads. They have no field IDs, so a table can import the file by their names.
+//! The Parquet file of `COPY ... TO` or of a response. Its columns have the types that `CREATE TABLE AS` would give them,
+//! which every engine reads. They have no field IDs, so a table can import the file by their names.
 
 use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::{Schema, SchemaRef};
+use datafusion::arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::parquet::arrow::arrow_writer::ArrowWriterOptions;
 use datafusion::parquet::arrow::{ArrowSchemaConverter, ArrowWriter};
 use datafusion::parquet::basic::{Compression, LogicalType, ZstdLevel};
@@ -15,10 +15,11 @@ use datafusion::parquet::schema::types::{SchemaDescriptor, Type, TypePtr};
 use crate::error::Result;
 use crate::scan::arrow_schema;
 use crate::service::Query;
+use crate::text::json::distinct_names;
 use crate::text::uuids::is_marked;
 use crate::write::columns::Columns;
 use crate::write::definition::invalid;
-use crate::write::memory::query_bytes_max;
+use crate::write::memory::{Allowance, query_bytes_max};
 use crate::write::parquet_format::encoding_failed;
 use crate::write::struct_fields;
 
@@ -61,6 +62,47 @@ impl ParquetFile {
     pub(super) fn finish(self, output: &mut Vec<u8>) -> Result<()> {
         output.append(&mut self.writer.into_inner().map_err(encoding_failed)?);
         Ok(())
+    }
+}
+
+/// A file that is sent as a response, one row group at a time.
+pub(crate) struct ParquetStream {
+    file: ParquetFile,
+    /// The result's columns under the file's names.
+    renamed: SchemaRef,
+    memory: Allowance,
+    charged_bytes: usize,
+}
+
+impl ParquetStream {
+    /// Columns that have the same name are numbered, as in JSON. A bare `NULL` is text.
+    pub(crate) fn new(query: &Query, result: &Schema) -> Result<Self> {
+        let fields = result.fields().iter().zip(distinct_names(result));
+        let fields = fields.map(|(field, name)| field.as_ref().clone().with_name(name));
+        let renamed = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+        let typed = renamed.fields().iter().map(|field| match field.data_type() {
+            DataType::Null => field.as_ref().clone().with_data_type(DataType::Utf8),
+            _ => field.as_ref().clone(),
+        });
+        let mut file = ParquetFile::new(query, &Schema::new(typed.collect::<Vec<_>>()))?;
+        // A sort may hold all memory already. Row groups that fit the overdraft make it spill, rather than fail.
+        file.group_bytes_max /= 4;
+        let memory = Allowance::new(query, "the Parquet result");
+        Ok(Self { file, renamed, memory, charged_bytes: 0 })
+    }
+
+    /// Appends the finished row groups to `output`.
+    pub(crate) fn write(&mut self, batch: &RecordBatch, output: &mut Vec<u8>) -> Result<()> {
+        let batch = RecordBatch::try_new(self.renamed.clone(), batch.columns().to_vec())?;
+        let held_bytes = self.file.write(batch, output)? + output.len();
+        self.memory.grow(held_bytes.saturating_sub(self.charged_bytes))?;
+        self.charged_bytes = self.charged_bytes.max(held_bytes);
+        Ok(())
+    }
+
+    /// Appends the rest of the file.
+    pub(crate) fn finish(self, output: &mut Vec<u8>) -> Result<()> {
+        self.file.finish(output)
     }
 }
 
