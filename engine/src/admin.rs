@@ -23,6 +23,7 @@ mod residency;
 mod route;
 mod savings;
 mod shares;
+mod sign_in;
 mod signature;
 mod tables;
 mod trace;
@@ -55,6 +56,7 @@ use nilas_cache::telemetry::trace::Tracer;
 use nilas_config::Config;
 use nilas_dashboard::{Dashboard, Page};
 use nilas_origin::Origin;
+use nilas_service::access::AccessDoor;
 use nilas_tables::Tables;
 use nilas_tables::catalog::Catalogs;
 use nilas_write_back::WriteBack;
@@ -103,6 +105,8 @@ pub struct NodeView {
     pub wal: Option<nilas_wal::Wal>,
     /// Loads objects into its cache.
     pub reads: ReadPort,
+    /// Its clients' credentials.
+    pub access: AccessDoor,
 }
 
 impl NodeView {
@@ -124,6 +128,7 @@ impl NodeView {
             write_back: node.write_back().cloned(),
             wal: node.wal_handle().cloned(),
             reads: node.inner_reads().clone(),
+            access: node.live_settings().access.clone(),
         }
     }
 }

@@ -10,6 +10,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use http::{HeaderMap, StatusCode, Uri, header};
 use nilas_catalog::Catalog;
+use nilas_dashboard::{Dashboard, Holder, Page};
 use nilas_http::{AdminToken, metrics_refusal};
 use nilas_service::exposition::{CONTENT_TYPE, Exposition};
 use serde_json::json;
@@ -34,8 +35,9 @@ pub fn all(
         crate::hints::start(platform, catalog, admin_token.clone());
         catalog_routes(platform, catalog)
     });
+    let api = products.as_ref().map(|it| with_web_page(platform, it.routes(), admin_token.clone()));
     Router::new()
-        .merge(products.as_ref().map(Products::routes).unwrap_or_default())
+        .merge(api.unwrap_or_default())
         .merge(catalog)
         .merge(maintenance::routes(maintenance))
         .route("/healthz", get(|| async { "ok\n" }))
@@ -44,6 +46,16 @@ pub fn all(
             get(move |headers| metrics(shared, products, measured, admin_token, headers)),
         )
         .fallback(unknown_path)
+}
+
+fn with_web_page(platform: &Platform, api: Router, admin_token: AdminToken) -> Router {
+    let (page, keys) =
+        (Dashboard::new(Page::Workers, &platform.config), Arc::clone(&platform.keys));
+    let api = page.with_sign_in(api, move |holder| match holder {
+        Holder::AccessKey(access_key) => keys.get(access_key).map(|key| key.secret_key),
+        _ => admin_token.borrow().clone(),
+    });
+    api.merge(page.routes())
 }
 
 /// The catalog creates a missing state, so it must not touch the bucket before the lake is open.

@@ -34,7 +34,6 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::routing::get;
 use axum::{Json, Router};
-use nilas_dashboard::{Dashboard, Page};
 use nilas_http::Failure;
 use tokio::io::AsyncReadExt;
 use tokio_util::sync::CancellationToken;
@@ -187,7 +186,6 @@ pub(crate) fn routes(context: &Arc<Context>) -> Router {
         .merge(credentials::routes(context))
         .merge(logs::routes())
         .merge(runner::routes())
-        .merge(Dashboard::new(Page::Workers, &context.platform.config).routes())
         .merge(registry::routes())
         .with_state(Arc::clone(context))
 }

@@ -10,9 +10,11 @@ use std::net::TcpListener as Socket;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use axum::Router;
 use futures::FutureExt;
-use nilas_dashboard::{Dashboard, Page};
-use nilas_http::{Failure, Listener, Program, Startup, print};
+use nilas_config::Config;
+use nilas_dashboard::{Dashboard, Holder, Page};
+use nilas_http::{AdminToken, Failure, Listener, Program, Startup, print};
 use nilas_service::tls::LiveCertificates;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle};
@@ -93,6 +95,24 @@ fn start(startup: Startup) -> Result<(), Failure> {
     served.map(drop)
 }
 
+fn routes(
+    service: &Arc<Service>,
+    config: &Config,
+    workers: Handle,
+    admin_token: AdminToken,
+) -> Router {
+    let dispatcher = Dispatcher::new(workers, config);
+    let queries = crate::http::query_routes(service)
+        .layer(axum::middleware::from_fn_with_state(Arc::new(dispatcher), dispatch::dispatch));
+    let api = crate::http::control_routes(service, admin_token.clone()).merge(queries);
+    let (page, keys) = (Dashboard::new(Page::Sql, config), Arc::clone(&service.keys));
+    let api = page.with_sign_in(api, move |holder| match holder {
+        Holder::AccessKey(access_key) => keys.get(access_key).map(|key| key.secret_key),
+        _ => admin_token.borrow().clone(),
+    });
+    api.merge(page.routes())
+}
+
 /// Returns the socket if the process must be renewed.
 async fn serve(process: Process, socket: Socket) -> Result<Option<Socket>, Failure> {
     let Process { startup, service, certificates, workers } = process;
@@ -107,12 +127,7 @@ async fn serve(process: Process, socket: Socket) -> Result<Option<Socket>, Failu
     service.lakehouse.hints.sign_with(admin_token.clone());
     workers.spawn(crate::search::build_in_background(Arc::clone(&service)));
     tokio::spawn(Arc::clone(&service).watch_memory());
-    let dispatcher = Dispatcher::new(workers, &config);
-    let queries = crate::http::query_routes(&service)
-        .layer(axum::middleware::from_fn_with_state(Arc::new(dispatcher), dispatch::dispatch));
-    let routes = crate::http::control_routes(&service, admin_token)
-        .merge(Dashboard::new(Page::Sql, &config).routes())
-        .merge(queries);
+    let routes = routes(&service, &config, workers, admin_token);
     let listener = Listener::new(routes, &config, acceptor);
     print(&format!("listening on {scheme}://{}\n", socket.local_addr()?));
     nilas_service::systemd::notify_systemd("READY=1");

@@ -1,10 +1,12 @@
-// Polling, sign-in and controls. One request is in flight at a time, and none while the tab is hidden or paused.
+// Polling and controls. One request is in flight at a time, and none while the tab is hidden or paused.
 
 import "./header.js";
 import { liveQuery, showLive } from "./live.js";
 import { showQuery } from "./query.js";
 import { showResidency } from "./residency.js";
 import { showSavings } from "./savings.js";
+import { send } from "./session.js";
+import { requireSignIn } from "./sign_in.js";
 import { showOverview } from "./tables.js";
 import { byId, counted, show, table, wrapped } from "./view.js";
 
@@ -15,7 +17,7 @@ const TIMEOUT_MS = 20_000;
 const TYPING_MS = 250;
 const HEAT_ROWS = 12;
 
-const state = { isPaused: false, offset: 0, selected: null, overview: null, residencies: new Map(), config: {} };
+const state = { isSignedIn: false, isPaused: false, offset: 0, selected: null, overview: null, residencies: new Map(), config: {} };
 const feeds = {
   live: { intervalMs: 2000, load: loadLive },
   overview: { intervalMs: 20_000, load: loadOverview },
@@ -28,18 +30,15 @@ const feeds = {
 };
 
 async function get(page, query = {}) {
-  const token = sessionStorage.getItem("token");
-  // A header value is a string of bytes.
-  const headers = token ? { Authorization: `Bearer ${String.fromCharCode(...new TextEncoder().encode(token))}` } : {};
-  const response = await fetch(`admin/${page}?${new URLSearchParams(query)}`, { headers, signal: AbortSignal.timeout(TIMEOUT_MS) });
+  const response = await send(`admin/${page}?${new URLSearchParams(query)}`, { signal: AbortSignal.timeout(TIMEOUT_MS) });
   if (response.ok) return response.json();
   throw Object.assign(new Error((await response.text()).trim()), { status: response.status });
 }
 
 async function loadLive() {
   const live = await get("live", liveQuery());
+  if (!state.isSignedIn) return;
   byId("panels").hidden = false;
-  byId("sign-out").hidden = !sessionStorage.getItem("token");
   showLive(live);
   if (state.isPaused) {
     // This answer may have been in flight at the click, which then needs no other.
@@ -125,47 +124,24 @@ function turnTo(offset, delayMs) {
   request(feeds.overview, delayMs);
 }
 
-function askForToken() {
-  const wasRejected = sessionStorage.getItem("token");
-  sessionStorage.removeItem("token");
-  byId("panels").hidden = byId("sign-out").hidden = true;
-  byId("sign-in").hidden = false;
-  byId("token").focus();
-  showStatus("signed out", "amber");
-  return wasRejected && "The node rejected this token.";
-}
-
 async function run(feed) {
   Object.assign(feed, { due: performance.now() + feed.intervalMs, isRequested: false });
   try {
     feed.problem = await feed.load();
   } catch (error) {
     feed.due = performance.now() + RETRY_MS;
-    if (feed === feeds.live) showStatus("unreachable", "red");
-    feed.problem = error.status === 401 ? askForToken() : `Cannot update (${error.message}). The figures are stale; retrying.`;
+    if (feed === feeds.live && state.isSignedIn) showStatus("unreachable", "red");
+    feed.problem = error.status !== 401 && `Cannot update (${error.message}). The figures are stale; retrying.`;
   }
   show("problem", Object.values(feeds).find((each) => each.problem)?.problem ?? []);
 }
 
 async function poll() {
   const due = Object.values(feeds).filter((feed) => feed.due <= performance.now() && (feed.isRequested || !state.isPaused));
-  if (due.length && !document.hidden && byId("sign-in").hidden) await run(due.sort((a, b) => a.due - b.due)[0]);
+  if (due.length && !document.hidden && state.isSignedIn) await run(due.sort((a, b) => a.due - b.due)[0]);
   setTimeout(poll, REQUEST_GAP_MS);
 }
 
-const requestAll = () => Object.values(feeds).forEach((feed) => request(feed));
-
-byId("sign-in").onsubmit = (event) => {
-  event.preventDefault();
-  sessionStorage.setItem("token", byId("token").value.trim());
-  event.target.reset();
-  event.target.hidden = true;
-  requestAll();
-};
-byId("sign-out").onclick = () => {
-  sessionStorage.removeItem("token");
-  location.reload();
-};
 byId("pause").onclick = () => {
   state.isPaused = !state.isPaused;
   show("pause", state.isPaused ? "Resume" : "Pause");
@@ -177,5 +153,16 @@ byId("previous").onclick = () => state.overview && turnTo(state.overview.offset 
 byId("next").onclick = () => state.overview && turnTo(state.overview.offset + state.overview.page_size);
 byId("defaults").onchange = showConfig;
 
-requestAll();
+requireSignIn({
+  kind: "admin",
+  probe: "admin/config",
+  start() {
+    state.isSignedIn = true;
+    Object.values(feeds).forEach((feed) => request(feed));
+  },
+  stop() {
+    state.isSignedIn = false;
+    showStatus("signed out", "amber");
+  },
+});
 poll();

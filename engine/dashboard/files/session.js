@@ -1,8 +1,9 @@
-// Sign-in and requests for the SQL and workers pages. The credentials are held only in this module's memory.
+// Requests of a page that is signed in, and helpers for its controls.
 
-import { byId, show } from "./view.js";
+import { byId } from "./view.js";
 
-let authorization = "";
+/** @type {{authorization: string, onRefusal: (reason: string) => void}} Set by the sign-in. */
+export const credentials = { authorization: "", onRefusal() {} };
 
 /** An error response. Any other failure leaves it unknown what the server did. */
 export class ApiError extends Error {
@@ -44,63 +45,29 @@ export function onChoice(id, choose) {
 }
 
 /**
+ * Sends a request with the credentials. If they are refused, the page asks for new ones.
+ * @param {string} path
+ * @param {RequestInit} options
+ */
+export async function send(path, options = {}) {
+  const { authorization } = credentials;
+  const response = await fetch(path, { ...options, headers: { ...options.headers, ...(authorization && { authorization }) }, redirect: "error" });
+  if (response.status === 401) {
+    const body = await response.clone().json().catch(() => null);
+    if (authorization === credentials.authorization) credentials.onRefusal(body?.message ?? "the credentials were refused");
+  }
+  return response;
+}
+
+/**
  * Returns only a successful response.
  * @param {string} path
  * @param {RequestInit} options
  */
 export async function request(path, options = {}) {
-  const response = await fetch(path, { ...options, headers: { ...options.headers, authorization }, redirect: "error" });
+  const response = await send(path, options);
   if (response.ok) return response;
   const body = await response.json().catch(() => null);
   if (!body?.kind) throw new Error(`the response has status ${response.status}`);
-  if (response.status === 401) askForCredentials(body.message);
   throw new ApiError(response.status, body);
-}
-
-/** @param {boolean} isSignedIn */
-function setSignedIn(isSignedIn) {
-  find("panels", HTMLElement).hidden = find("sign-out", HTMLElement).hidden = !isSignedIn;
-  find("sign-in", HTMLElement).hidden = isSignedIn;
-}
-
-/** @param {string} reason */
-function askForCredentials(reason) {
-  authorization = "";
-  setSignedIn(false);
-  show("rejection", `Cannot sign in: ${reason}`);
-  find("access-key", HTMLElement).focus();
-}
-
-function enteredAuthorization() {
-  const [key, secret] = ["access-key", "secret-key"].map((id) => {
-    // A header value is a string of bytes.
-    return String.fromCharCode(...new TextEncoder().encode(find(id, HTMLInputElement).value.trim()));
-  });
-  // A token is passed on to the catalog, so a secret key must never be taken for one.
-  return document.querySelector("#is-token:checked") ? `Bearer ${secret}` : `Basic ${btoa(`${key}:${secret}`)}`;
-}
-
-/**
- * @param {string} probe A path that only suitable credentials may get.
- * @param {() => unknown} start Called after each sign-in.
- */
-export function requireSignIn(probe, start) {
-  const form = find("sign-in", HTMLFormElement);
-  form.onsubmit = async (event) => {
-    event.preventDefault();
-    show("rejection");
-    authorization = enteredAuthorization();
-    try {
-      await (await request(probe)).text();
-    } catch (error) {
-      return askForCredentials(messageOf(error));
-    }
-    form.reset();
-    setSignedIn(true);
-    start();
-  };
-  find("sign-out", HTMLElement).onclick = () => location.reload();
-  find("unencrypted", HTMLElement).hidden = isSecureContext;
-  setSignedIn(false);
-  find("access-key", HTMLElement).focus();
 }

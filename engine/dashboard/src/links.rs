@@ -24,6 +24,7 @@ pub(crate) fn of(current: Page, config: &Config) -> Value {
                 "scheme": if is_tls { "https" } else { "http" },
                 "host": other_host(own, target.ip()),
                 "port": target.port(),
+                "needs": needs(page, config),
             })
         })
     };
@@ -33,6 +34,22 @@ pub(crate) fn of(current: Page, config: &Config) -> Value {
         link(Page::Workers, "Workers and services", has_workers, has_tls),
     ];
     links.into_iter().flatten().collect()
+}
+
+/// The other pages in `links` as sources of a Content Security Policy, on any host.
+pub(crate) fn other_ports(links: &Value) -> String {
+    let others = links.as_array().into_iter().flatten().filter(|link| link["is_current"] == false);
+    let source = |link: &Value| Some(format!("{}://*:{}", link["scheme"].as_str()?, link["port"]));
+    let sources: Vec<String> = others.filter_map(source).collect();
+    if sources.is_empty() { "'none'".to_owned() } else { sources.join(" ") }
+}
+
+/// What one signs in to the page with.
+fn needs(page: Page, config: &Config) -> Option<&'static str> {
+    match page {
+        Page::Node => config.server.admin_token.as_ref().map(|_| "admin"),
+        Page::Sql | Page::Workers => Some("key"),
+    }
 }
 
 fn address(page: Page, config: &Config) -> SocketAddr {

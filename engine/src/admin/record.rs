@@ -1,7 +1,7 @@
 //! Audit records of the admin port: refused requests, and purges, publications, drains and commands on stored
 //! data with their callers. Reading leaves no record.
 
-use axum::extract::{ConnectInfo, Request};
+use axum::extract::ConnectInfo;
 use axum::http::{Extensions, StatusCode};
 use nilas_cache::object::purge_log::{Purge, PurgeScope};
 use nilas_cache::telemetry::audit::{Outcome, Record};
@@ -9,12 +9,12 @@ use nilas_cache::telemetry::audit::{Outcome, Record};
 use super::listener::Peer;
 use super::{AdminState, NodeView};
 
-/// Records a request without the token.
-pub(super) fn note_refused(state: &AdminState, request: &Request) {
+/// Records a request without the token or a session, or a failed sign-in.
+pub(super) fn note_refused(state: &AdminState, peer: String, method: &str, path: &str) {
     let Some(node) = state.node.get() else { return };
-    let record = Record::new("AdminPage", request.method().as_str(), Outcome::Refused)
-        .from(peer_text(request.extensions()), "")
-        .about(None, Some(request.uri().path()))
+    let record = Record::new("AdminPage", method, Outcome::Refused)
+        .from(peer, "")
+        .about(None, Some(path))
         .answered(StatusCode::UNAUTHORIZED.as_u16(), "");
     node.audit.write(record);
 }

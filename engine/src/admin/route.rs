@@ -19,7 +19,7 @@ use super::listener::Backlogged;
 use super::pacer::{Lane, cpu_time};
 use super::{
     AdminState, NodeView, Phase, block, catalog, cluster, heat, hint, live, overview, purge, query,
-    record, residency, savings, tables, trace, write_back,
+    residency, savings, sign_in, tables, trace, write_back,
 };
 use crate::admin::metrics::{
     CONTENT_TYPE, NodeFacts, block_text, cluster_text, monitoring_text, named_logs_text,
@@ -58,17 +58,18 @@ pub(super) fn routes(state: Arc<AdminState>) -> Router {
         .route("/admin/query", get(query::status))
         .merge(write_back::routes())
         .merge(super::wal::routes())
-        .route_layer(middleware::from_fn_with_state(Arc::clone(&state), ask_for_token));
+        .route_layer(middleware::from_fn_with_state(Arc::clone(&state), ask_for_token))
+        .with_state(Arc::clone(&state));
     Router::new()
         .route("/healthz", get(liveness))
         .route("/readyz", get(readiness))
         .route("/admin/catalog/events", post(hint::answer).fallback(hint::only_post))
         .route("/admin/catalog/refresh", post(hint::refresh).fallback(hint::only_post))
-        .merge(guarded)
+        .with_state(Arc::clone(&state))
+        .merge(sign_in::around(&state, guarded))
         .merge(state.dashboard.routes())
         .fallback(unknown)
         .layer(middleware::map_response(nilas_dashboard::add_security_headers))
-        .with_state(state)
 }
 
 /// The lane in which a request waits while the port is over its CPU budget.
@@ -78,12 +79,14 @@ pub(super) fn lane(
     headers: &HeaderMap,
     is_back_to_back: bool,
 ) -> Lane {
+    let is_admitted =
+        |token: &Secret| bears(headers, token) || state.dashboard.has_admin_session(headers, token);
     match path {
         _ if path.starts_with("/admin/catalog/") || nilas_dashboard::has(path) => Lane::Public,
         // Commits wait for a stream to be attached, and many databases may wake at once.
         _ if is_back_to_back && !path.starts_with("/admin/wal") => Lane::Bulk,
         "/healthz" | "/readyz" => Lane::Probe,
-        _ if state.configured().token.as_ref().is_some_and(|token| !bears(headers, token)) => {
+        _ if state.configured().token.as_ref().is_some_and(|token| !is_admitted(token)) => {
             Lane::Bulk
         }
         "/metrics" => Lane::Scrape,
@@ -105,13 +108,10 @@ async fn ask_for_token(
     {
         return next.run(request).await;
     }
-    let Some(response) = refusal(request.headers(), token.as_ref()) else {
-        return next.run(request).await;
-    };
-    if token.is_some() {
-        record::note_refused(&state, &request);
+    match refusal(request.headers(), token.as_ref()) {
+        Some(response) => response,
+        None => next.run(request).await,
     }
-    response
 }
 
 /// The response to a request that may not see a page which `server.admin_token` protects.

@@ -85,6 +85,7 @@ impl Server {
         purges: PurgePort,
     ) -> NodeView {
         NodeView {
+            access: nilas_service::access::AccessDoor::new(Default::default()),
             metrics,
             origin: Arc::new(Somewhere(origin)),
             catalogs: Catalogs::default(),

@@ -9,6 +9,7 @@ use nilas_cache::settings::ClientLimits;
 use nilas_cache::shard::Shard;
 use nilas_config::{Config, DrainConfig};
 use nilas_origin::Origin;
+use nilas_service::access::AccessDoor;
 use nilas_tables::Tables;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -22,6 +23,7 @@ use crate::node::credentials::{CredentialSource, LiveCredentials};
 #[derive(Clone)]
 pub struct LiveSettings {
     credentials: LiveCredentials,
+    pub(crate) access: AccessDoor,
     certificates: Option<LiveCertificates>,
     /// Those of the NBD port, if it has client CAs of its own.
     block_certificates: Option<LiveCertificates>,
@@ -61,6 +63,7 @@ impl LiveSettings {
         }
         let live = LiveSettings {
             credentials,
+            access: plan.access().clone(),
             certificates,
             block_certificates,
             origin: Arc::clone(origin),

@@ -36,8 +36,9 @@ async function visit(chromium, steps, opened) {
   let page;
   try {
     // Tests make their own certificates.
-    page = await browser.newPage({ viewport: { width: 1360, height: 900 }, ignoreHTTPSErrors: true });
-    page.setDefaultTimeout(60_000);
+    const context = await browser.newContext({ viewport: { width: 1360, height: 900 }, ignoreHTTPSErrors: true });
+    context.setDefaultTimeout(60_000);
+    page = await context.newPage();
     await page.clock.install();
     await page.addInitScript(axe.source);
     page.on("request", (/** @type {{url(): string}} */ request) => requests.push(request.url()));

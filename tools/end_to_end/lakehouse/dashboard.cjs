@@ -20,8 +20,9 @@ const steps = {
   async "asks for the token and rejects a wrong one"() {
     await page.goto(url);
     await signIn("wrong");
-    await sees("#problem", "rejected");
+    await sees("#rejection", "admin token is wrong");
     await audit(page, "sign-in");
+    await page.fill("#token", "");
     await signIn(token);
     await sees("#status", "ready");
   },
@@ -157,8 +158,9 @@ const steps = {
     await sees("#latency [aria-live]", "p99");
   },
 
-  async "has used no other origin, no token in a URL, and nothing that its policy forbids"() {
-    assert.deepEqual(requests.filter((each) => !each.startsWith(url) || each.includes(token)), []);
+  async "has used no other origin but for the sign-in, no token in a URL, and nothing that its policy forbids"() {
+    const bridge = new URL("dashboard/", await page.getAttribute("#pages a", "href")).href;
+    assert.deepEqual(requests.filter((each) => !(each.startsWith(url) || each.startsWith(bridge)) || each.includes(token)), []);
     assert.deepEqual(errors.filter((each) => !each.includes("401")), []);
   },
 

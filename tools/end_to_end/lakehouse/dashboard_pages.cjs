@@ -49,6 +49,16 @@ async function upload(table, content, outcome) {
   await sees("#uploaded", outcome);
 }
 
+/**
+ * Saves the shown result as `name`, where the Python test reads it.
+ * @type {(format: string, name: string) => Promise<void>}
+ */
+async function download(format, name) {
+  const [file] = await Promise.all([page.waitForEvent("download"), choose("#downloads", format)]);
+  assert.match(file.suggestedFilename(), new RegExp(`^result-\\w+\\.${format}$`, "i"));
+  await file.saveAs(`${folder}/${name}`);
+}
+
 /** @param {boolean} isExpected */
 async function waitForEndlessQuery(isExpected) {
   const headers = { authorization: `Basic ${btoa(admin.join(":"))}` };
@@ -67,9 +77,10 @@ const common = {
     await audit(page, `${subject}-narrow`);
   },
 
-  async "stores no credentials, and does nothing that its policy forbids"() {
+  async "stores no secret, and does nothing that its policy forbids"() {
     assert.equal(await page.locator("main img, main script").count(), 0);
-    assert.deepEqual(await page.evaluate(() => [{ ...localStorage }, { ...sessionStorage }, document.cookie]), [{ theme: "dark" }, {}, ""]);
+    const kept = JSON.stringify([await page.context().storageState(), await page.evaluate(() => ({ ...sessionStorage }))]);
+    for (const secret of [admin[1], btoa(admin.join(":"))]) assert(!kept.includes(secret));
     assert.equal(await page.inputValue("#secret-key"), "");
     assert.deepEqual(requests.filter((url) => url.includes(admin[0]) || decodeURIComponent(url).includes(admin[1])), []);
     assert.deepEqual(errors.filter((error) => !error.startsWith("Failed to load resource")), []);
@@ -169,6 +180,45 @@ const sql = {
     assert.deepEqual(await run(late, "red", /No complete result|zero/), []);
   },
 
+  async "downloads all rows of the statement that ran, whatever the editor has since"() {
+    const columns = `n, -n AS "-n", '=1+' || n AS "=2+2", 'Tromsø' AS city, CAST(-0.5 AS DECIMAL(9,2)) AS price, n`;
+    await run(`SELECT ${columns} FROM generate_series(1, 20000) AS t(n) ORDER BY 1`, "amber", "Download");
+    await page.fill("#statement", "DROP SCHEMA shop");
+    await download("CSV", "all.csv");
+    await download("Parquet", "all.parquet");
+  },
+
+  async "saves no file of a query that fails midway or is cancelled, and offers none for a write"() {
+    let files = 0;
+    page.on("download", () => files++);
+    await run("SELECT n, 1 / (n - 500000) FROM generate_series(1, 1000000) AS t(n)", "amber");
+    for (const format of ["CSV", "Parquet"]) {
+      await choose("#downloads", format);
+      await sees("#downloaded .red", "No file was saved");
+    }
+    await run(`SELECT n FROM ${ENDLESS} WHERE n < 20000 OR n % 100000000000 = 0`, "amber");
+    await waitForEndlessQuery(false);
+    await choose("#downloads", "CSV");
+    await waitForEndlessQuery(true);
+    await page.click("#cancel");
+    await sees("#downloaded", "Cancelled");
+    await waitForEndlessQuery(false);
+    await run("/* SELECT */ CREATE TABLE shop.once AS SELECT 1 AS n", "green");
+    assert(await page.isHidden("#downloads"));
+    assert.equal(files, 0);
+  },
+
+  async "keeps each statement once over a reload, and recalls one without running it"() {
+    for (const statement of ["INSERT INTO shop.once\nVALUES (2)", "SELECT 'again'", "SELECT 'between'", "SELECT 'again'"]) await run(statement, "green");
+    await page.reload();
+    await sees("#history li");
+    assert.deepEqual((await texts("#history .clip")).slice(0, 3), ["SELECT 'again'", "SELECT 'between'", "INSERT INTO shop.once VALUES (2)"]);
+    await page.fill("#statement", "-- draft");
+    await choose("#history", "INSERT");
+    assert.equal(await page.inputValue("#statement"), "-- draft\n\nINSERT INTO shop.once\nVALUES (2)");
+    assert.deepEqual(await run("SELECT count(*) FROM shop.once", "green"), ["2"]);
+  },
+
   async "shows hostile names, values and errors as text"() {
     await run(`SELECT * FROM ${hostileTable}`, "red", "<script>");
     await upload(hostileTable, JSON.stringify({ id: 1, note: null, [hostile]: hostile }), "Created");
@@ -189,9 +239,22 @@ const sql = {
     await sees("#rejection", "token is damaged");
     await page.uncheck("#is-token");
     await signIn(reader);
+    await sees("#history-note", "appear here");
+    assert.deepEqual(await texts("#history li"), []);
     await run(`DELETE FROM ${hostileTable}`, "red", "read_write");
     await upload(hostileTable, "id\n2\n", "read_write");
     assert.deepEqual(await run(`SELECT id FROM ${hostileTable}`, "green"), ["1"]);
+    await download("CSV", "reader.csv");
+  },
+
+  async "gives a key its history back, until it is cleared"() {
+    await page.click("#sign-out");
+    await signIn(admin);
+    await sees("#history", "SELECT 'again'");
+    assert(!(await page.innerText("#history")).includes("DELETE"));
+    await page.click("#clear-history");
+    await page.reload();
+    await sees("#history-note", "appear here");
   },
 };
 

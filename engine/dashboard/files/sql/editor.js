@@ -2,6 +2,8 @@
 
 import { ApiError, find, messageOf } from "../session.js";
 import { bytes, count, counted, duration, element, show, small } from "../view.js";
+import { offerDownload } from "./download.js";
+import { remember } from "./history.js";
 import { cancellable, cell, execute, isBusy, notice } from "./statement.js";
 
 /** @typedef {import("./result.js").Result} Result */
@@ -18,10 +20,15 @@ export function runEditor() {
   const { value, selectionStart, selectionEnd } = editor;
   const [start, end] = selectionStart < selectionEnd ? [selectionStart, selectionEnd] : [0, value.length];
   return cancellable("run", "cancel", async (signal) => {
+    const sql = value.slice(start, end);
     show("result");
+    offerDownload("");
+    remember(sql);
     show("outcome", "Running…");
     try {
-      showResult(await execute(value.slice(start, end), [], signal));
+      const result = await execute(sql, [], signal);
+      showResult(result);
+      if (result.isReadOnly) offerDownload(sql);
     } catch (error) {
       if (signal.aborted) return show("outcome", notice("amber", `Cancelled. ${UNCERTAIN}`));
       if (error instanceof ApiError) return show("outcome", notice("red", error.message), pointAt(error, value, start));
@@ -31,12 +38,18 @@ export function runEditor() {
   });
 }
 
-/**
- * Adds a statement below what the user has written, in place of the one that was added last, and runs it.
- * @param {string} sql
- */
+/** @param {string} sql */
 export function appendAndRun(sql) {
   if (isBusy("run")) return find("cancel", HTMLElement).focus();
+  append(sql);
+  return runEditor();
+}
+
+/**
+ * Adds a statement below what the user has written, in place of the one that was added last, and selects it.
+ * @param {string} sql
+ */
+export function append(sql) {
   const written = (appended && editor.value.endsWith(appended) ? editor.value.slice(0, -appended.length) : editor.value).trimEnd();
   const above = written && `${written}\n\n`;
   appended = sql;
@@ -44,7 +57,6 @@ export function appendAndRun(sql) {
   editor.setSelectionRange(above.length, editor.value.length);
   editor.scrollTop = editor.scrollHeight;
   editor.focus();
-  return runEditor();
 }
 
 /** @param {Result} result */
@@ -59,7 +71,7 @@ function showResult({ columns, rows, statistics }) {
   if (columns.length) show("result", element("table", {}, element("thead", {}, headings), element("tbody", {}, body)));
   const shown = counted(rows.length, "row");
   if (!statistics) {
-    return show("outcome", notice("amber", `Incomplete: this page has room for only the first ${shown}. Use nilas sql to get all.`));
+    return show("outcome", notice("amber", `Incomplete: this page has room for only the first ${shown}. Download the result to get all.`));
   }
   const { elapsed_ms, files_read, bytes_read } = statistics;
   const time = elapsed_ms ? duration(elapsed_ms / 1000) : "under 1 ms";

@@ -13,19 +13,25 @@ export const quotedName = (parts) => parts.map((part) => `"${part.replaceAll('"'
 export const newIdempotencyKey = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
 
 /**
+ * @param {{sql: string, params?: string[], read_only?: boolean}} statement
+ * @param {string} accept
+ * @param {AbortSignal} signal
+ */
+export function post(statement, accept, signal) {
+  // A browser repeats a request by itself if a connection that it reused closes without a response.
+  const headers = { accept, "content-type": "application/json", "cache-control": "no-cache", "idempotency-key": newIdempotencyKey() };
+  // The option affects only CSV.
+  return request("v1/query?escape_formulas=true", { method: "POST", headers, body: JSON.stringify(statement), signal });
+}
+
+/**
  * @param {string} sql
  * @param {string[]} params
  * @param {AbortSignal} signal
  */
 export async function execute(sql, params, signal) {
-  // A browser repeats a request by itself if a connection that it reused closes without a response.
-  const headers = {
-    accept: "application/json; uuids=text",
-    "content-type": "application/json",
-    "cache-control": "no-cache",
-    "idempotency-key": newIdempotencyKey(),
-  };
-  return readResult(await request("v1/query", { method: "POST", headers, body: JSON.stringify({ sql, params }), signal }));
+  const response = await post({ sql, params }, "application/json; uuids=text", signal);
+  return { ...(await readResult(response)), isReadOnly: response.headers.get("x-nilas-read-only") === "true" };
 }
 
 /** @param {string | null} value */

@@ -1,10 +1,12 @@
-// The workers page's polling and controls. It only reads, one request at a time, and not while the tab is hidden.
+// The workers page's polling and controls. It polls one request at a time, and not while the tab is hidden.
 
 import "../header.js";
-import { find, messageOf, onChoice, request, requireSignIn } from "../session.js";
+import { find, messageOf, onChoice, request } from "../session.js";
+import { requireSignIn } from "../sign_in.js";
 import { show } from "../view.js";
 import { showDeployments, showGrants } from "./deployments.js";
-import { showPipeline } from "./pipeline.js";
+import { redo, showIntervals } from "./intervals.js";
+import { healthOf, mark, showPipeline } from "./pipeline.js";
 import { LOG_ENTRIES_MAX, showLog, showRuns } from "./runs.js";
 import { showContainers, showDatabases } from "./services.js";
 
@@ -13,7 +15,12 @@ const TIMEOUT_MS = 40_000;
 const PAGE_RUNS_MAX = 100;
 
 const states = find("state", HTMLSelectElement);
-const selected = { deployment: "", run: "", service: "" };
+// The address names the worker, so that it survives a reload and can be shared.
+const selected = { deployment: location.hash.slice(1), interval: "", run: "", service: "" };
+/** @type {{intervals: import("./intervals.js").Interval[], earlier: boolean}} What the grid shows. */
+let grid = { intervals: [], earlier: false };
+/** @type {string[]} The first start of each later page of the grid. */
+let laterStarts = [];
 /** @type {number[]} The last run of each newer page. */
 let cursors = [];
 /** @type {number | null} The last run of this page, if there are older ones. */
@@ -57,6 +64,8 @@ async function loadWorkers(signal) {
   const status = { schedules, summaries: summary.deployments, subscriptions, catalog };
   const filters = { deployment: selected.deployment, state: states.value, before: cursors.at(-1), limit: PAGE_RUNS_MAX + 1 };
   const { runs } = await get(signal, "runs", filters);
+  const schedule = deployment?.record.triggers.find(({ kind }) => kind === "cron");
+  const problem = await loadIntervals(signal, schedule && deployment?.name);
   const { run, service } = selected;
   const log = (run || service) && (await get(signal, "logs", { run, deployment: service, limit: LOG_ENTRIES_MAX + 1 }));
 
@@ -65,6 +74,8 @@ async function loadWorkers(signal) {
   find("pipeline-card", HTMLElement).hidden = !workers.length;
   if (workers.length) showPipeline(workers, status, selected.deployment);
   showDeployments(workers, status, selected.deployment);
+  find("intervals-card", HTMLElement).hidden = !schedule;
+  if (deployment && schedule) showGrid(deployment.name, schedule.timezone ?? "UTC", [...problem, ...healthOf(deployment, status).causes]);
   find("grants-card", HTMLElement).hidden = !deployment;
   if (deployment) showGrants(deployment);
   find("runs-card", HTMLElement).hidden = Boolean(service);
@@ -76,6 +87,40 @@ async function loadWorkers(signal) {
   find("log-card", HTMLElement).hidden = !log;
   if (log) showLog({ run, service }, log.entries);
   restoreFocus(focused);
+}
+
+/**
+ * Returns the problem, if there is one, so that the rest of the page is still updated.
+ * @param {AbortSignal} signal
+ * @param {string | undefined} worker
+ */
+async function loadIntervals(signal, worker) {
+  const none = { intervals: [], earlier: false };
+  try {
+    grid = worker ? await get(signal, `deployments/${worker}/intervals`, { to: laterStarts.at(-1) }) : none;
+  } catch (error) {
+    if (signal.aborted) throw error;
+    grid = none;
+    return [`Cannot load the intervals: ${messageOf(error)}`];
+  }
+  // The log follows the interval's newest run.
+  if (selected.interval) selected.run = String(selectedInterval()?.run ?? "");
+  return [];
+}
+
+const selectedInterval = () => grid.intervals.find(({ start }) => start === selected.interval);
+
+/**
+ * @param {string} worker
+ * @param {string} timeZone
+ * @param {string[]} marks
+ */
+function showGrid(worker, timeZone, marks) {
+  show("intervals-name", `of ${worker}, by their start in ${timeZone}; choose one for its log`);
+  show("marks", marks.map(mark));
+  showIntervals(grid.intervals, timeZone, selected.interval);
+  find("earlier", HTMLElement).ariaDisabled = String(!grid.earlier);
+  find("later", HTMLElement).ariaDisabled = String(!laterStarts.length);
 }
 
 /** @param {string | undefined} id */
@@ -115,26 +160,51 @@ function turnTo(newerPages) {
   update();
 }
 
+/**
+ * Replaces what the log shows. The log goes below the card in which the choice was made.
+ * @param {Partial<typeof selected>} choice
+ */
+function select(choice) {
+  Object.assign(selected, { interval: "", run: "", service: "" }, choice);
+  history.replaceState(null, "", selected.deployment ? `#${selected.deployment}` : location.pathname);
+  find(selected.interval ? "intervals-card" : "runs-card", HTMLElement).after(find("log-card", HTMLElement));
+  show("redone");
+}
+
 /** @param {string} run */
 async function selectRun(run) {
-  selected.run = run;
-  selected.service = "";
+  select({ run });
   await update();
   find("log-card", HTMLElement).scrollIntoView({ block: "nearest" });
 }
 
+/** @param {string} interval */
+async function selectInterval(interval) {
+  select({ interval });
+  await update();
+  find("interval", HTMLElement).scrollIntoView({ block: "nearest" });
+}
+
 /** @param {string} name */
 function selectService(name) {
-  selected.service = name === selected.service ? "" : name;
-  selected.deployment = selected.run = "";
+  select({ service: name === selected.service ? "" : name, deployment: "" });
   turnTo([]);
 }
 
 /** @param {string} name */
 function selectWorker(name) {
-  selected.deployment = name === selected.deployment ? "" : name;
-  selected.run = selected.service = "";
+  select({ deployment: name === selected.deployment ? "" : name });
+  [grid, laterStarts] = [{ intervals: [], earlier: false }, []];
+  find("intervals-card", HTMLElement).hidden = true;
+  show("intervals");
   turnTo([]);
+}
+
+/** @param {string[]} starts */
+function turnGridTo(starts) {
+  select({});
+  [grid.earlier, laterStarts] = [false, starts];
+  update();
 }
 
 onChoice("containers", selectService);
@@ -143,12 +213,29 @@ onChoice("deployments", selectWorker);
 onChoice("pipeline", selectWorker);
 onChoice("runs", selectRun);
 onChoice("timeline", selectRun);
+onChoice("intervals", selectInterval);
+find("earlier", HTMLElement).onclick = () => grid.earlier && turnGridTo([...laterStarts, grid.intervals[0].start]);
+find("later", HTMLElement).onclick = () => turnGridTo(laterStarts.slice(0, -1));
+find("redo", HTMLElement).onclick = async (event) => {
+  const interval = selectedInterval();
+  // The second click of a double click would repeat a quick run.
+  if (!interval || event.detail > 1) return;
+  await redo(selected.deployment, interval);
+  update();
+};
 states.onchange = () => turnTo([]);
 find("newer", HTMLElement).onclick = () => turnTo(cursors.slice(0, -1));
 find("older", HTMLElement).onclick = () => nextCursor && turnTo([...cursors, nextCursor]);
 
-show("zone", `choose one for its grants and runs; times are in ${new Intl.DateTimeFormat().resolvedOptions().timeZone}`);
-requireSignIn("v1/workers", update);
+show("zone", `choose one for its intervals, grants and runs; times are in ${new Intl.DateTimeFormat().resolvedOptions().timeZone}`);
+requireSignIn({
+  kind: "key",
+  probe: "v1/workers",
+  start() {
+    find("panels", HTMLElement).hidden = false;
+    update();
+  },
+});
 setInterval(() => {
   const isWatched = !document.hidden && !find("panels", HTMLElement).hidden && find("follow", HTMLInputElement).checked;
   if (isWatched && !updating) update();

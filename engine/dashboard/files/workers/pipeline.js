@@ -1,6 +1,6 @@
 // Draws the workers as a graph, from triggers through workers to tables and queues, with their lag and failures.
 
-import { count, counted, duration, element, shape, show, wrapped } from "../view.js";
+import { count, counted, duration, element, shape, show } from "../view.js";
 
 /**
  * @typedef {import("./deployments.js").Deployment} Deployment
@@ -40,10 +40,18 @@ export function healthOf({ name, state, incomplete }, { schedules, summaries, su
   const lag = [backlog && `${count(backlog)} waiting`, behind && `${duration(behind)} behind`].filter(Boolean).join(", ");
   const lasting = set_aside >= failed ? set_aside && `${count(set_aside)} set aside` : `${count(failed)} failed in 24 h`;
   const failures = [lasting, retrying && `${count(retrying)} retrying`].filter(Boolean).join(", ");
-  if (causes.length) return { state: state === "active" ? "blocked" : state, colour: "red", causes, lag, failures };
-  if (incomplete) return { state: state === "active" ? "incomplete" : state, colour: "red", causes: [incomplete], lag, failures };
+  const problem = causes.length ? "blocked" : "incomplete";
+  if (incomplete) causes.push(incomplete);
+  if (causes.length) return { state: state === "active" ? problem : state, colour: "red", causes, lag, failures };
   return { state, colour: state === "active" && !failures ? "green" : "amber", causes, lag, failures };
 }
+
+/**
+ * A problem of a worker. The server puts the commands that solve it in backticks.
+ * @param {string} text
+ */
+export const mark = (text) =>
+  element("p", { class: "red" }, text.split(/`(nilas [^`]+)`/).map((piece, index) => (index % 2 ? element("code", { class: "command" }, piece) : piece)));
 
 /**
  * @param {Deployment[]} workers
@@ -162,5 +170,5 @@ export function showPipeline(workers, status, selected) {
   const lines = shape("svg", { "aria-hidden": true }, boxes.flatMap(linesTo));
   show("pipeline", element("div", size, lines, drawn.map((box) => drawBox(box, selected))));
   show("pipeline-name", `of ${counted(workers.length, "worker")}; a dashed line is a table that is only read`);
-  show("blocked", drawn.flatMap(({ name, health }) => health?.causes.map((cause) => wrapped(`${name}: ${cause}`, "red")) ?? []));
+  show("blocked", drawn.flatMap(({ name, health }) => health?.causes.map((cause) => mark(`${name}: ${cause}`)) ?? []));
 }
