@@ -150,6 +150,15 @@ const steps = {
     }
   },
 
+  async "a session that the server has ended brings the form back, with the reason"() {
+    await page.request.delete(`${urls.sql}/dashboard/session`, { headers: { authorization: `Session ${await sessionToken("key")}` } });
+    await page.click("#refresh");
+    await sees(page, "#rejection", "signed out");
+    assert(await page.isHidden("#panels"));
+    await signIn(reader);
+    await sees(page, "#tables-note", /^No tables|^\d+ table/);
+  },
+
   async "a sign-out says which server it could not reach"() {
     await page.context().route(`${urls.platform}/dashboard/session`, (/** @type {import("playwright-core").Route} */ route) => route.abort());
     await page.click("#sign-out");
