@@ -344,7 +344,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A worker is stopped, may have lost events, or cannot follow a redo.
+          summary: A worker is stopped, may have lost events, or has missing or stale intervals.
           description: Find the cause with nilas deployments.
       - alert: NilasJobsFailing
         expr: increase(nilas_platform_runs_total{outcome="failed"}[1h]) > 0

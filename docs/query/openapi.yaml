@@ -260,6 +260,23 @@ paths:
         "200": {$ref: "#/components/responses/Page"}
         default: {$ref: "#/components/responses/Error"}
 
+  /v1/tables/{name}/delta/times:
+    post:
+      operationId: getDeltaTimes
+      summary: Get the times of the rows that commits deleted and inserted
+      description: Only for nilas-platform of the same release.
+      parameters:
+        - $ref: "#/components/parameters/table"
+      requestBody:
+        content:
+          application/json: {schema: {type: object}}
+      responses:
+        "200":
+          description: Up to 1,000 `ranges` of seconds that contain the values of a column
+          content:
+            application/json: {schema: {type: object}}
+        default: {$ref: "#/components/responses/Error"}
+
   /v1/tables/{name}/commit:
     post:
       operationId: commitRows

@@ -130,7 +130,7 @@ paths:
   /v1/deployments/{name}/backfill:
     post:
       operationId: backfill
-      summary: Run the intervals that start in a range, have ended, and have not succeeded
+      summary: Run the intervals that start in a range, have ended, and are missing from the tables
       parameters:
         - $ref: "#/components/parameters/name"
       requestBody:
@@ -157,8 +157,39 @@ paths:
                   created: {type: integer}
                   retried: {type: integer}
                   skipped: {type: integer}
-                  followers: {type: array, items: {type: string}, description: "With `redo`, the scheduled workers that run again by themselves"}
-                  next_commands: {type: array, items: {type: string}, description: "With `redo`, the commands for the other scheduled readers, in order"}
+                  followers: {type: array, items: {type: string}, description: "With `redo`, the direct scheduled readers that run again by themselves"}
+                  next_commands: {type: array, items: {type: string}, description: "With `redo`, the commands for the other direct scheduled readers"}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/deployments/{name}/intervals:
+    get:
+      operationId: listIntervals
+      summary: List the newest intervals of a schedule, with their states
+      parameters:
+        - $ref: "#/components/parameters/name"
+        - {name: from, in: query, description: "The earliest start. RFC 3339, or a date or time in the schedule's zone.", schema: {type: string}}
+        - {name: to, in: query, description: The intervals start before this time, schema: {type: string}}
+        - {name: limit, in: query, schema: {type: integer, minimum: 1, maximum: 10000, default: 500}}
+      responses:
+        "200":
+          description: Oldest first, between the first and the last interval that a tick or a backfill has reached
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [intervals, earlier]
+                properties:
+                  earlier: {type: boolean, description: Whether intervals precede these}
+                  intervals:
+                    type: array
+                    items:
+                      type: object
+                      required: [start, end, state, run]
+                      properties:
+                        start: {type: string, format: date-time}
+                        end: {type: string, format: date-time}
+                        state: {type: string, enum: [done, missing, stale, failed, running], description: An interval whose run waits is also `running`}
+                        run: {type: [integer, "null"], description: "The ID of its newest run, unless that has been deleted"}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/check:
@@ -187,7 +218,7 @@ paths:
   /v1/deployments/{name}/skip:
     post:
       operationId: skipCommits
-      summary: Give up the table commits whose runs have failed or were cancelled, and dismiss notices of lost events and redos
+      summary: Give up the table commits whose runs have failed or were cancelled, and dismiss notices of lost events and of missing and stale intervals
       parameters:
         - $ref: "#/components/parameters/name"
       responses:
@@ -1055,6 +1086,7 @@ components:
         concurrency: {type: integer}
         position_name: {type: string, description: "The name in the worker's positions and idempotency keys, if that is not its own"}
         follow_redo: {type: boolean, description: Present if it is true}
+        time_columns: {type: object, additionalProperties: {type: [string, "null"]}, description: "By table, if any is set. Null stands for `false`."}
         triggers: {type: array, items: {$ref: "#/components/schemas/Trigger"}}
         outputs: {type: object, additionalProperties: {$ref: "#/components/schemas/Output"}}
         grants: {$ref: "#/components/schemas/Grants"}

@@ -71,11 +71,11 @@ SELECT deployment, 'presumed',
     least(forgotten_until, interval_start)
 FROM schedules WHERE forgotten_until IS NOT NULL
 UNION ALL
-SELECT deployment, 'stale', interval_start, interval_end FROM redo_steps WHERE queued_at IS NULL
+SELECT deployment, 'touched', interval_start, interval_end FROM redo_steps WHERE queued_at IS NULL
 UNION ALL
-SELECT deployment, 'stale', interval_start, interval_end FROM missed_changes
+SELECT deployment, 'touched', interval_start, interval_end FROM missed_changes
 UNION ALL
-SELECT reader.name, 'stale', since, until FROM late_runs
+SELECT reader.name, 'touched', since, until FROM late_runs
 JOIN deployments AS writer ON writer.name = deployment
 JOIN deployments AS reader ON inputs_of(reader.record) && outputs_of(writer.record) AND reader.name <> writer.name;
 

@@ -49,6 +49,8 @@ def test_every_operation_parameter_and_format_works_as_described(query):
     for media_type in API.components["responses"]["Page"]["content"]:
         for operation, parameters, body in requests:
             client.call(operation, parameters | ({"escape_formulas": True} if "csv" in media_type else {}), body, accept=media_type)
+    times = client.call("getDeltaTimes", table, {"since": None, "until": int(last["snapshot_id"]), "column": "day"})
+    assert times == {"ranges": [[1767312000, 1767312000]]}
     client.call("getMaintenance", table)
     for operation in ("inspectTable", "reclaimTable", "compactTable"):
         client.call(operation, table, {"namespace": [namespace], "may_expire": False, "may_delete": False, "is_idle": False})

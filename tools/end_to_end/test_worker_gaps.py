@@ -91,11 +91,10 @@ def test_a_merge_is_backfilled_in_order_or_by_force(lake):
         backfill(lake, name, day, day)
     lake.change(name, "resume")
     assert states(lake, name, 2) == ["succeeded"] * 2
-    for last in (1, 3):
-        with pytest.raises(QueryFailed, match="would overwrite"):
-            backfill(lake, name, 1, last)
     assert backfill(lake, name, 2, 2)["skipped"] == backfill(lake, name, 1, 1, force=True)["created"] == 1
     assert states(lake, name, 3) == ["succeeded"] * 3
+    assert backfill(lake, name, 2, 2, redo=True, force=True)["created"] == 2
+    assert states(lake, name, 5) == ["succeeded"] * 5
 
 
 def test_an_import_error_stops_the_queue_and_sets_no_message_aside(lake):
@@ -109,13 +108,16 @@ def test_an_import_error_stops_the_queue_and_sets_no_message_aside(lake):
 
 
 def test_scheduled_readers_follow_a_redo_through_a_subscriber_or_show_that_they_cannot(lake):
+    def dated(table):
+        return output(table).replace('"name varchar"', '"name varchar", "day date"') + MERGE
+
     def deploy_source(value):
-        lake.deploy_script("source", rf'printf "id,name\n1,{value}" >"$NILAS_OUTPUT/rows.csv"', DAILY + output("shop.source") + MERGE)
+        lake.deploy_script("source", rf'printf "id,name,day\n1,{value},2025-03-02" >"$NILAS_OUTPUT/rows.csv"', DAILY + dated("shop.source"))
 
     deploy_source("wrong")
-    copy = runs.deploy(lake, python("ctx.outputs['rows'].append(ctx.changes())"), on_commit("shop.source") + output("shop.copy") + MERGE)
+    copy = runs.deploy(lake, python("ctx.outputs['rows'].append(ctx.changes())"), on_commit("shop.source") + dated("shop.copy"))
     reading = DAILY + 'grants.read = ["shop.copy"]\n'
-    program = python("ctx.outputs['rows'].append(ctx.client.sql('SELECT * FROM shop.copy'))")
+    program = python("ctx.outputs['rows'].append(ctx.client.sql('SELECT id, name FROM shop.copy'))")
     report = runs.deploy(lake, program, reading + "follow_redo = true\n" + output("shop.report") + MERGE)
     total = runs.deploy(lake, shell(""), reading + output("shop.total") + MERGE)
     appender = runs.deploy(lake, shell(""), reading + output("shop.appended"))
@@ -123,12 +125,8 @@ def test_scheduled_readers_follow_a_redo_through_a_subscriber_or_show_that_they_
         backfill(lake, name, 2, 2)
         assert states(lake, name, 1) == ["succeeded"]
         lake.settle(copy, "shop.source")
-    lake.change(copy, "pause")
     deploy_source("right")
-    assert backfill(lake, "source", 2, 2, redo=True)["followers"] == [report]
-    lake.until(lambda: lake.postgres(f"SELECT count(ready_at) FROM redo_steps WHERE deployment = '{copy}'") == "1")
-    assert "a redo of source; it waits" in incomplete(lake, report)
-    lake.change(copy, "resume")
+    backfill(lake, "source", 2, 2, redo=True)
     assert states(lake, report, 2) == ["succeeded"] * 2 and not incomplete(lake, report)
     assert lake.sql("SELECT name FROM shop.report") == [["right"]]
     lake.until(lambda: f"nilas backfill {appender} --from 2025-03-02T00:00:00Z --to 2025-03-03T00:00:00Z" in incomplete(lake, appender))

@@ -71,6 +71,7 @@ def call_runs(call):
     call("pause", NAME)
     call("backfill", NAME, {"from": "2020-01-01", "to": "2021-01-01", "force": False}, status=202)
     [waiting] = call("listRuns", DEPLOYMENT | {"state": "waiting", "before": 100, "limit": 5})["runs"]
+    assert call("listIntervals", NAME | {"from": "2020-01-01", "to": "2021-01-01", "limit": 1})["intervals"][0]["run"] == waiting["id"]
     call("cancelRun", {"id": waiting["id"]})
     call("retryRun", {"id": waiting["id"]}, {"force": True})
     chosen = {"backfill": True, "from": waiting["id"]}

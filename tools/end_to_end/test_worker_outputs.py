@@ -118,7 +118,7 @@ def test_redone_intervals_replace_their_rows_and_the_contracts_worker_follows(wo
     backfill(workers, "daily")
     record, code = re.findall(r"(?s)```\w+\n(.*?)```", (REPOSITORY / "docs/workers/contract.md").read_text())
     workers.deploy(record + "new_columns = true", {"worker.py": code})
-    workers.deploy_script("report", settings=DAILY + 'grants.read = ["reports.orders"]')
+    workers.deploy_script("report", settings=DAILY + 'grants.read = ["shop.orders"]')
     wait_for([[-30], [-29]])
     backfill(workers, "report")
     deploy("")
@@ -140,7 +140,7 @@ def test_an_appending_worker_runs_again_only_into_a_new_table_or_by_force(worker
         workers.call("POST", "/v1/deployments/adding/backfill", {"from": "2025-03-29", "to": "2025-03-31", "redo": True})
     workers.sql("DROP TABLE adding.t")
     deploy()
-    assert "2 queued" in backfill(workers, "adding", "--force")
+    assert "2 queued" in backfill(workers, "adding")
     assert "0 queued" in backfill(workers, "adding", "--force")
     workers.sql("DELETE FROM adding.t")
     backfill(workers, "adding", "--redo", "--force")
@@ -163,23 +163,19 @@ def test_a_retry_that_emits_another_event_fails_for_good(workers, files):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("name", "mode"), [("replacing", 'mode = "replace"'), ("merging", MERGE)])
-def test_an_old_interval_does_not_overwrite_a_newer_one(workers, name, mode):
+def test_a_newer_interval_runs_again_after_an_old_one(workers, name, mode):
     workers.deploy_script(name, settings="concurrency = 2\n" + DAILY + output(f"newest.{name}") + mode)
     backfill(workers, name)
-    with pytest.raises(QueryFailed, match="would overwrite"):
-        workers.call("POST", f"/v1/deployments/{name}/backfill", {"from": "2025-03-29", "to": "2025-03-30", "redo": True})
-    assert "2 queued" in backfill(workers, name, "--redo")
-    old = workers.runs(name)[2]["id"]
-    workers.postgres(f"UPDATE jobs SET state = 'failed' WHERE id = {old}")
-    workers.call("POST", f"/v1/runs/{old}/retry")
-    assert "would overwrite" in workers.finished(old)["error"]
+    workers.call("POST", f"/v1/deployments/{name}/backfill", {"from": "2025-03-29", "to": "2025-03-30", "redo": True})
+    finished = sorted((workers.finished(run["id"]) for run in workers.runs(name)), key=lambda run: run["started_at"])
+    assert [run["interval_start"][:10] for run in finished] == ["2025-03-28", "2025-03-29"] * 2
 
 
 @pytest.mark.long
-def test_a_redo_names_each_reader_after_its_writers(workers):
-    for name, read in [("top", []), ("middle", ["steps.top"]), ("bottom", ["steps.top", "steps.middle"])]:
+def test_a_redo_names_the_direct_readers(workers):
+    for name, read in [("top", []), ("middle", ["steps.top"]), ("bottom", ["steps.middle"])]:
         workers.deploy_script(name, settings=f"{DAILY}follow_redo = true\ngrants.read = {read}\n" + output(f"steps.{name}") + MERGE)
-    assert "follow: middle, bottom." in backfill(workers, "top", "--redo")
+    assert "follow: middle." in backfill(workers, "top", "--redo")
 
 
 def test_a_view_needs_a_grant_and_so_do_its_tables(workers):

@@ -155,7 +155,7 @@ def test_a_backfill_runs_the_intervals_that_have_not_succeeded(workers, name, ga
     assert "is not a time" in refusal(workers, path, {"from": "yesterday", "to": day(0)})
     gate.deploy(name, daily("parallel", -2, hours=1))
     assert (schedule(workers, name)["interval_start"], schedule(workers, name)["next_tick"]) == (day(0), day(1, hours=1))
-    assert "earlier schedule" in refusal(workers, path, everything)
+    assert workers.call("POST", path, everything)["created"] == 0
 
 
 def test_old_jobs_are_deleted_and_repeating_work_without_its_keys_needs_force(workers, name, gate):
@@ -169,8 +169,11 @@ def test_old_jobs_are_deleted_and_repeating_work_without_its_keys_needs_force(wo
         workers.sql(f"INSERT INTO shop.{name} VALUES (2)")
     table = workers.pyiceberg().load_table(f"shop.{name}")
     table.maintenance.expire_snapshots().older_than(datetime.datetime.now(datetime.UTC)).commit()
-    repeats = {f"/v1/runs/{failed}/retry": {}, f"/v1/deployments/{name}/backfill": {"from": day(-2), "to": day(-1)}}
-    for path, body in repeats.items():
+    backfill = f"/v1/deployments/{name}/backfill"
+    assert workers.call("POST", backfill, {"from": day(-2), "to": day(-1)})["skipped"] == 1
+    assert "--force" in refusal(workers, backfill, {"from": day(-1), "to": day(0)})
+    # Nothing says whether the day before the first has run.
+    for path, body in {f"/v1/runs/{failed}/retry": {}, backfill: {"from": day(-3), "to": day(-2)}}.items():
         assert "--force" in refusal(workers, path, body)
         workers.call("POST", path, body | {"force": True})
         gate.next().end()

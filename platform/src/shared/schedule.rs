@@ -2,22 +2,29 @@
 //!
 //! This file has the arithmetic. Postgres holds each schedule's next interval, and the one after it always
 //! starts at its end. That is why intervals join, whatever happens to the clocks or to the expression.
+//! `position`, `scheduled` and `findings` decide what has to run. Nothing here does I/O; `workers::schedule` does.
 
+mod findings;
 mod position;
 mod ranges;
+mod scheduled;
 #[cfg(test)]
 mod tests;
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Year};
+use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+pub(crate) use self::findings::{Findings, FoundOutput};
 pub(crate) use self::position::Position;
 pub(crate) use self::ranges::Ranges;
+pub(crate) use self::scheduled::{Holes, INTERVALS_MAX, Scheduled};
 use crate::shared::cloud_event::CloudEvent;
+use crate::shared::error::{ErrorKind, Result};
 
 const EXPRESSION_BYTES_MAX: usize = 1024;
 /// Without catchup, an interval still runs this long after its end, so that a restart skips nothing.
@@ -99,6 +106,16 @@ impl Schedule {
 
     pub fn timezone(&self) -> &str {
         self.zone.iana_name().unwrap_or("UTC")
+    }
+
+    /// A time without an offset is in the schedule's zone.
+    pub fn parse_time(&self, text: &str) -> Result<Timestamp> {
+        let time = text.parse().or_else(|_| self.zone.to_timestamp(text.parse::<DateTime>()?));
+        time.ok().filter(|time| *time >= Timestamp::UNIX_EPOCH).ok_or_else(|| {
+            ErrorKind::InvalidInput.error(format!(
+                "{text:?} is not a time since 1970; write 2026-01-31 or 2026-01-31T12:00:00Z"
+            ))
+        })
     }
 
     /// Ticks are whole seconds, so searches start from one.

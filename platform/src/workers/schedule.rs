@@ -8,7 +8,7 @@
 //!    each commit and each job.
 //! 4. **A position changes only under the lock of its row, and no table is read under that lock** (`store`).
 //!
-//! `ticker` advances the schedule, and `backfill` runs past intervals. The arithmetic is in `shared::schedule`.
+//! `ticker` advances the schedule, and `backfill` runs past intervals. The rules without I/O are in `shared::schedule`.
 
 mod backfill;
 pub(super) mod checks;
@@ -29,8 +29,6 @@ use crate::workers::Workers;
 
 /// Notified when a schedule may have become due.
 const TOPIC: &str = "schedules";
-/// The intervals that get their jobs at once. A year has 8,784 hours at most.
-const INTERVALS_MAX: usize = 10_000;
 
 pub(crate) fn routes() -> Router<Arc<Workers>> {
     Router::new()

@@ -26,6 +26,8 @@ pub(crate) struct Position {
     pub lost: Ranges,
     /// A commit has touched them since their last run began.
     pub stale: Ranges,
+    /// The upgrade that introduced positions found these times changed. Loading makes their intervals stale.
+    pub touched: Ranges,
     /// A run has been ordered for them, and has not succeeded yet.
     pub owed: Ranges,
     /// The tables that the worker writes, unless they have never been loaded.
@@ -34,7 +36,7 @@ pub(crate) struct Position {
     pub sources: BTreeMap<TableName, Seen>,
     /// Why the later commits of a source could not be read.
     pub trouble: Option<String>,
-    /// Earlier cron expressions, each with its time zone and the end of its last interval.
+    /// Earlier cron expressions, each with its time zone and the first tick after its change.
     pub earlier: Vec<(String, String, Timestamp)>,
 }
 
@@ -55,6 +57,11 @@ impl Position {
     /// The times that have run, and have to run again.
     pub fn outdated(&self) -> Ranges {
         self.stale.union(&self.owed).intersection(&self.past())
+    }
+
+    /// The UUID of each table that the position describes.
+    pub fn table_uuids(&self) -> BTreeMap<TableName, String> {
+        self.outputs.iter().flatten().map(|(name, it)| (name.clone(), it.uuid.clone())).collect()
     }
 
     pub fn order(&mut self, times: &Ranges) {

@@ -17,6 +17,8 @@ pub(crate) struct Seen {
     snapshot_id: Option<i64>,
     timestamp_ms: i64,
     schema_id: Option<i64>,
+    /// The time of the last entry in the log of snapshots.
+    logged_ms: Option<i64>,
 }
 
 /// The parts of a table's metadata that show its changes. Format version 1 can lack any of them.
@@ -26,6 +28,7 @@ pub(crate) struct Timeline {
     table_uuid: Option<String>,
     current_snapshot_id: Option<i64>,
     snapshots: Option<Vec<Snapshot>>,
+    snapshot_log: Option<Vec<Snapshot>>,
     current_schema_id: Option<i64>,
     schemas: Vec<Schema>,
     schema: Option<Schema>,
@@ -103,6 +106,7 @@ impl Timeline {
             snapshot_id: head.map(|it| it.snapshot_id),
             timestamp_ms: head.map_or(0, |it| it.timestamp_ms),
             schema_id: self.current_schema_id,
+            logged_ms: self.snapshot_log.iter().flatten().map(|it| it.timestamp_ms).max(),
         }
     }
 
@@ -158,7 +162,8 @@ impl Timeline {
 
     /// Whether the snapshot that was seen has left the history, although it cannot have expired.
     pub fn has_gone_back(&self, seen: &Seen) -> bool {
-        let Some(id) = seen.snapshot_id else { return false };
+        let is_same = self.table_uuid.as_deref().unwrap_or_default() == seen.uuid;
+        let Some(id) = seen.snapshot_id.filter(|_| is_same) else { return false };
         let main = self.ancestors(self.current_snapshot_id);
         main.iter().all(|it| it.snapshot_id != id)
             && main.last().is_none_or(|oldest| {
@@ -203,6 +208,22 @@ impl Timeline {
         if later.iter().any(|it| it.changes_rows() || base.is_none()) {
             difference.deltas.push((base, later[0].snapshot_id));
         }
+        let known = main.iter().chain(&undone).map(|it| it.snapshot_id).collect();
+        self.add_passing(seen, known, &mut difference);
         Some(difference)
+    }
+
+    /// Adds the commits that have come and been rolled back since, which a run may have read meanwhile.
+    fn add_passing<'a>(&'a self, seen: &Seen, mut known: BTreeSet<i64>, to: &mut Difference<'a>) {
+        let since_ms = seen.logged_ms.unwrap_or(seen.timestamp_ms);
+        for entry in self.snapshot_log.iter().flatten().rev() {
+            if entry.timestamp_ms <= since_ms || known.contains(&entry.snapshot_id) {
+                continue;
+            }
+            let mut passing = self.ancestors(Some(entry.snapshot_id));
+            passing.truncate(passing.iter().take_while(|it| known.insert(it.snapshot_id)).count());
+            to.deltas.extend(passing.last().map(|it| (it.parent_snapshot_id, entry.snapshot_id)));
+            to.undone_keys.extend(passing.iter().filter_map(|it| it.property(KEY)));
+        }
     }
 }

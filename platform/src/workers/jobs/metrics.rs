@@ -71,7 +71,7 @@ pub(crate) async fn write(workers: &Workers, page: &mut Exposition) {
     let help = "How long the oldest waiting job has been due, without paused deployments.";
     page.gauge("nilas_platform_oldest_waiting_job_seconds", help)
         .sample(&[], backlog.oldest_seconds);
-    let help = "Subscriptions, lost events and redos that wait for an operator.";
+    let help = "Subscriptions, lost events and schedules that wait for an operator.";
     page.gauge("nilas_platform_stopped_subscriptions", help).sample(&[], backlog.stopped);
 }
 

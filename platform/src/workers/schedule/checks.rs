@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use deadpool_postgres::GenericClient;
 
-use super::holes;
-use super::store::{SELECT, Stored};
-use super::tables::Findings;
+use super::store::{self, SELECT};
+use super::{holes, tables};
 use crate::shared::error::Result;
 use crate::shared::postgres::pause;
 use crate::shared::tables::TableName;
@@ -47,8 +46,8 @@ pub(crate) async fn followed_tables(workers: &Workers, catalog: &str) -> Result<
     let select = format!("{SELECT} WHERE record #> '{{record,grants,read}}' <> '[]'");
     let rows = workers.database.client().await?.query(&select, &[]).await?;
     let mut tables = Vec::new();
-    for stored in rows.into_iter().flat_map(Stored::of) {
-        tables.extend(stored.record.followed_tables().cloned());
+    for worker in rows.iter().flat_map(store::parse) {
+        tables.extend(worker.record.followed_tables().cloned());
     }
     tables
         .retain(|it| it.catalog.as_deref().unwrap_or(workers.tables.default_catalog()) == catalog);
@@ -82,14 +81,14 @@ async fn check_due(workers: &Workers) -> Result<Option<Duration>> {
 
 /// Returns whether the position has caught up with all tables.
 async fn check(workers: &Workers, name: &str) -> Result<bool> {
-    let Some(stored) = Stored::load(workers, name).await? else { return Ok(true) };
-    let findings = Findings::of_all(workers, stored).await?;
+    let Some(worker) = store::load(workers, name).await? else { return Ok(true) };
+    let findings = tables::find_all(workers, worker).await?;
     let mut client = workers.database.client().await?;
     let transaction = client.transaction().await?;
-    let Some(mut stored) = Stored::lock(&transaction, name).await? else { return Ok(true) };
-    let is_complete = findings.apply(&mut stored);
-    stored.position.trouble = findings.trouble;
-    holes::resolve(&transaction, &mut stored).await?;
+    let Some(mut worker) = store::lock(&transaction, name).await? else { return Ok(true) };
+    let is_complete = findings.apply(&mut worker);
+    worker.position.trouble = findings.trouble;
+    holes::resolve(&transaction, &mut worker).await?;
     transaction.commit().await?;
     Ok(is_complete)
 }

@@ -9,13 +9,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio_postgres::Row;
 
-use super::INTERVALS_MAX;
-use super::backfill::parse_time;
-use super::store::{Stored, interval, not_scheduled};
+use super::store::{self, interval, not_scheduled};
 use crate::shared::caller::Admin;
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::request;
-use crate::shared::schedule::Ranges;
+use crate::shared::schedule::{INTERVALS_MAX, Ranges, Scheduled};
 use crate::workers::Workers;
 
 const LISTED_DEFAULT: usize = 500;
@@ -81,11 +79,11 @@ pub(super) async fn intervals(
             ErrorKind::InvalidInput.error(format!("give a limit from 1 to {INTERVALS_MAX}"))
         );
     }
-    let stored = Stored::load(&workers, &name).await?.ok_or_else(|| not_scheduled(&name))?;
-    let Stored { schedule, position, row, .. } = &stored;
-    let tick = |text: &str| parse_time(text, schedule).map(|it| schedule.first_from(it).start);
+    let worker = store::load(&workers, &name).await?.ok_or_else(|| not_scheduled(&name))?;
+    let Scheduled { schedule, position, now, .. } = &worker;
+    let tick = |text: &str| schedule.parse_time(text).map(|it| schedule.first_from(it).start);
     let from = from.as_deref().map(tick).transpose()?.unwrap_or_default();
-    let to = to.as_deref().map(tick).transpose()?.unwrap_or_else(|| row.get("now"));
+    let to = to.as_deref().map(tick).transpose()?.unwrap_or(*now);
     let mut left = Ranges::from_iter(position.known().span()).intersection(&Ranges::before(to));
     let mut listed = Vec::new();
     while let Some(last) =

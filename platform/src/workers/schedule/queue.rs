@@ -4,11 +4,9 @@
 use deadpool_postgres::GenericClient;
 use tokio_postgres::Row;
 
-use super::INTERVALS_MAX;
-use super::store::{self, Stored};
+use super::store;
 use crate::shared::error::Result;
-use crate::shared::record::OutputMode;
-use crate::shared::schedule::{Interval, Ranges};
+use crate::shared::schedule::{INTERVALS_MAX, Interval, Ranges, Scheduled};
 use crate::workers::jobs::{self, Enqueued, Trigger, runs};
 
 /// In the ID of an event that is not the first of its interval.
@@ -59,42 +57,28 @@ impl Unfinished {
     }
 }
 
-/// The times among `past` that have to run after `times`, since older rows would otherwise overwrite theirs.
-/// Whoever forces a merge says that intervals which have never run share no key with the later ones.
-pub(super) fn later(stored: &Stored, times: &Ranges, past: &Ranges, is_forced: bool) -> Ranges {
-    let Stored { record, schedule, position, .. } = stored;
-    let is_exempt = is_forced && !record.has_mode(OutputMode::Replace);
-    let times =
-        if is_exempt { times.intersection(&past.union(&position.lost)) } else { times.clone() };
-    let Some(span) = times.span().filter(|_| record.overwrites_rows()) else {
-        return Ranges::default();
-    };
-    let later = past.intersection(&Ranges::since(span.start));
-    if record.keeps_intervals() { later } else { Ranges::from_iter(schedule.last_of(&later)) }
-}
-
 /// Runs the times that have no unfinished job. Those beyond the limit stay owed, so that a later check runs them.
 pub(super) async fn enqueue(
     transaction: &impl GenericClient,
-    stored: &mut Stored,
+    worker: &mut Scheduled,
     unfinished: &Unfinished,
     times: &Ranges,
     flags: Flags,
 ) -> Result<Queued> {
-    let (past, started) = (stored.position.past(), unfinished.times(&["started"]));
+    let (past, started) = (worker.position.past(), unfinished.times(&["started"]));
     let mut times = times.minus(&started).minus(&unfinished.times(&["waiting"]));
     let repeated = past.union(&started);
-    if stored.record.can_repeat() {
-        let later = later(stored, &times, &repeated, flags.force);
+    if worker.record.can_repeat() {
+        let later = worker.later(&times, &repeated, flags.force);
         times.add(&later.minus(&unfinished.times(&["waiting"])));
     }
-    stored.position.order(&times);
+    worker.position.order(&times);
     let (mut left, mut revived, mut superseded) = (times.clone(), Vec::new(), Vec::new());
     for job in unfinished.rows(&["failed", "cancelled", "settled"]) {
         let (id, interval): (i64, _) = (job.get("id"), store::interval(job));
         // A retry has the keys of what the job has written. A redo that replaces its rows needs none of them.
-        let is_awaited = stored.row.get::<_, Option<i64>>("awaited_job") == Some(id);
-        let needs_keys = !flags.redo || stored.record.adds_rows() || is_awaited;
+        let is_awaited = worker.awaited_job == Some(id);
+        let needs_keys = !flags.redo || worker.record.adds_rows() || is_awaited;
         if needs_keys && left.contains(interval) && !repeated.overlaps(interval) {
             left.remove(&interval.into());
             revived.push(id);
@@ -102,18 +86,18 @@ pub(super) async fn enqueue(
             superseded.push(id);
         }
     }
-    let intervals = Vec::from_iter(stored.schedule.cut(&left).take(INTERVALS_MAX));
-    let mut ids = add_jobs(transaction, stored, &intervals, &repeated, flags).await?;
+    let intervals = Vec::from_iter(worker.schedule.cut(&left).take(INTERVALS_MAX));
+    let mut ids = add_jobs(transaction, worker, &intervals, &repeated, flags).await?;
     let queued = Queued { times, created: ids.len(), retried: revived.len() };
     runs::revive(transaction, &revived, flags.force).await?;
     transaction
         .execute("UPDATE jobs SET is_settled = true WHERE id = ANY ($1)", &[&superseded])
         .await?;
     ids.extend(revived);
-    let is_ordered = stored.record.overwrites_rows();
+    let is_ordered = worker.record.overwrites_rows();
     transaction.execute(FLAG, &[&ids, &flags.force, &!is_ordered]).await?;
     if is_ordered {
-        transaction.execute(SORT, &[&stored.record.name]).await?;
+        transaction.execute(SORT, &[&worker.record.name]).await?;
     }
     Ok(queued)
 }
@@ -121,17 +105,17 @@ pub(super) async fn enqueue(
 /// An interval keeps the ID of its tick if no job has that, so that the keys of a forgotten run still count.
 async fn add_jobs(
     transaction: &impl GenericClient,
-    stored: &Stored,
+    worker: &Scheduled,
     intervals: &[Interval],
     repeated: &Ranges,
     flags: Flags,
 ) -> Result<Vec<i64>> {
-    let (name, round) = (&stored.record.name, uuid::Uuid::new_v4());
+    let (name, round) = (&worker.record.name, uuid::Uuid::new_v4());
     let (mut ids, mut left) = (Vec::new(), intervals.to_vec());
     for is_taken in [false, true] {
         let event = |interval: &Interval| {
-            let mut event = stored.schedule.event(name, *interval);
-            let has_ticked = interval.start < store::interval(&stored.row).start;
+            let mut event = worker.schedule.event(name, *interval);
+            let has_ticked = interval.start < worker.next.start;
             if repeated.overlaps(*interval) {
                 event.id += &format!("{REDO}{round}");
             } else if is_taken || (flags.redo && has_ticked) {

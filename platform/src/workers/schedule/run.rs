@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::queue::{self, REDO, REFILL};
-use super::store::{self, Stored};
-use super::tables::{self, Findings};
+use super::queue::{REDO, REFILL};
+use super::store;
+use super::{checks, tables};
 use crate::shared::error::{ApiError, Result};
 use crate::shared::harness::{CoveredIntervals, Failure};
 use crate::shared::logs::Kind;
 use crate::shared::runner::stopped;
-use crate::shared::schedule::{Interval, Ranges};
+use crate::shared::schedule::{Interval, Ranges, Scheduled};
 use crate::shared::tables::TableName;
 use crate::workers::attempt::{Attempt, keys};
 
@@ -46,7 +46,8 @@ pub(crate) async fn execute(attempt: &Attempt<'_>) -> Result<(), Failure> {
         (Attempt { intervals: Some(&intervals), ..*attempt }).execute_checked().await
     {
         // The program is not at fault if a table was created again meanwhile.
-        failure.is_outage |= failure.message.contains(&tables::property(&attempt.deployed.record));
+        failure.is_outage |=
+            failure.message.contains(&Scheduled::property(&attempt.deployed.record));
         return Err(failure);
     }
     Box::pin(run.finish(&intervals)).await.map_err(|error| Failure::outage(error.message))
@@ -73,11 +74,11 @@ impl<'a> Run<'a> {
     /// Returns what the commit adds to each table's property, and whether the tables have the interval already.
     async fn begin(&self) -> Result<(BTreeMap<TableName, CoveredIntervals>, bool), Failure> {
         let (workers, record) = (self.attempt.workers, &self.attempt.deployed.record);
-        let Some(stored) = Stored::load(workers, &record.name).await? else {
+        let Some(worker) = store::load(workers, &record.name).await? else {
             return Ok(Default::default());
         };
-        let findings = Findings::of_all(workers, stored).await?;
-        if !findings.has_all_outputs() {
+        let findings = tables::find_all(workers, worker).await?;
+        if findings.outputs.is_none() {
             return Err(Failure::retryable(
                 "one of the worker's tables does not exist; create it, or deploy the worker again",
             ));
@@ -87,56 +88,49 @@ impl<'a> Run<'a> {
         let has_written = may_have_run && keys::has_written(self.attempt).await?;
         let mut client = workers.database.client().await?;
         let transaction = client.transaction().await.map_err(ApiError::from)?;
-        let stored =
-            Stored::lock(&transaction, &record.name).await?.filter(|it| it.record == *record);
-        let mut stored = stored.ok_or_else(|| Failure::outage("the worker was deployed again"))?;
-        findings.apply(&mut stored);
-        let is_done = !self.is_repeat && stored.position.covered.contains(self.interval);
-        if !is_done {
-            self.start(&mut stored, has_written)?;
+        let worker =
+            store::lock(&transaction, &record.name).await?.filter(|it| it.record == *record);
+        let mut worker = worker.ok_or_else(|| Failure::outage("the worker was deployed again"))?;
+        findings.apply(&mut worker);
+        let is_done = !self.is_repeat && worker.position.covered.contains(self.interval);
+        if !is_done && self.start(&mut worker, has_written)? {
+            checks::request(&transaction, &record.name).await?;
         }
-        store::save(&transaction, &record.name, &stored.position).await?;
+        store::save(&transaction, &record.name, &worker.position).await?;
         transaction.commit().await.map_err(ApiError::from)?;
-        let ranges = stored.position.covered.union(&self.interval.into());
-        let intervals = tables::uuids(&stored.position).into_iter().map(|(name, table_uuid)| {
-            let property = tables::property(record);
+        let ranges = worker.position.covered.union(&self.interval.into());
+        let intervals = worker.position.table_uuids().into_iter().map(|(name, table_uuid)| {
+            let property = Scheduled::property(record);
             (name, CoveredIntervals { property, table_uuid, ranges: ranges.clone() })
         });
         Ok((intervals.collect(), is_done))
     }
 
-    fn start(&self, stored: &mut Stored, has_written: bool) -> Result<(), Failure> {
-        let is_doubled = !self.is_repeat && stored.position.covered.overlaps(self.interval);
-        if is_doubled && stored.record.adds_rows() && !self.is_forced {
+    /// Returns whether later intervals have to get jobs, as after the retry of an old merge.
+    fn start(&self, worker: &mut Scheduled, has_written: bool) -> Result<bool, Failure> {
+        let is_doubled = !self.is_repeat && worker.position.covered.overlaps(self.interval);
+        if is_doubled && worker.record.adds_rows() && !self.is_forced {
             return Err(Failure::fatal(
                 "a part of this interval has run under another schedule; give this run up, and \
                  run the rest with `nilas backfill`",
             ));
         }
         let own = Ranges::from(self.interval);
-        let later = queue::later(stored, &own, &stored.position.past(), self.is_forced);
-        stored.position.order(&own.union(&later));
+        let later = worker.later(&own, &worker.position.past(), self.is_forced);
+        let added = later.minus(&own).minus(&worker.position.owed);
+        worker.position.order(&own.union(&later));
         if !has_written {
-            stored.position.stale.remove(&self.replaced(stored));
+            worker.position.stale.remove(&worker.replaced_by(self.interval));
         }
-        Ok(())
-    }
-
-    /// The times whose rows the run replaces.
-    fn replaced(&self, stored: &Stored) -> Ranges {
-        if stored.record.keeps_intervals() {
-            self.interval.into()
-        } else {
-            Ranges::before(self.interval.end)
-        }
+        Ok(!added.is_empty())
     }
 
     /// The worker may have been undeployed by now, and the position must still learn of the run.
     async fn finish(&self, intervals: &BTreeMap<TableName, CoveredIntervals>) -> Result<()> {
         let (workers, name) = (self.attempt.workers, &self.attempt.deployed.record.name);
         // Noting the commit lets a check see if it is rolled back. Without that, a later check notes it.
-        let findings = match Stored::load(workers, name).await? {
-            Some(stored) => Findings::of_outputs(workers, stored).await.ok(),
+        let findings = match store::load(workers, name).await? {
+            Some(worker) => tables::find_outputs(workers, worker).await.ok(),
             None => None,
         };
         let mut client = workers.database.client().await?;
@@ -147,7 +141,7 @@ impl<'a> Run<'a> {
             return Ok(());
         };
         let (mut position, own) = (store::position(&row)?, Ranges::from(self.interval));
-        let uuids = tables::uuids(&position);
+        let uuids = position.table_uuids();
         if intervals.is_empty() || uuids.values().eq(intervals.values().map(|it| &it.table_uuid)) {
             position.cover(&own);
         } else {
@@ -155,13 +149,13 @@ impl<'a> Run<'a> {
             position.owed.remove(&own);
             position.stale.add(&own);
         }
-        if let Some(mut stored) = Stored::lock(&transaction, name).await? {
-            stored.position = position;
-            stored.position.owed.remove(&self.replaced(&stored));
+        if let Some(mut worker) = store::lock(&transaction, name).await? {
+            worker.position = position;
+            worker.position.owed.remove(&worker.replaced_by(self.interval));
             if let Some(findings) = findings {
-                findings.apply(&mut stored);
+                findings.apply(&mut worker);
             }
-            position = stored.position;
+            position = worker.position;
         }
         store::save(&transaction, row.get(0), &position).await?;
         Ok(transaction.commit().await?)

@@ -10,9 +10,8 @@ use super::{TOPIC, checks, holes};
 use crate::shared::cloud_event::CloudEvent;
 use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::postgres::notify;
-use crate::shared::record::Record;
 use crate::shared::registry::Deployed;
-use crate::shared::schedule::{Catchup, Interval, Position, Ranges, Schedule};
+use crate::shared::schedule::{Catchup, Interval, Position, Ranges, Schedule, Scheduled};
 use crate::workers::Workers;
 use crate::workers::jobs::deployment::Deployment;
 
@@ -20,43 +19,33 @@ pub(super) const SELECT: &str =
     "SELECT schedules.*, record, now() FROM schedules JOIN deployments ON name = deployment";
 pub(super) const LOCK: &str = "FOR NO KEY UPDATE OF schedules";
 
-/// The schedule of a deployed worker.
-#[derive(Clone)]
-pub(super) struct Stored {
-    pub record: Record,
-    pub schedule: Schedule,
-    pub position: Position,
-    /// The result of `SELECT`.
-    pub row: Row,
+/// Reads a result of `SELECT`.
+pub(super) fn parse(row: &Row) -> Result<Scheduled> {
+    let mut worker = Scheduled {
+        record: row.try_get::<_, Json<Deployed>>("record")?.0.record,
+        schedule: schedule(row)?,
+        position: position(row)?,
+        next: interval(row),
+        awaited_job: row.get("awaited_job"),
+        forgotten_until: row.get("forgotten_until"),
+        now: row.get("now"),
+    };
+    let touched = std::mem::take(&mut worker.position.touched);
+    worker.make_stale(&touched);
+    Ok(worker)
 }
 
-impl Stored {
-    pub fn of(row: Row) -> Result<Stored> {
-        let record = row.try_get::<_, Json<Deployed>>("record")?.0.record;
-        Ok(Stored { record, schedule: schedule(&row)?, position: position(&row)?, row })
-    }
+pub(super) async fn load(workers: &Workers, name: &str) -> Result<Option<Scheduled>> {
+    select(&workers.database.client().await?, name, "").await
+}
 
-    pub async fn load(workers: &Workers, name: &str) -> Result<Option<Stored>> {
-        Stored::select(&workers.database.client().await?, name, "").await
-    }
+pub(super) async fn lock(client: &impl GenericClient, name: &str) -> Result<Option<Scheduled>> {
+    select(client, name, LOCK).await
+}
 
-    pub async fn lock(transaction: &impl GenericClient, name: &str) -> Result<Option<Stored>> {
-        Stored::select(transaction, name, LOCK).await
-    }
-
-    async fn select(client: &impl GenericClient, name: &str, lock: &str) -> Result<Option<Stored>> {
-        let select = format!("{SELECT} WHERE deployment = $1 AND state <> 'removed' {lock}");
-        client.query_opt(&select, &[&name]).await?.map(Stored::of).transpose()
-    }
-
-    /// The schedule as it treats the intervals that it has missed.
-    pub fn catching_up(&self) -> Schedule {
-        let mut schedule = self.schedule.clone();
-        if schedule.catchup == Catchup::None && self.record.fills_holes() {
-            schedule.catchup = Catchup::Parallel;
-        }
-        schedule
-    }
+async fn select(client: &impl GenericClient, name: &str, lock: &str) -> Result<Option<Scheduled>> {
+    let select = format!("{SELECT} WHERE deployment = $1 AND state <> 'removed' {lock}");
+    client.query_opt(&select, &[&name]).await?.as_ref().map(parse).transpose()
 }
 
 pub(super) fn not_scheduled(name: &str) -> ApiError {
@@ -94,10 +83,8 @@ pub(super) async fn save(
 
 /// The event of the last interval that has ended, if the deployment has a schedule.
 pub(crate) async fn last_event(workers: &Workers, name: &str) -> Result<Option<CloudEvent>> {
-    let Some(Stored { schedule, row, .. }) = Stored::load(workers, name).await? else {
-        return Ok(None);
-    };
-    Ok(Some(schedule.event(name, schedule.last_ended(row.get("now")))))
+    let worker = load(workers, name).await?;
+    Ok(worker.map(|it| it.schedule.event(name, it.schedule.last_ended(it.now))))
 }
 
 /// Applies a revision.
@@ -114,20 +101,20 @@ pub(crate) async fn put(transaction: &impl GenericClient, deployment: &Deploymen
         _ => new.first(now),
     };
     store_next(transaction, deployment, new, old.as_ref(), next).await?;
-    let mut stored = Stored::lock(transaction, name).await?.ok_or_else(|| not_scheduled(name))?;
+    let mut worker = lock(transaction, name).await?.ok_or_else(|| not_scheduled(name))?;
     if let Some(old) = &old {
         let (cron, zone): (String, String) = (old.get("cron"), old.get("timezone"));
         if cron != new.expression || zone != new.timezone() {
-            stored.position.earlier.push((cron, zone, next.start));
+            worker.position.earlier.push((cron, zone, new.containing(now).end));
         }
         if old.get::<_, &str>("state") != "active" {
-            let resumed = stored.catching_up().resumed(next, now);
-            stored.position.wanted.add(&Ranges::between(next.start, resumed.start));
+            let resumed = worker.catching_up().resumed(next, now);
+            worker.position.wanted.add(&Ranges::between(next.start, resumed.start));
             store_next(transaction, deployment, new, Some(old), resumed).await?;
         }
     }
     // The runs that an undeploy has cancelled come before the next tick.
-    holes::resolve(transaction, &mut stored).await?;
+    holes::resolve(transaction, &mut worker).await?;
     checks::request(transaction, name).await?;
     notify(transaction, TOPIC).await
 }

@@ -1,7 +1,4 @@
-//! Brings a position up to date with the tables that the worker writes and reads.
-//!
-//! The tables are read first, and the findings are applied later under the position's lock. A finding is dropped if
-//! another process has moved that table's state in the position meanwhile.
+//! Finds out what has happened to the tables that a scheduled worker writes and reads.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,35 +7,15 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::store::{self, Stored};
+use super::store;
 use crate::shared::error::{ErrorKind, Result};
-use crate::shared::mutation::{Mutation, is_planted};
 use crate::shared::record::Record;
 use crate::shared::registry::{RowTime, row_time};
-use crate::shared::schedule::{Position, Ranges};
+use crate::shared::schedule::{Findings, FoundOutput, Ranges, Scheduled};
 use crate::shared::tables::{Column, Seen, TableName, Timeline};
 use crate::workers::Workers;
 
 const READ_TIME_MAX: Duration = Duration::from_secs(300);
-
-/// What has happened to the tables since a position was loaded.
-pub(super) struct Findings {
-    base: Stored,
-    /// `None` while one of the tables does not exist.
-    outputs: Option<BTreeMap<TableName, Output>>,
-    /// Each table's state, and the times of the rows that have changed.
-    sources: BTreeMap<TableName, (Seen, Ranges)>,
-    /// Why a source is not among those.
-    pub trouble: Option<String>,
-}
-
-struct Output {
-    seen: Seen,
-    /// From the table's property.
-    covered: Ranges,
-    /// The intervals whose commits have been rolled back.
-    undone: Ranges,
-}
 
 #[derive(Deserialize)]
 struct Times {
@@ -46,148 +23,43 @@ struct Times {
     ranges: Vec<[i64; 2]>,
 }
 
-pub(super) fn property(record: &Record) -> String {
-    format!("nilas.intervals.{}", record.position_name())
+/// A source that cannot be read keeps its place in the position, so a later check still finds its commits.
+pub(super) async fn find_all(workers: &Workers, base: Scheduled) -> Result<Findings> {
+    let mut findings = find_outputs(workers, base).await?;
+    for name in findings.base.record.followed_tables() {
+        match load_source(workers, &findings.base, name).await {
+            Ok(found) => findings.sources.extend(found.map(|it| (name.clone(), it))),
+            Err(error) => findings.trouble = Some(format!("{name} cannot be followed: {error}")),
+        }
+    }
+    Ok(findings)
 }
 
-/// The UUID of each table that the position describes.
-pub(super) fn uuids(position: &Position) -> BTreeMap<TableName, String> {
-    position.outputs.iter().flatten().map(|(name, it)| (name.clone(), it.uuid.clone())).collect()
-}
-
-impl Findings {
-    pub async fn of_outputs(workers: &Workers, base: Stored) -> Result<Findings> {
-        let outputs = load_outputs(workers, &base).await?;
-        Ok(Findings { base, outputs, sources: BTreeMap::new(), trouble: None })
-    }
-
-    /// A source that cannot be read keeps its place in the position, so a later check still finds its commits.
-    pub async fn of_all(workers: &Workers, base: Stored) -> Result<Findings> {
-        let mut findings = Findings::of_outputs(workers, base).await?;
-        for name in findings.base.record.followed_tables() {
-            match load_source(workers, &findings.base, name).await {
-                Ok(found) => findings.sources.extend(found.map(|it| (name.clone(), it))),
-                Err(error) => {
-                    findings.trouble =
-                        Some(format!("the commits of {name} cannot be read: {error}"));
-                }
-            }
-        }
-        Ok(findings)
-    }
-
-    pub fn has_all_outputs(&self) -> bool {
-        self.outputs.is_some()
-    }
-
-    /// Returns whether the position now reflects all tables as they were found.
-    pub fn apply(&self, stored: &mut Stored) -> bool {
-        if stored.record != self.base.record {
-            return false;
-        }
-        let mut is_complete = self.trouble.is_none();
-        if let Some(outputs) = &self.outputs {
-            if stored.position.outputs == self.base.position.outputs {
-                apply_outputs(stored, outputs);
-            } else {
-                is_complete = false;
-            }
-            let (known, position) = (uuids(&stored.position), &mut stored.position);
-            for (name, output) in outputs {
-                if known.get(name) == Some(&output.seen.uuid) {
-                    position.cover(&output.covered.minus(&position.covered));
-                }
-            }
-        }
-        let Stored { record, position, .. } = stored;
-        position.sources.retain(|name, _| record.followed_tables().any(|it| it == name));
-        for (name, (seen, changed)) in &self.sources {
-            if stored.position.sources.get(name) == self.base.position.sources.get(name) {
-                stored.position.sources.insert(name.clone(), seen.clone());
-                make_stale(stored, changed);
-            } else {
-                is_complete = false;
-            }
-        }
-        is_complete
-    }
-}
-
-fn apply_outputs(stored: &mut Stored, outputs: &BTreeMap<TableName, Output>) {
-    let seen = outputs.iter().map(|(name, it)| (name.clone(), it.seen.clone())).collect();
-    let Some(earlier) = stored.position.outputs.replace(seen) else {
-        // After a loss of Postgres, the schedule has continued at the present time.
-        let last = outputs.values().filter_map(|it| it.covered.span()).map(|it| it.end).max();
-        if let Some(last) =
-            last.filter(|_| stored.row.get::<_, Option<Timestamp>>("forgotten_until").is_some())
-        {
-            let since = stored.schedule.start.map_or(last, |start| start.max(last));
-            let until = store::interval(&stored.row).start.min(stored.row.get("now"));
-            stored.position.wanted.add(&Ranges::between(since, until));
-        }
-        return;
-    };
-    let is_new = |output: &Output| earlier.values().all(|it| it.uuid != output.seen.uuid);
-    // The receivers of messages keep what they have got, so that case needs the care of a redo.
-    if !outputs.is_empty() && outputs.values().all(is_new) && stored.record.grants.queues.is_empty()
-    {
-        return stored.position.lose_all();
-    }
-    for (name, output) in outputs {
-        let is_output = stored.record.outputs.values().any(|it| it.table == *name);
-        if is_new(output) && (is_output || earlier.contains_key(name)) {
-            make_stale(stored, &stored.position.past().minus(&output.covered));
-        }
-        make_stale(stored, &output.undone);
-    }
-}
-
-fn make_stale(stored: &mut Stored, changed: &Ranges) {
-    let Stored { record, schedule, position, .. } = stored;
-    if changed.intersection(&position.known()).is_empty() || is_planted(Mutation::StaleIgnored) {
-        return;
-    }
-    if record.keeps_intervals() {
-        position.touch(changed, schedule);
-    } else {
-        let last = schedule.last_of(&position.past().union(&position.owed));
-        position.stale.add(&Ranges::from_iter(last));
-    }
-}
-
-async fn load_outputs(
-    workers: &Workers,
-    base: &Stored,
-) -> Result<Option<BTreeMap<TableName, Output>>> {
-    let (property, mut outputs) = (property(&base.record), BTreeMap::new());
-    for name in base.record.written_tables() {
-        let Some(table) = workers.tables.load(name).await? else { return Ok(None) };
+pub(super) async fn find_outputs(workers: &Workers, base: Scheduled) -> Result<Findings> {
+    let mut findings = Findings { base, outputs: None, sources: BTreeMap::new(), trouble: None };
+    let (Scheduled { record, position, .. }, mut outputs) = (&findings.base, BTreeMap::new());
+    for name in record.written_tables() {
+        let Some(table) = workers.tables.load(name).await? else { continue };
         let timeline = Timeline::of(&table)?;
-        let seen = timeline.seen();
-        let mut earlier = base.position.outputs.iter().flat_map(|all| all.values());
-        let mut undone = Ranges::default();
-        if let Some(earlier) = earlier.find(|it| it.uuid == seen.uuid && timeline.has_gone_back(it))
-        {
-            undone = match timeline.since(earlier) {
-                Some(difference) => {
-                    undone_intervals(workers, &base.record, difference.undone_keys).await?
-                }
-                None => Ranges::all(),
-            };
-        }
+        let mut all_earlier = position.outputs.iter().flat_map(|all| all.values());
+        let gone_back = all_earlier.find(|it| timeline.has_gone_back(it));
+        let undone = match gone_back.map(|earlier| timeline.since(earlier)) {
+            Some(Some(difference)) => undone(workers, record, difference.undone_keys).await?,
+            Some(None) => Ranges::all(),
+            None => Ranges::default(),
+        };
         // The next commit replaces a value that is damaged.
-        let covered = table.properties.get(&property).and_then(|it| serde_json::from_str(it).ok());
-        outputs.insert(name.clone(), Output { seen, covered: covered.unwrap_or_default(), undone });
+        let text = table.properties.get(&Scheduled::property(record));
+        let covered = text.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
+        outputs.insert(name.clone(), FoundOutput { seen: timeline.seen(), covered, undone });
     }
-    Ok(Some(outputs))
+    let has_all = record.written_tables().all(|name| outputs.contains_key(name));
+    findings.outputs = has_all.then_some(outputs);
+    Ok(findings)
 }
 
 /// A commit of the worker whose job has been deleted may belong to any interval.
-async fn undone_intervals(
-    workers: &Workers,
-    record: &Record,
-    mut keys: Vec<&str>,
-) -> Result<Ranges> {
+async fn undone(workers: &Workers, record: &Record, mut keys: Vec<&str>) -> Result<Ranges> {
     keys.retain(|key| key.split('/').next() == Some(record.position_name()));
     let (intervals, has_all) = intervals_of(workers, &keys).await?;
     Ok(if has_all { intervals } else { Ranges::all() })
@@ -206,13 +78,18 @@ async fn intervals_of(workers: &Workers, keys: &[&str]) -> Result<(Ranges, bool)
 
 async fn load_source(
     workers: &Workers,
-    base: &Stored,
+    base: &Scheduled,
     name: &TableName,
 ) -> Result<Option<(Seen, Ranges)>> {
     let Some(table) = workers.tables.load(name).await? else { return Ok(None) };
     let timeline = Timeline::of(&table)?;
     let seen = timeline.seen();
-    let Some(earlier) = base.position.sources.get(name).filter(|it| **it != seen) else {
+    let Some(earlier) = base
+        .position
+        .sources
+        .get(name)
+        .filter(|it| **it != seen && !base.position.known().is_empty())
+    else {
         return Ok(Some((seen, Ranges::default())));
     };
     let difference = timeline.since(earlier).filter(|_| !timeline.has_replaced_column(earlier));
@@ -234,7 +111,7 @@ async fn load_source(
 /// Changes that cannot be read may have touched any time.
 async fn read_times(
     workers: &Workers,
-    base: &Stored,
+    base: &Scheduled,
     name: &TableName,
     column: &Column,
     (since, until): (Option<i64>, i64),

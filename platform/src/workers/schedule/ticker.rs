@@ -8,12 +8,12 @@ use deadpool_postgres::Transaction;
 use tokio_postgres::Row;
 use tokio_postgres::types::Json;
 
-use super::store::{self, LOCK, SELECT, Stored};
+use super::store::{self, LOCK, SELECT};
 use super::{TOPIC, checks};
 use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::mutation::{Mutation, is_planted};
 use crate::shared::postgres;
-use crate::shared::schedule::{Catchup, Interval, Ranges};
+use crate::shared::schedule::{Catchup, Interval, Ranges, Scheduled};
 use crate::workers::Workers;
 use crate::workers::jobs::{self, Trigger};
 
@@ -55,13 +55,12 @@ async fn tick(workers: &Workers) -> Result<Option<Duration>> {
 
 async fn advance(transaction: &Transaction<'_>, row: &Row) -> Result<()> {
     let name: &str = row.get("deployment");
-    let mut stored = match Stored::of(row.clone()) {
-        Ok(stored) => stored,
+    let mut worker = match store::parse(row) {
+        Ok(worker) => worker,
         Err(error) => return postpone(transaction, name, error).await,
     };
-    let forgets = is_planted(Mutation::HoleForgotten);
-    let schedule = if forgets { stored.schedule.clone() } else { stored.catching_up() };
-    let Stored { record, position, .. } = &mut stored;
+    let schedule = worker.catching_up();
+    let Scheduled { record, position, .. } = &mut worker;
     let (due, next) = schedule.due(store::interval(row), row.get("now"));
     let skipped = Ranges::between(store::interval(row).start, due.first().unwrap_or(&next).start);
     // A backfill may be ahead. A sequential schedule finds its job by the event, and waits for it.
@@ -82,7 +81,9 @@ async fn advance(transaction: &Transaction<'_>, row: &Row) -> Result<()> {
         transaction.execute(DELAY, &[&added]).await?;
     }
     position.order(&due.into_iter().collect());
-    if let Some(Interval { start, end }) = skipped.span().filter(|_| !forgets) {
+    if let Some(Interval { start, end }) =
+        skipped.span().filter(|_| !is_planted(Mutation::HoleForgotten))
+    {
         tracing::warn!(
             "{name} missed the intervals from {start} to {end}; `nilas backfill` runs them"
         );

@@ -1,0 +1,275 @@
+"""A schedule's position: its holes are filled or marked, it belongs to its tables, and commits make its intervals stale."""
+
+import datetime
+import json
+import re
+import shlex
+
+import pytest
+
+from lakehouse import runs, sdk
+from lakehouse.pipeline import pipelines
+from lakehouse.query import QueryFailed
+from lakehouse.runs import output, shell
+from test_worker_gaps import DAILY, MERGE, ONE_ROW, backfill, incomplete, states
+from test_worker_scheduler import daily, day
+
+# One row with the start of the run's interval.
+START_ROW = r"""start=$(grep -o '"interval_start":"[^"]*' "$NILAS_TRIGGER" | cut -d'"' -f4)
+printf 'id,since\n1,%s' "$start" >"$NILAS_OUTPUT/rows.csv" """
+MODES = {
+    "append": "",
+    "replace": 'mode = "replace"\n',
+    "merge": MERGE,
+    "replace_interval": 'mode = "replace_interval"\ninterval_column = "since"\n',
+}
+
+
+@pytest.fixture(scope="module")
+def lake(tmp_path_factory):
+    with pipelines(tmp_path_factory.mktemp("intervals")) as lake:
+        yield lake
+
+
+def deploy(lake, name, mode="append", settings=DAILY, script=START_ROW):
+    section = f'[output.rows]\ntable = "shop.{name}"\ncolumns = ["id bigint", "since timestamptz"]\n{MODES[mode]}'
+    return lake.deploy_script(name, script, settings + section)
+
+
+def settle(lake, *names):
+    """Waits until the workers' ticks, checks and runs are done. It ends the checks' wait for further commits."""
+    chosen = f"deployment = ANY ('{{{','.join(names)}}}')"
+    is_idle = f"""SELECT NOT EXISTS (SELECT FROM schedule_checks WHERE {chosen})
+        AND NOT EXISTS (SELECT FROM jobs WHERE {chosen} AND finished_at IS NULL)
+        AND NOT EXISTS (SELECT FROM schedules WHERE {chosen} AND due_at <= now() AND state = 'active')"""
+
+    def holds():
+        lake.postgres("UPDATE schedule_checks SET deadline = now(); NOTIFY nilas, 'schedule checks'")
+        return lake.postgres(is_idle) == "t"
+
+    lake.until(holds)
+
+
+def grid(lake, name, query=""):
+    return [it["state"] for it in lake.call("GET", f"/v1/deployments/{name}/intervals{query}")["intervals"]]
+
+
+def await_grid(lake, name, expected):
+    lake.until(lambda: settle(lake, name) or grid(lake, name) == expected)
+
+
+def starts(lake, table):
+    return [row[0] for row in lake.sql(f"SELECT since FROM shop.{table} ORDER BY 1")]
+
+
+def march(*days):
+    return [f"2025-03-0{it}T00:00:00Z" for it in days]
+
+
+def repair(lake, name):
+    """Runs the first command of the worker's mark, as a shell would."""
+    lake.nilas(*shlex.split(re.search("`nilas ([^`]*)`", incomplete(lake, name))[1], comments=True))
+    settle(lake, name)
+
+
+def miss_days(lake, name, count):
+    lake.postgres(f"""UPDATE schedules SET interval_start = '{day(-count)}', interval_end = '{day(1 - count)}', due_at = '{day(1 - count)}',
+        has_run = true WHERE deployment = '{name}'; NOTIFY nilas, 'schedules'""")
+
+
+@pytest.mark.parametrize(
+    ("mode", "cause"),
+    [*((it, "outage") for it in MODES), ("append", "pause"), pytest.param("replace_interval", "pause", marks=pytest.mark.long)],
+)
+def test_missed_intervals_are_run_or_marked_unless_the_worker_only_replaces(lake, mode, cause):
+    name = f"{cause}_{mode}"
+    deploy(lake, name, mode, daily("none", 0))
+    if cause == "pause":
+        lake.change(name, "pause")
+    miss_days(lake, name, 2)
+    lake.change(name, "resume")
+    settle(lake, name)
+    assert grid(lake, name) == ["missing" if mode in ("append", "replace") else "done"] * 2
+    assert bool(incomplete(lake, name)) == (mode == "append")
+    if mode == "append":
+        repair(lake, name)
+    assert starts(lake, name) == {"replace": [], "merge": [day(-1)]}.get(mode, [day(-2), day(-1)]) and not incomplete(lake, name)
+
+
+def test_the_command_for_a_hole_works_after_the_expression_has_changed(lake):
+    deploy(lake, "changed", settings=daily("none", 0))
+    miss_days(lake, "changed", 1)
+    settle(lake, "changed")
+    deploy(lake, "changed", settings=daily("none", -9, hours=1))
+    repair(lake, "changed")
+    lake.postgres("UPDATE schedules SET interval_end = now(), due_at = now() WHERE deployment = 'changed'; NOTIFY nilas, 'schedules'")
+    settle(lake, "changed")
+    # The open interval began under the old expression, and leaves out the hour that the backfill has run.
+    assert starts(lake, "changed") == [day(-1), day(-1, 1), day(0, 1)] and not incomplete(lake, "changed")
+
+
+def test_a_million_missed_intervals_take_one_range_and_can_be_given_up(lake):
+    deploy(lake, "million", settings='trigger = [{cron = "* * * * *"}]\n')
+    lake.change("million", "pause")
+    lake.postgres("""UPDATE schedules SET interval_start = interval_start - interval '700 days', interval_end = interval_end - interval '700 days'
+        WHERE deployment = 'million'""")
+    for action in ("resume", "pause"):
+        lake.change("million", action)
+    first, last = map(datetime.datetime.fromisoformat, re.search(r"--from (\S+) --to (\S+)`", incomplete(lake, "million")).groups())
+    assert last - first == datetime.timedelta(minutes=10_000)
+    listed = lake.call("GET", "/v1/deployments/million/intervals")
+    assert (len(listed["intervals"]), listed["earlier"]) == (500, True)
+    assert lake.postgres("SELECT jsonb_array_length(position -> 'wanted') FROM schedules WHERE deployment = 'million'") == "1"
+    assert lake.change("million", "skip")["dismissed"] == 1 and not incomplete(lake, "million")
+    lake.change("million", "undeploy")
+
+
+def test_parallel_runs_add_their_intervals_to_the_table_and_a_new_table_has_none(lake):
+    deploy(lake, "rebuilt", settings="concurrency = 3\n" + DAILY)
+    backfill(lake, "rebuilt", 1, 3)
+    assert [run["attempt"] for run in sdk.finished_runs(lake, "rebuilt", 3)] == [1] * 3
+    [(start, end)] = json.loads(lake.metadata("shop.rebuilt")["properties"]["nilas.intervals.rebuilt"])
+    assert end - start == 3 * 86_400 * 10**6
+    lake.sql("DROP TABLE shop.rebuilt")
+    deploy(lake, "rebuilt")
+    await_grid(lake, "rebuilt", ["missing"] * 3)
+    repair(lake, "rebuilt")
+    assert starts(lake, "rebuilt") == march(1, 2, 3) and backfill(lake, "rebuilt", 1, 3)["skipped"] == 3
+
+
+def test_a_run_whose_table_is_created_again_meanwhile_claims_no_other_interval(lake, tmp_path):
+    script = f"grep -q 03-03T \"$NILAS_TRIGGER\" && until [ -e {tmp_path}/gate ]; do touch {tmp_path}/began; sleep 0.05; done\n{START_ROW}"
+    deploy(lake, "swapped", script=script)
+    backfill(lake, "swapped", 1, 2)
+    lake.until((tmp_path / "began").exists)
+    lake.sql("DROP TABLE shop.swapped")
+    lake.sql("CREATE TABLE shop.swapped (id bigint, since timestamptz)")
+    (tmp_path / "gate").touch()
+    settle(lake, "swapped")
+    assert grid(lake, "swapped")[0] == "missing"
+    backfill(lake, "swapped", 1, 2)
+    settle(lake, "swapped")
+    assert starts(lake, "swapped") == march(1, 2) and not incomplete(lake, "swapped")
+
+
+def test_one_new_table_of_two_makes_the_intervals_stale(lake):
+    settings = DAILY + output("shop.second", "second")
+    deploy(lake, "first", settings=settings)
+    backfill(lake, "first", 1, 1)
+    settle(lake, "first")
+    lake.sql("DROP TABLE shop.second")
+    deploy(lake, "first", settings=settings)
+    await_grid(lake, "first", ["stale"])
+    assert "first delete its rows" in incomplete(lake, "first") and backfill(lake, "first", 1, 1)["skipped"] == 1
+
+
+def test_a_cancelled_run_marks_its_worker_but_an_undeployed_one_returns_under_a_new_name(lake):
+    deploy(lake, "before")
+    lake.change("before", "pause")
+    backfill(lake, "before", 1, 2)
+    lake.call("POST", f"/v1/runs/{lake.runs('before')[0]['id']}/cancel")
+    lake.change("before", "undeploy")
+    lake.deploy_script("after", START_ROW, DAILY + '[output.rows]\ntable = "shop.before"')
+    await_grid(lake, "after", ["missing", "done"])
+    repair(lake, "after")
+    assert starts(lake, "before") == march(1, 2) and backfill(lake, "after", 1, 2)["skipped"] == 2 and not incomplete(lake, "after")
+
+
+def test_the_retry_of_an_old_merge_runs_the_later_intervals_again(lake):
+    deploy(lake, "retried", "merge", script=f'grep -q 03-01T "$NILAS_TRIGGER" && [ $NILAS_ATTEMPT = 1 ] && exit 65\n{START_ROW}')
+    backfill(lake, "retried", 1, 2)
+    await_grid(lake, "retried", ["failed", "done"])
+    listed = lake.call("GET", "/v1/deployments/retried/intervals?from=2025-03-01&to=2025-03-02")
+    assert listed == {"earlier": False, "intervals": [{"start": march(1)[0], "end": march(2)[0], "state": "failed", "run": lake.runs("retried")[0]["id"]}]}
+    repair(lake, "retried")
+    assert grid(lake, "retried") == ["done"] * 2 and starts(lake, "retried") == march(2) and len(lake.runs("retried")) == 3
+
+
+def test_a_table_without_a_time_column_is_followed_by_the_intervals_of_its_writer(lake):
+    writer = runs.deploy(lake, shell(ONE_ROW), DAILY + output("shop.timeless"))
+    [warning] = deploy(lake, "untimed", settings=DAILY + 'grants.read = ["shop.timeless"]\n')["warnings"]
+    assert "shop.timeless has no single time column" in warning
+    backfill(lake, "untimed", 1, 2)
+    settle(lake, "untimed")
+    lake.sql("INSERT INTO shop.timeless (id) VALUES (7)")
+    backfill(lake, writer, 2, 2)
+    await_grid(lake, "untimed", ["done", "stale"])
+    assert lake.change("untimed", "skip")["dismissed"] == 1 and grid(lake, "untimed") == ["done"] * 2
+
+
+def test_time_columns_chooses_a_column_or_ignores_a_table(lake):
+    lake.sql("CREATE TABLE shop.parcels (sent date, arrived date)")
+    lake.sql("CREATE TABLE shop.customers (joined date)")
+    reading = DAILY + 'grants.read = ["shop.parcels", "shop.customers"]\n'
+    for columns, error in [('"shop.parcels" = "weight"', "no date or timestamp"), ('"shop.other" = false', "not in grants.read"), ('"shop.parcels" = true', "or false")]:
+        with pytest.raises(QueryFailed, match=error):
+            deploy(lake, "chosen", settings=f"{reading}time_columns = {{{columns}}}\n")
+    assert not deploy(lake, "chosen", settings=reading + 'time_columns = {"lake.shop.parcels" = "arrived", "shop.customers" = false}\n').get("warnings")
+    backfill(lake, "chosen", 1, 2)
+    settle(lake, "chosen")
+    lake.sql("INSERT INTO shop.customers VALUES ('2025-03-01')")
+    lake.sql("INSERT INTO shop.parcels VALUES ('2025-03-01', '2025-03-02')")
+    await_grid(lake, "chosen", ["done", "stale"])
+    lake.sql("ALTER TABLE shop.parcels RENAME COLUMN arrived TO delivered")
+    lake.until(lambda: "correct time_columns" in incomplete(lake, "chosen"))
+    lake.change("chosen", "undeploy")
+
+
+def test_a_commit_that_is_rolled_back_before_a_check_and_a_replaced_column_make_intervals_stale(lake):
+    lake.sql("CREATE TABLE shop.brief AS SELECT DATE '2025-03-01' AS day, 1 AS cups")
+    first = lake.metadata("shop.brief")["current-snapshot-id"]
+    deploy(lake, "briefly", settings=DAILY + 'grants.read = ["shop.brief"]\n')
+    backfill(lake, "briefly", 1, 2)
+    settle(lake, "briefly")
+    lake.change("briefly", "undeploy")
+    lake.sql("INSERT INTO shop.brief VALUES ('2025-03-02', 1)")
+    lake.sql(f"ALTER TABLE shop.brief ROLLBACK TO VERSION {first}")
+    lake.call("POST", "/v1/deployments/briefly/rollback", {"revision": 1})
+    await_grid(lake, "briefly", ["done", "stale"])
+    lake.sql("ALTER TABLE shop.brief DROP COLUMN cups")
+    lake.sql("ALTER TABLE shop.brief ADD COLUMN cups bigint")
+    await_grid(lake, "briefly", ["stale"] * 2)
+
+
+def test_workers_that_read_each_other_are_marked_instead_of_running_without_end(lake):
+    lake.sql("CREATE TABLE shop.pong (id bigint, since timestamptz)")
+    for name, other in [("ping", "pong"), ("pong", "ping")]:
+        deploy(lake, name, "replace_interval", f'{DAILY}follow_redo = true\ngrants.read = ["shop.{other}"]\n')
+        backfill(lake, name, 1, 1)
+        settle(lake, name)
+    await_grid(lake, "ping", ["stale"])
+    assert "--redo" in incomplete(lake, "ping") and len(lake.runs("ping")) == len(lake.runs("pong")) == 1
+
+
+def test_only_a_reader_that_cannot_follow_starts_after_its_tick(lake):
+    lake.sql("CREATE TABLE shop.ticked (day date)")
+    for name, follows in [("delayed", "false"), ("prompt", "true")]:
+        deploy(lake, name, "merge", f'trigger = [{{cron = "@yearly", catchup = "parallel"}}]\nfollow_redo = {follows}\ngrants.read = ["shop.ticked"]\n')
+        lake.postgres(f"UPDATE schedules SET interval_end = now(), due_at = now() WHERE deployment = '{name}'; NOTIFY nilas, 'schedules'")
+    assert states(lake, "prompt", 1) == ["succeeded"]
+    assert lake.postgres("SELECT run_at - interval_end FROM jobs WHERE deployment = 'delayed'") == "00:01:00"
+    lake.change("delayed", "undeploy")
+
+
+def test_a_schedule_that_a_cancelled_run_blocks_is_shown(lake, tmp_path):
+    name = runs.deploy(lake, shell(f"until [ -e {tmp_path}/gate ]; do sleep 0.05; done"), daily("sequential", -1))
+    lake.until(lambda: lake.runs(name))
+    [run] = lake.runs(name)
+    lake.call("POST", f"/v1/runs/{run['id']}/cancel")
+    assert f"use `nilas retry {run['id']}`" in incomplete(lake, name)
+    (tmp_path / "gate").touch()
+    lake.call("POST", f"/v1/runs/{run['id']}/retry")
+    assert not incomplete(lake, name)
+
+
+@pytest.mark.parametrize("fault", ["restore", "loss"])
+def test_the_table_says_which_intervals_it_has_when_postgres_has_forgotten(lake, fault):
+    deploy(lake, fault)
+    backup = lake.back_up_postgres() if fault == "restore" else None
+    backfill(lake, fault, 1, 2)
+    settle(lake, fault)
+    lake.replace_postgres(backup)
+    lake.change(fault, "resume")
+    assert backfill(lake, fault, 1, 3) == {"created": 1, "retried": 0, "skipped": 2}
+    settle(lake, fault)
+    assert starts(lake, fault) == march(1, 2, 3)
