@@ -111,6 +111,8 @@ def test_a_former_name_can_be_used_for_another_worker(shop):
     shop.ids()
     shop.undeploy("a")
     shop.deploy("b")
+    with pytest.raises(QueryFailed, match="a second time"):
+        shop.deploy("a")
     assert not shop.deploy("a", shop.queues() + shop.outputs("other"))
     shop.send(2)
     assert (shop.ids(), shop.ids("other")) == ([1, 2], [1, 2])
@@ -184,6 +186,24 @@ def test_each_part_of_a_split_worker_continues(shop):
     shop.deploy("c", shop.queues("r") + shop.outputs("rows"))
     shop.deploy("d", shop.queues("q", "r") + shop.outputs("other"))
     assert shop.ids() == shop.ids("other") == [1, 2, 3, 4]
+
+
+def test_a_schedule_repeats_no_interval_after_a_rename_or_a_split(lake, shop):
+    code = 'def worker(ctx):\n    for output in ctx.outputs.values(): output.append({"id": ctx.interval_start.day})'
+
+    def backfill(worker, last):
+        days = {"from": "2025-03-01", "to": f"2025-03-0{last + 1}"}
+        lake.call("POST", f"/v1/deployments/{shop.name(worker)}/backfill", days)
+        return shop.ids()
+
+    shop.deploy("a", NEVER + shop.outputs("rows", "other"), code)
+    backfill("a", 1)
+    shop.undeploy("a")
+    shop.deploy("b", NEVER + shop.outputs("rows"), code)
+    assert backfill("b", 2) == [1, 2]
+    shop.deploy("c", NEVER + shop.outputs("other"), code)
+    backfill("c", 2)
+    assert (shop.ids("other"), shop.mark("b"), shop.mark("c")) == ([1, 2], "", "")
 
 
 @pytest.mark.long

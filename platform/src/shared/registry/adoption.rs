@@ -6,22 +6,25 @@
 //! is still in flight is fenced like any late attempt. The rows in Postgres follow by a trigger (`16_adoption.sql`).
 //!
 //! A worker that is split or merged has no single predecessor. For a source in which it has no position, it reads the
-//! one that another worker has left in its output (`is_abandoned`).
+//! one that another worker has left in its output (`find_abandoned`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use deadpool_postgres::{GenericClient, Transaction};
+use deadpool_postgres::Transaction;
 
 use super::revision::{self, Revision, State};
+use crate::shared::Context;
 use crate::shared::cloud_event::{CATALOG_SOURCE, COMMIT_TYPE};
-use crate::shared::error::Result;
+use crate::shared::error::{ErrorKind, Result};
 use crate::shared::record::{OutputMode, Record, Trigger};
 use crate::shared::tables::{TableName, Tables};
 
 /// The start of a position's property. The position name, a dot and the source follow.
 pub const POSITION_PREFIX: &str = "nilas.position.";
+/// The same for a schedule's position. Only the position name follows.
+pub const INTERVALS_PREFIX: &str = "nilas.intervals.";
 /// All schedules are one source. No queue or table has this name.
-const SCHEDULE: &str = "@schedule";
+pub const SCHEDULE: &str = "@schedule";
 /// The newest revision of each worker, the most recent first.
 const WORKERS: &str = "SELECT document FROM (
         SELECT DISTINCT ON (position_name) sequence, document FROM revisions WHERE position_name IS NOT NULL
@@ -43,22 +46,38 @@ pub fn sources(record: &Record) -> BTreeSet<String> {
     record.triggers.iter().filter_map(name).collect()
 }
 
-/// Whether the worker with this position name no longer writes `table` from `source`.
-pub async fn is_abandoned(
-    client: &impl GenericClient,
-    position_name: &str,
+/// The position name and the source, if a table's property is a position.
+fn parse_property(name: &str) -> Option<(&str, &str)> {
+    match name.strip_prefix(INTERVALS_PREFIX) {
+        Some(owner) => Some((owner, SCHEDULE)),
+        None => name.strip_prefix(POSITION_PREFIX)?.split_once('.'),
+    }
+}
+
+/// The name and value of a position in `source` whose worker no longer writes `table` from there.
+pub async fn find_abandoned<'a>(
+    context: &Context,
     table: &TableName,
+    properties: &'a BTreeMap<String, String>,
     source: &str,
-) -> Result<bool> {
+) -> Result<Option<(&'a String, &'a String)>> {
     let sql =
         "SELECT document FROM revisions WHERE position_name = $1 ORDER BY sequence DESC LIMIT 1";
-    let Some(owner) = revision::select(client, sql, &[&position_name]).await?.pop() else {
-        return Ok(true);
-    };
-    let sources = sources(&owner.record);
-    Ok(owner.state == State::Undeployed
-        || owner.record.written_tables().all(|it| it != table)
-        || !(sources.contains(source) || sources.contains("*")))
+    for (name, value) in properties {
+        let Some((owner, _)) = parse_property(name).filter(|it| it.1 == source) else { continue };
+        let owner =
+            revision::select(&context.database.client().await?, sql, &[&owner]).await?.pop();
+        let is_in_use = owner.is_some_and(|Revision { state, record, .. }| {
+            let sources = sources(&record);
+            state != State::Undeployed
+                && record.written_tables().any(|it| it == table)
+                && (sources.contains(source) || sources.contains("*"))
+        });
+        if !is_in_use {
+            return Ok(Some((name, value)));
+        }
+    }
+    Ok(None)
 }
 
 /// Sets the position name of a worker that is being deployed, and returns what its author should know.
@@ -99,8 +118,19 @@ pub(super) async fn decide(
         }));
     }
     let deployed = workers.iter().filter(|it| it.state != State::Undeployed);
+    let current = own.filter(|it| it.state != State::Undeployed).map(|it| &it.record);
     for other in deployed.map(|it| &it.record).filter(|it| it.name != record.name) {
         let Some((table, source)) = overlap(record, other) else { continue };
+        if current.is_some_and(|it| overlap(it, other).is_some()) {
+            continue;
+        }
+        if record.adds_rows() && latest.is_some_and(|it| is_same_worker(&it.record, other)) {
+            return Err(ErrorKind::Conflict.error(format!(
+                "{0} has taken over the position of {1}, so {1} would add its rows to {table} a \
+                 second time; first run `nilas undeploy {0}`",
+                other.name, record.name
+            )));
+        }
         warnings.push(format!(
             "{} is still deployed, and both will write to {table} from {source}; to rename a \
              worker, undeploy it before you deploy the new name",
@@ -123,8 +153,9 @@ async fn find_predecessors<'a>(
     let mut owners = BTreeSet::new();
     for output in record.outputs.values() {
         let Some(table) = tables.load(&output.table).await? else { continue };
-        let names = table.properties.keys().filter_map(|it| it.strip_prefix(POSITION_PREFIX));
-        owners.extend(names.filter_map(|it| Some(it.split_once('.')?.0.to_owned())));
+        owners.extend(
+            table.properties.keys().filter_map(|it| Some(parse_property(it)?.0.to_owned())),
+        );
     }
     let mut found = Vec::new();
     for former in workers.iter().filter(|it| it.state == State::Undeployed).map(|it| &it.record) {
@@ -155,6 +186,10 @@ async fn has_same_source(tables: &Tables, record: &Record, former: &Record) -> R
         }
     }
     Ok(false)
+}
+
+fn is_same_worker(one: &Record, other: &Record) -> bool {
+    one.kind == other.kind && one.position_name() == other.position_name()
 }
 
 fn shared_table<'a>(one: &'a Record, other: &Record) -> Option<&'a TableName> {

@@ -7,6 +7,7 @@ use super::{Catchup, Interval, Position, Ranges, Schedule};
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::mutation::{Mutation, is_planted};
 use crate::shared::record::{OutputMode, Record};
+use crate::shared::registry::adoption::INTERVALS_PREFIX;
 
 /// The intervals that get their jobs at once. A year has 8,784 hours at most.
 pub(crate) const INTERVALS_MAX: usize = 10_000;
@@ -38,7 +39,7 @@ pub(crate) struct Holes {
 impl Scheduled {
     /// The table property to which each commit adds its interval.
     pub fn property(record: &Record) -> String {
-        format!("nilas.intervals.{}", record.position_name())
+        format!("{INTERVALS_PREFIX}{}", record.position_name())
     }
 
     /// The schedule as it treats the intervals that it has missed.

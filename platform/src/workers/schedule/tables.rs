@@ -10,6 +10,7 @@ use serde_json::json;
 use super::store;
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::record::Record;
+use crate::shared::registry::adoption::{SCHEDULE, find_abandoned};
 use crate::shared::registry::{RowTime, row_time};
 use crate::shared::schedule::{Findings, FoundOutput, Ranges, Scheduled};
 use crate::shared::tables::{Column, Seen, TableName, Timeline};
@@ -49,7 +50,10 @@ pub(super) async fn find_outputs(workers: &Workers, base: Scheduled) -> Result<F
             None => Ranges::default(),
         };
         // The next commit replaces a value that is damaged.
-        let text = table.properties.get(&Scheduled::property(record));
+        let mut text = table.properties.get(&Scheduled::property(record));
+        if text.is_none() && position.covered.is_empty() {
+            text = find_abandoned(workers, name, &table.properties, SCHEDULE).await?.map(|it| it.1);
+        }
         let covered = text.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
         outputs.insert(name.clone(), FoundOutput { seen: timeline.seen(), covered, undone });
     }

@@ -16,7 +16,7 @@ use crate::shared::document::{Document, Format};
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::harness;
 use crate::shared::record::Record;
-use crate::shared::registry::adoption::{self, POSITION_PREFIX};
+use crate::shared::registry::adoption::{self, POSITION_PREFIX, SCHEDULE, find_abandoned};
 use crate::shared::tables::{CREATED_BY, History, TableName};
 use crate::workers::Workers;
 
@@ -95,34 +95,16 @@ impl Positions {
         let stored = document(workers, &deployment).read().await?.unwrap_or_default();
         let outputs = load_outputs(workers, record).await?;
         let mut positions = Positions { deployment, stored, outputs, adopted: BTreeMap::new() };
-        for stream in adoption::sources(record) {
-            if positions.streams().all(|it| *it != stream)
-                && let Some(position) = positions.find_abandoned(workers, &stream).await?
-            {
-                positions.adopted.insert(stream, position);
-            }
-        }
-        Ok(positions)
-    }
-
-    async fn find_abandoned(&self, workers: &Workers, stream: &str) -> Result<Option<Position>> {
-        for Output { table, others, .. } in &self.outputs {
-            for (name, text) in others {
-                let parts = name.strip_prefix(POSITION_PREFIX).and_then(|it| it.split_once('.'));
-                if let Some((owner, _)) = parts.filter(|it| it.1 == stream)
-                    && adoption::is_abandoned(
-                        &workers.database.client().await?,
-                        owner,
-                        table,
-                        stream,
-                    )
-                    .await?
-                {
-                    return parse(table, name, text).map(Some);
+        let mut lacking = adoption::sources(record);
+        lacking.retain(|stream| stream != SCHEDULE && positions.streams().all(|it| it != stream));
+        for Output { table, others, .. } in &positions.outputs {
+            for stream in &lacking {
+                if let Some((name, text)) = find_abandoned(workers, table, others, stream).await? {
+                    positions.adopted.insert(stream.clone(), parse(table, name, text)?);
                 }
             }
         }
-        Ok(None)
+        Ok(positions)
     }
 
     /// Some may be repeated.
