@@ -315,3 +315,31 @@ def test_a_replaced_column_leads_to_a_reset(lake, shop, compacts):
     lake.settle(shop.name("a"), source)
     assert lake.sql(f"SELECT * FROM {shop.table()} ORDER BY id") == [[1, None], [2, None], [3, 30]]
     assert [(run["state"], run["attempt"]) for run in lake.runs(shop.name("a"))] == [("succeeded", 1)] * 3
+
+
+@pytest.mark.parametrize("attempts", ["first", "later"])
+def test_a_delete_whose_parent_has_expired_leads_to_a_reset(lake, shop, attempts):
+    source = shop.table("source")
+    lake.sql(f"CREATE TABLE {source} (id bigint) WITH ('history.expire.max-snapshot-age-ms' = '1')")
+    lake.sql(f"INSERT INTO {source} VALUES (1), (2)")
+    code = COPY
+    if attempts == "later":
+        # The parent expires after the attempt has begun.
+        wait = f"""
+    import time
+    while ctx.data["parent_snapshot_id"] and len(ctx.client.sql('SELECT 1 FROM shop."{shop.name("source")}$snapshots"')) > 1:
+        print("waiting", flush=True)
+        time.sleep(0.2)"""
+        code = COPY.replace("def worker(ctx):", f"def worker(ctx):{wait}")
+    shop.deploy("a", on_commit(source, "existing = true") + shop.outputs(), code)
+    lake.settle(shop.name("a"), source)
+    if attempts == "first":
+        lake.change(shop.name("a"), "pause")
+    lake.sql(f"DELETE FROM {source} WHERE id = 1")
+    lake.until(lambda: len(lake.runs(shop.name("a"))) == 2)
+    if attempts == "later":
+        lake.until(lambda: "waiting" in str(lake.call("GET", f"/v1/logs?deployment={shop.name('a')}")))
+    lake.sql(f"VACUUM {source}")
+    lake.change(shop.name("a"), "resume")
+    assert (shop.ids(), shop.mark("a")) == ([2], "")
+    assert lake.runs(shop.name("a"))[1]["attempt"] == (1 if attempts == "first" else 2)
