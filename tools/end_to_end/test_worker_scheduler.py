@@ -155,7 +155,8 @@ def test_a_backfill_runs_the_intervals_that_have_not_succeeded(workers, name, ga
     assert "is not a time" in refusal(workers, path, {"from": "yesterday", "to": day(0)})
     gate.deploy(name, daily("parallel", -2, hours=1))
     assert (schedule(workers, name)["interval_start"], schedule(workers, name)["next_tick"]) == (day(0), day(1, hours=1))
-    assert workers.call("POST", path, everything)["created"] == 0
+    assert workers.call("POST", path, everything)["created"] == 1
+    assert [(run["interval_start"], run["interval_end"]) for run in workers.runs(name)[3:]] == [(day(0), day(0, hours=1))]
 
 
 def test_old_jobs_are_deleted_and_repeating_work_without_its_keys_needs_force(workers, name, gate):
