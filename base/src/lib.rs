@@ -1,6 +1,7 @@
-//! Types that every other crate shares: identifiers, ranges, sizes, patterns, secrets, text files, the clock
-//! and the sources of randomness.
+//! Types that every other crate shares: identifiers, ranges, sizes, patterns, secrets, text files, the clock,
+//! back-off and the sources of randomness.
 
+mod backoff;
 mod clock;
 mod entropy;
 mod glob;
@@ -12,6 +13,7 @@ mod secret;
 mod text;
 mod text_file;
 
+pub use backoff::{Backoff, doubled};
 pub use clock::{Clock, Monotonic, UnixMillis};
 pub use entropy::random_bytes;
 pub use glob::Glob;

@@ -34,6 +34,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::routing::get;
 use axum::{Json, Router};
+use nilas_base::Backoff;
 use nilas_http::Failure;
 use tokio::io::AsyncReadExt;
 use tokio_util::sync::CancellationToken;
@@ -116,19 +117,18 @@ impl Context {
         F: Future<Output = Result<Option<Duration>>>,
     {
         let mut wakeup = self.database.subscribe(topic);
-        let mut retry = RETRY_MIN;
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         let steps = async {
             loop {
                 self.database.ready().await;
                 let pause = match step().await {
                     Ok(pause) => {
-                        retry = RETRY_MIN;
+                        backoff.reset();
                         pause
                     }
                     Err(error) => {
-                        tracing::warn!("{what} failed, and is tried again in {retry:?}: {error}");
-                        let pause = retry;
-                        retry = (retry * 2).min(RETRY_MAX);
+                        let pause = backoff.advance();
+                        tracing::warn!("{what} failed, and is tried again in {pause:?}: {error}");
                         Some(pause)
                     }
                 };

@@ -13,7 +13,7 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use nilas_base::Monotonic;
+use nilas_base::{Backoff, Monotonic};
 use nilas_durable::{Log, LogName, LogUser, StreamId, Urgency};
 use nilas_ec::wire;
 use tokio::sync::Mutex;
@@ -241,7 +241,7 @@ impl Devices {
 
     /// Loads the device of a log that was just opened, and forgets it when the log closes.
     async fn watch(self: Rc<Self>, name: String, entry: Rc<Entry>, log: Rc<Log>) {
-        let mut pause = RETRY_INTERVAL_MIN;
+        let mut backoff = Backoff::new(RETRY_INTERVAL_MIN, LOAD_INTERVAL_MAX);
         while !log.is_closed()
             && let Err(error) = self.load(&name, &entry).await
             && !matches!(error.kind, ErrorKind::NotFound | ErrorKind::Fenced)
@@ -249,14 +249,13 @@ impl Devices {
             if error.kind == ErrorKind::Conflict && self.discard_adopted(&name, &entry).await {
                 break;
             }
-            if pause >= Duration::from_secs(1) {
+            if backoff.pause() >= Duration::from_secs(1) {
                 tracing::warn!(
                     device = name,
                     "cannot open a block device, and will try again: {error}"
                 );
             }
-            self.store.reactor().sleep(pause).await;
-            pause = LOAD_INTERVAL_MAX.min(2 * pause);
+            self.store.reactor().sleep(backoff.advance()).await;
         }
         self.store.rebalance_lane(&name);
         log.closed().await;

@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use nilas_base::ByteRange;
+use nilas_base::{Backoff, ByteRange};
 
 use crate::content::Content;
 use crate::device::{Device, RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN, Writer};
@@ -47,7 +47,8 @@ impl Handle {
     pub async fn read(&self, offset: u64, length: usize) -> Result<Bytes, Error> {
         let (range, store) = (self.range(offset, length as u64)?, &self.content.store);
         self.content.read_ahead(range);
-        let (mut deadline, mut pause) = (None, RETRY_INTERVAL_MIN);
+        let mut deadline = None;
+        let mut backoff = Backoff::new(RETRY_INTERVAL_MIN, RETRY_INTERVAL_MAX);
         loop {
             let result = self.content.read(range).await;
             // A closed device drops its content, which then looks like zeros.
@@ -65,8 +66,7 @@ impl Handle {
                     }
                 }
             }
-            store.reactor().sleep(pause).await;
-            pause = RETRY_INTERVAL_MAX.min(2 * pause);
+            store.reactor().sleep(backoff.advance()).await;
         }
     }
 

@@ -16,9 +16,9 @@ mod percentile;
 mod prefix;
 mod request;
 
-pub use backoff::doubled;
 pub(crate) use breaker::{Breaker, Verdict};
 pub use health::OriginHealth;
+pub use nilas_base::doubled;
 pub use origin::{OriginPatience, OriginSource, is_failure};
 pub use origins::Origins;
 pub use overlay::Overlay;

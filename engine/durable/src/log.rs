@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use nilas_base::Monotonic;
+use nilas_base::{Backoff, Monotonic};
 use nilas_ec::layout::Term;
 use nilas_ec::log::{Entry, Ticket, Writer};
 use nilas_ec::message::{Refusal, Request, Response};
@@ -290,7 +290,8 @@ impl Log {
     }
 
     async fn replicate(self: Rc<Self>, local: Rc<Local>, term: Rc<Term>, replica: usize) {
-        let (store, mut pause) = (term.replicas[replica].store, RETRY_INTERVAL_MIN);
+        let store = term.replicas[replica].store;
+        let mut backoff = Backoff::new(RETRY_INTERVAL_MIN, RETRY_INTERVAL_MAX);
         let mut next_probe = local.now().after(PROBE_INTERVAL);
         while self.is_writing(&term) {
             if !self.writer().is_up_to_date(replica) {
@@ -316,13 +317,12 @@ impl Log {
                     if !was_up_to_date {
                         self.has_progress.notify_waiters();
                     }
-                    pause = RETRY_INTERVAL_MIN;
+                    backoff.reset();
                 }
                 Err(SendError::Refused(Refusal::Fenced)) => self.close(),
                 _ => {
                     next_probe = local.now();
-                    self.reactor.sleep(pause).await;
-                    pause = RETRY_INTERVAL_MAX.min(2 * pause);
+                    self.reactor.sleep(backoff.advance()).await;
                 }
             }
         }

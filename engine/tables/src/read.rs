@@ -5,8 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use nilas_base::Clock;
-use nilas_cache::source::doubled;
+use nilas_base::{Clock, doubled};
 use nilas_iceberg::change::has_resized_manifest;
 use nilas_iceberg::fault::Fault;
 use nilas_iceberg::metadata::TableMetadata;

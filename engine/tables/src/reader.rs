@@ -6,7 +6,7 @@ use std::sync::PoisonError;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use nilas_base::{ByteRange, Clock, Monotonic};
+use nilas_base::{ByteRange, Clock, Monotonic, doubled};
 use nilas_cache::port::pressure::Pressure;
 use nilas_cache::port::read::{ReadError, ReadPort, ReadRequest, ReadResponse, ResidentRanges};
 use nilas_cache::settings::DATA_SECTOR_BYTES;
@@ -274,7 +274,7 @@ where
 {
     for tried in 1..TRIES_MAX {
         match ask().await {
-            Err(ReadError::Busy) => tokio::time::sleep(WAIT * (1 << tried)).await,
+            Err(ReadError::Busy) => tokio::time::sleep(doubled(WAIT, tried, Duration::MAX)).await,
             ended => return Ok(ended?),
         }
     }

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nilas_base::{ByteRange, Clock, Monotonic};
-use nilas_cache::source::doubled;
+use nilas_base::{ByteRange, Clock, Monotonic, doubled};
 use nilas_iceberg::fault::Fault;
 use nilas_iceberg::manifest::{FilePath, Manifest, ManifestList};
 use nilas_iceberg::state::TableState;

@@ -10,8 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use nilas_base::{Clock, HashMap, Monotonic};
-use nilas_cache::source::doubled;
+use nilas_base::{Clock, HashMap, Monotonic, doubled};
 use nilas_iceberg::change::{Change, is_another_table};
 use nilas_iceberg::state::{TableState, Tier};
 use tokio::task::JoinSet;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use nilas_base::{ByteRange, HashSet};
+use nilas_base::{ByteRange, HashSet, doubled};
 use nilas_cache::call::PINNED_USES;
 use nilas_iceberg::fault::Fault;
 use nilas_iceberg::footer::{Footer, NameMapping};
@@ -283,7 +283,9 @@ where
 {
     for retry in 0..retries {
         match read().await {
-            Err(ReadTrouble::Later(_)) => tokio::time::sleep(RETRY_WAIT * (1 << retry)).await,
+            Err(ReadTrouble::Later(_)) => {
+                tokio::time::sleep(doubled(RETRY_WAIT, retry, Duration::MAX)).await
+            }
             ended => return ended,
         }
     }

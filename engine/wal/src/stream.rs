@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use nilas_base::MIB;
+use nilas_base::{Backoff, MIB};
 use nilas_durable::{Local, Log, Objects};
 use nilas_shards::Reactor;
 use tokio::sync::{Mutex, Notify};
@@ -213,7 +213,7 @@ impl Stream {
     }
 
     /// Reports a problem, and waits before the next attempt.
-    async fn back_off(&self, problem: &Problem, pause: &mut Duration) {
+    async fn back_off(&self, problem: &Problem, backoff: &mut Backoff) {
         let is_failure = matches!(problem, Problem::Failed(_));
         let state = if is_failure { State::Connecting } else { State::Stopped };
         self.has_gap.set(matches!(problem, Problem::Gap(_)));
@@ -221,8 +221,7 @@ impl Stream {
             self.note_gap().await;
         }
         self.set_state(state, Some(problem.message()));
-        self.reactor.sleep(*pause).await;
-        *pause = RETRY_INTERVAL_MAX.min(2 * *pause);
+        self.reactor.sleep(backoff.advance()).await;
     }
 
     /// Describes a gap, and how to accept it.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use nilas_base::doubled;
 use nilas_launcher::Suspension;
 use tokio::time::Instant;
 
@@ -88,7 +89,10 @@ impl Version {
             Some(earlier) => earlier.count.saturating_add(1),
             None => u32::from(replica.phase <= Phase::Starting),
         };
-        let pause = BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(count) / 2).min(BACKOFF_MAX);
+        let pause = match count {
+            0 => Duration::ZERO,
+            _ => doubled(BACKOFF_MIN, count - 1, BACKOFF_MAX),
+        };
         self.failure =
             Some(Failure { cause, count, at: now, retry_at: now + pause, recovered_at: None });
     }

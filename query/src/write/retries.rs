@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use iceberg::spec::TableProperties;
-use nilas_base::{Clock, Monotonic, Rng};
+use nilas_base::{Backoff, Clock, Monotonic, Rng};
 
 use super::random;
 use crate::error::{ErrorKind, Result};
@@ -18,7 +18,7 @@ pub struct Retries {
     left: usize,
     /// Lost races that do not count as retries.
     races_left: usize,
-    wait: Duration,
+    backoff: Backoff,
     wait_min: Duration,
     wait_max: Duration,
     total_max: Duration,
@@ -34,12 +34,13 @@ impl Retries {
         let is_limited =
             table.metadata.properties().contains_key(TableProperties::PROPERTY_COMMIT_NUM_RETRIES);
         let wait_min = Duration::from_millis(properties.commit_min_retry_wait_ms()?);
+        let wait_max = Duration::from_millis(properties.commit_max_retry_wait_ms()?);
         Ok(Self {
             left: properties.commit_num_retries()?,
             races_left: if is_limited { 0 } else { LOST_RACES_MAX },
-            wait: wait_min,
+            backoff: Backoff::new(wait_min, wait_max),
             wait_min,
-            wait_max: Duration::from_millis(properties.commit_max_retry_wait_ms()?),
+            wait_max,
             total_max: Duration::from_millis(properties.commit_total_retry_timeout_ms()?),
             start: clock.now(),
             clock,
@@ -51,12 +52,12 @@ impl Retries {
     pub async fn wait(&mut self) -> bool {
         // Up to double, so that the losers of a race do not meet again.
         let percent = 100 + self.jitter.below(100) as u32;
-        let wait = (self.wait.saturating_mul(percent) / 100).min(self.wait_max);
+        let wait = (self.backoff.pause().saturating_mul(percent) / 100).min(self.wait_max);
         if self.left == 0 || !self.has_time_for(wait) {
             return false;
         }
         self.left -= 1;
-        self.wait = self.wait.saturating_mul(2);
+        self.backoff.advance();
         tokio::time::sleep(wait).await;
         true
     }

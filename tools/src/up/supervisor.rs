@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use futures_util::future::select_all;
-use nilas_base::{Clock, human_duration};
+use nilas_base::{Clock, doubled, human_duration};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Child;
 
@@ -121,7 +121,7 @@ impl Server {
                 .into();
             }
             output::warn(&format!("nilas: {name} ended ({status}) and is restarted; see {log}"));
-            tokio::time::sleep(FIRST_BACKOFF * 2u32.pow(failures - 1)).await;
+            tokio::time::sleep(doubled(FIRST_BACKOFF, failures - 1, Duration::MAX)).await;
             match Server::start(self.program.clone(), flags) {
                 Ok(server) => *self = server,
                 Err(failure) => return failure,

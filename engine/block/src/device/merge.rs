@@ -5,7 +5,7 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use nilas_base::ByteRange;
+use nilas_base::{Backoff, ByteRange};
 
 use super::{Device, RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN};
 use crate::dirty::overlay;
@@ -109,15 +109,14 @@ impl Device {
         &self,
         mut request: impl AsyncFnMut() -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let mut pause = RETRY_INTERVAL_MIN;
+        let mut backoff = Backoff::new(RETRY_INTERVAL_MIN, RETRY_INTERVAL_MAX);
         loop {
             self.check_open()?;
             match request().await {
                 Err(error) if error.kind == ErrorKind::Unavailable => self.note_failure(&error),
                 result => return result,
             }
-            self.store.reactor().sleep(self.store.local.jittered(pause)).await;
-            pause = RETRY_INTERVAL_MAX.min(2 * pause);
+            self.store.reactor().sleep(self.store.local.jittered(backoff.advance())).await;
         }
     }
 

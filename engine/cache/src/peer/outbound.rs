@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use nilas_base::Backoff;
 use nilas_net::peer::{Control, FRAME_BYTES_MAX, Frame, LayoutUse, Message, Purpose};
 use tokio::sync::Notify;
 
@@ -27,14 +28,18 @@ const REDIAL_PAUSE_MAX: Duration = Duration::from_millis(250);
 pub(super) async fn inform(shard: Rc<Shard>, peer: Arc<Peer>) {
     let cluster = &shard.member().shared;
     let keep_connected = async {
-        let mut pause = REDIAL_PAUSE_MIN;
+        let mut backoff = Backoff::new(REDIAL_PAUSE_MIN, REDIAL_PAUSE_MAX);
         while let Err(error) = connect(&shard, &peer).await {
             let was_connected =
                 cluster.log().cursor(peer.incarnation).is_some_and(|it| it.is_connected);
             cluster.log().disconnect(peer.incarnation);
             refusal::report(&shard, &peer.address, &error);
-            pause = if was_connected { REDIAL_PAUSE_MIN } else { REDIAL_PAUSE_MAX.min(2 * pause) };
-            shard.reactor.sleep(pause).await;
+            if was_connected {
+                backoff.reset();
+            } else {
+                backoff.advance();
+            }
+            shard.reactor.sleep(backoff.pause()).await;
         }
     };
     tokio::select! {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use http::header::RETRY_AFTER;
-use nilas_base::Rng;
+use nilas_base::{Rng, doubled};
 
 /// The wait before the second try is drawn from below this.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -18,11 +18,6 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 pub(super) const RETRY_AFTER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The longest that is believed at all.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
-
-/// A wait doubled so many times, up to a bound, which is no shorter than the wait itself.
-pub fn doubled(wait: Duration, times: u32, wait_max: Duration) -> Duration {
-    wait.saturating_mul(1_u32.checked_shl(times).unwrap_or(u32::MAX)).min(wait_max.max(wait))
-}
 
 /// The wait after `tries` tries that failed, from half of the doubled least to all of it.
 pub(super) fn backoff(rng: &mut Rng, tries: u32, is_slow_down: bool) -> Duration {

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use nilas_base::{Monotonic, Rng};
+use nilas_base::{Monotonic, Rng, doubled};
 
 /// Failures without a success between them that open it ...
 const FAILURES_MIN: u32 = 8;
@@ -173,7 +173,7 @@ impl Breaker {
                     None
                 }
                 Verdict::Ill | Verdict::Silent => {
-                    self.state = opened(now, (*open_time * 2).min(OPEN_TIME_MAX), rng);
+                    self.state = opened(now, doubled(*open_time, 1, OPEN_TIME_MAX), rng);
                     None
                 }
             },

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use nilas_base::Monotonic;
+use nilas_base::{Monotonic, doubled};
 use nilas_ec::layout::{Claim, LogEntry, Term};
 use nilas_ec::placement::{Heard, Interest, Placement, Presence, Urgency};
 use nilas_ec::{Holder, StreamId};
@@ -21,9 +21,9 @@ use crate::{Impairment, Local, View};
 const TICK: Duration = Duration::from_millis(250);
 /// How long another live node's claim is left alone, at least.
 const CLAIM_TIME: Duration = Duration::from_secs(4);
-/// That time doubles with each claim that was not activated, so often at most. Otherwise two slow nodes would void
+/// That time doubles with each claim that was not activated, up to this limit. Otherwise two slow nodes would void
 /// each other's claims for ever.
-const CLAIM_DOUBLINGS_MAX: u32 = 3;
+const CLAIM_TIME_MAX: Duration = Duration::from_secs(32);
 /// The least pause after a takeover.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 /// How long a request for a named log counts. The requester repeats it for as long as the owner is not busy.
@@ -314,7 +314,7 @@ impl Waits {
                 let active = entry.active.as_ref().map_or(0, |active| active.term);
                 let predecessors =
                     earlier.filter(|it| it.term > active).map_or(0, |it| it.predecessors + 1);
-                let time = CLAIM_TIME * (1 << predecessors.min(CLAIM_DOUBLINGS_MAX));
+                let time = doubled(CLAIM_TIME, predecessors, CLAIM_TIME_MAX);
                 SeenClaim {
                     term: claim.term,
                     until: local.now().after(local.jittered(time)),

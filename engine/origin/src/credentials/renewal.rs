@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use nilas_base::{Clock, Monotonic, UnixMillis};
+use nilas_base::{Backoff, Clock, Monotonic, UnixMillis};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
@@ -78,7 +78,7 @@ impl Renewal {
             fetcher,
             plan: None,
             source_name: None,
-            retry_delay: RETRY_DELAY_MIN,
+            backoff: Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX),
             logged_at: None,
         };
         let (unstarted, runtime) = (Mutex::new(Some(Box::new(task))), Handle::try_current().ok());
@@ -167,7 +167,7 @@ struct Task {
     plan: Option<Plan>,
     /// The source of the current key.
     source_name: Option<String>,
-    retry_delay: Duration,
+    backoff: Backoff,
     /// When the current run of failures was last logged.
     logged_at: Option<Monotonic>,
 }
@@ -208,7 +208,7 @@ impl Task {
             tracing::info!("loaded AWS credentials from {source_name}");
         }
         self.source_name = Some(source_name.to_owned());
-        self.retry_delay = RETRY_DELAY_MIN;
+        self.backoff.reset();
         let delay = issued.expires.map(|expires| {
             let life = self.time_until(expires);
             life.saturating_sub(RENEWAL_BEFORE_EXPIRY).max(life / 2)
@@ -236,8 +236,8 @@ impl Task {
         }
         let left = expires.filter(|_| is_valid).map_or(Duration::MAX, |at| self.time_until(at));
         // A source that has never worked may be unused, as with vended keys: only requests retry it.
-        let delay = had_key.then(|| self.retry_delay.min(left / 2));
-        self.retry_delay = (self.retry_delay * 2).min(RETRY_DELAY_MAX);
+        let delay = had_key.then(|| self.backoff.pause().min(left / 2));
+        self.backoff.advance();
         self.publish(delay, |state| state.failure = Some((now, cause)));
     }
 

@@ -5,8 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use nilas_base::{HashMap, Monotonic, Rng};
-use nilas_cache::source::doubled;
+use nilas_base::{HashMap, Monotonic, Rng, doubled};
 use nilas_iceberg::catalog::TableName;
 
 /// The longest wait of a task that fails, where its interval is no longer.

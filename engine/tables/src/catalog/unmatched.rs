@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nilas_base::{Clock, Glob};
+use nilas_base::{Backoff, Clock, Glob};
 use nilas_iceberg::catalog::TableName;
 use nilas_shards::{Finding, Severity};
 
@@ -48,10 +48,10 @@ pub async fn log_unmatched(
     catalogs: Vec<CatalogSettings>,
     rules: Vec<WarmRule>,
 ) {
-    let (mut survey, mut pending, mut wait) = (Survey::default(), catalogs, WAIT_MIN);
+    let (mut survey, mut pending) = (Survey::default(), catalogs);
+    let mut backoff = Backoff::new(WAIT_MIN, WAIT_MAX);
     while !pending.is_empty() {
-        tokio::time::sleep(wait).await;
-        wait = WAIT_MAX.min(wait * 2);
+        tokio::time::sleep(backoff.advance()).await;
         for snapshot in watched.snapshots() {
             let position = pending.iter().position(|settings| *settings.name == *snapshot.name);
             let Some(position) = position.filter(|_| snapshot.is_listed()) else { continue };

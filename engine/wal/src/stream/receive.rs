@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use nilas_base::Monotonic;
+use nilas_base::{Backoff, Monotonic};
 use postgres_protocol::message::backend::Message;
 
 use super::negotiate::Memory;
-use super::{RETRY_INTERVAL_MIN, Stream};
+use super::{RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN, Stream};
 use crate::Problem;
 use crate::backlog::{RECORD_HEADER_BYTES, record_header};
 use crate::connection::Connection;
@@ -52,15 +52,16 @@ struct Batch {
 
 impl Stream {
     pub(super) async fn keep_receiving(&self) {
-        let (mut memory, mut pause) = (Memory::default(), RETRY_INTERVAL_MIN);
+        let mut memory = Memory::default();
+        let mut backoff = Backoff::new(RETRY_INTERVAL_MIN, RETRY_INTERVAL_MAX);
         loop {
             let result = self.connect_and_receive(&mut memory).await;
             if self.entry.status().state == State::Streaming {
-                pause = RETRY_INTERVAL_MIN;
+                backoff.reset();
             }
             match result {
                 Ok(()) => self.reactor.sleep(RETRY_INTERVAL_MIN).await,
-                Err(problem) => self.back_off(&problem, &mut pause).await,
+                Err(problem) => self.back_off(&problem, &mut backoff).await,
             }
         }
     }

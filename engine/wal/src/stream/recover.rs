@@ -2,9 +2,10 @@
 //! and the bucket has the beginning of the open segment. With an empty log, the stream continues after the newest file.
 
 use bytes::Bytes;
+use nilas_base::Backoff;
 use nilas_durable::Condition;
 
-use super::{RETRY_INTERVAL_MIN, Stream};
+use super::{RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN, Stream};
 use crate::Problem;
 use crate::archive::{Contents, MARKER_BYTES_MAX, MARKER_NAME, Marker};
 use crate::backlog::Backlog;
@@ -13,13 +14,13 @@ use crate::name::{FileName, SegmentSize};
 impl Stream {
     /// Tries until it succeeds.
     pub(super) async fn recover(&self, mut records: Vec<Bytes>) {
-        let mut pause = RETRY_INTERVAL_MIN;
+        let mut backoff = Backoff::new(RETRY_INTERVAL_MIN, RETRY_INTERVAL_MAX);
         while let Err(problem) = self.try_recover(&records).await {
             if self.accepts_gap.take() && matches!(problem, Problem::Gap(_)) {
                 records.clear();
                 self.log.release(self.log.end());
             } else {
-                self.back_off(&problem, &mut pause).await;
+                self.back_off(&problem, &mut backoff).await;
             }
         }
     }

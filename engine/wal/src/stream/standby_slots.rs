@@ -4,6 +4,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use nilas_base::Backoff;
 use nilas_net::postgres::{Host, Target};
 
 use super::Stream;
@@ -20,11 +21,11 @@ const INTERVAL_MAX: Duration = Duration::from_secs(60);
 impl Stream {
     /// Runs while the stream receives from `source`.
     pub(super) async fn keep_advancing_slots(&self, source: &Host) -> Infallible {
-        let (connector, mut pause) = (&self.entry.connector, INTERVAL_MIN);
+        let connector = &self.entry.connector;
+        let mut backoff = Backoff::new(INTERVAL_MIN, INTERVAL_MAX);
         let is_other = |host: &&Host| (&host.name, host.port) != (&source.name, source.port);
         loop {
-            self.reactor.sleep(pause).await;
-            pause = INTERVAL_MAX.min(2 * pause);
+            self.reactor.sleep(backoff.advance()).await;
             for host in connector.string.hosts.iter().filter(is_other) {
                 let advancing = async {
                     let opening =

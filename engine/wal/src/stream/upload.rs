@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use nilas_base::Backoff;
 use nilas_durable::{Condition, Object};
 
 use super::{RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN, Stream};
@@ -38,7 +39,8 @@ impl Stream {
 
     pub(super) async fn keep_uploading(&self) {
         let now = || self.reactor.clock().now();
-        let (mut partial_at, mut pause) = (now().after(PARTIAL_INTERVAL), RETRY_INTERVAL_MIN);
+        let mut partial_at = now().after(PARTIAL_INTERVAL);
+        let mut backoff = Backoff::new(RETRY_INTERVAL_MIN, RETRY_INTERVAL_MAX);
         loop {
             // A sealed log is uploaded once. What it has beyond that is not durable, and would stay due.
             self.log.unsealed().await;
@@ -51,12 +53,9 @@ impl Stream {
             }
             match self.upload(|| is_time || has_failed || self.needs_space(2)).await {
                 Ok(()) if is_time => partial_at = now().after(PARTIAL_INTERVAL),
-                Ok(()) => pause = RETRY_INTERVAL_MIN,
+                Ok(()) => backoff.reset(),
                 Err(Problem::Refused(_)) => self.reactor.sleep(CONFLICT_RETRY_INTERVAL).await,
-                Err(_) => {
-                    self.reactor.sleep(pause).await;
-                    pause = RETRY_INTERVAL_MAX.min(2 * pause);
-                }
+                Err(_) => self.reactor.sleep(backoff.advance()).await,
             }
         }
     }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use http::Method;
-use nilas_base::Monotonic;
+use nilas_base::{Monotonic, doubled};
 use nilas_ec::mutation::Mutation;
 use nilas_ec::partition::{Action, Attempt, Body, Content, Name, Record, Version};
 use nilas_origin::{Class, OriginRequest, Ticket};
@@ -191,7 +191,7 @@ impl Partition {
 
     /// The pause after so many failures in a row.
     pub(super) fn pause(&self, failures: u32, limit: Duration) -> Duration {
-        self.service.local.jittered((PAUSE_MIN * (1 << failures.min(12))).min(limit) / 2)
+        self.service.local.jittered(doubled(PAUSE_MIN, failures, limit) / 2)
     }
 
     async fn run(self: Rc<Self>, name: Name, work: Rc<Work>) {

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use http::Method;
+use nilas_base::doubled;
 use nilas_ec::partition::{Action, Attempt, Name, Record, Timer, Version};
 
 use super::Partition;
@@ -21,6 +22,7 @@ use crate::service::Service;
 
 /// How often an upload that is no longer needed is aborted before it is left to the bucket's lifecycle rules.
 const ABORT_TRIES_MAX: u32 = 10;
+const ABORT_PAUSE_MIN: Duration = Duration::from_secs(1);
 const ABORT_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The unresolved attempts that end with an upload, by key and attempt ID, each with the upload's ID.
@@ -110,7 +112,7 @@ impl Partition {
                     Abort::Refused => return,
                     Abort::Failed => {}
                 }
-                let pause = ABORT_PAUSE_MAX.min(Duration::from_secs(1 << failures));
+                let pause = doubled(ABORT_PAUSE_MIN, failures, ABORT_PAUSE_MAX);
                 service.shard.reactor.sleep(pause).await;
             }
         });

@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request};
 use kube::{Client, Config};
+use nilas_base::Backoff;
 use serde_json::{Value, json};
 
 /// An admission webhook may take 30 s.
@@ -171,14 +172,8 @@ async fn within_limit<T>(request: impl Future<Output = kube::Result<T>>) -> Resu
 }
 
 /// The pauses between repeated requests.
-#[derive(Default)]
-pub(super) struct Backoff(Duration);
-
-impl Backoff {
-    pub(super) async fn pause(&mut self) {
-        self.0 = (self.0 * 2).clamp(PAUSE_MIN, PAUSE_MAX);
-        tokio::time::sleep(self.0).await;
-    }
+pub(super) fn backoff() -> Backoff {
+    Backoff::new(PAUSE_MIN, PAUSE_MAX)
 }
 
 /// A string field. The API omits those that are empty.

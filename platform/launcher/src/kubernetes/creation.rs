@@ -8,7 +8,7 @@ use http::Method;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::api::{self, Backoff, Error, ErrorKind, items, text};
+use super::api::{self, Error, ErrorKind, items, text};
 use super::manifest::Manifests;
 use super::pod::Tracker;
 use super::status::{Progress, explain};
@@ -44,7 +44,7 @@ impl<'a> Creation<'a> {
 
     /// It gives up only between requests, so that no Pod appears after the tracker has looked for it.
     pub(super) async fn create(&mut self, mut manifests: Manifests) -> Result<(), String> {
-        let mut backoff = Backoff::default();
+        let mut backoff = api::backoff();
         let mut unsettled_until = self.began;
         loop {
             let Err(error) = self.create_missing(&mut manifests).await else {
@@ -57,7 +57,7 @@ impl<'a> Creation<'a> {
                 return Err(error.message);
             }
             self.report(&error.message);
-            backoff.pause().await;
+            tokio::time::sleep(backoff.advance()).await;
             if self.tracker.is_stopping() {
                 return Err(error.message);
             }

@@ -11,7 +11,7 @@ use k8s_openapi::jiff::Timestamp;
 use tokio::sync::mpsc::Sender;
 use tokio::time::sleep;
 
-use super::api::{Backoff, Stream, text};
+use super::api::{self, Stream, text};
 use super::manifest::CONTAINER;
 use super::pod::Tracker;
 use super::status::Status;
@@ -27,21 +27,21 @@ const FINAL_READS_MAX: usize = 3;
 pub(super) async fn copy(tracker: Arc<Tracker>, output: Sender<String>) {
     let mut reader =
         Reader { tracker: &tracker, output, position: Position::default(), last: String::new() };
-    let mut backoff = Backoff::default();
+    let mut backoff = api::backoff();
     while !tracker.status.borrow().has_ended() {
         let _ = reader.read(true).await;
         tokio::select! {
-            () = backoff.pause() => {}
+            () = sleep(backoff.advance()) => {}
             () = tracker.until(Status::has_ended) => {}
         }
     }
-    let mut backoff = Backoff::default();
+    let mut backoff = api::backoff();
     for _ in 0..FINAL_READS_MAX {
         // Once it is gone, its name may be that of another Pod.
         if tracker.status.borrow().is_gone || reader.read(false).await.is_ok() {
             break;
         }
-        backoff.pause().await;
+        sleep(backoff.advance()).await;
     }
     let message = text(&tracker.status.borrow().termination()["message"]).trim_end().to_owned();
     if !reader.last.starts_with(&message) {

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::api::{Api, Backoff, text};
+use super::api::{self, Api, text};
 use super::creation::Creation;
 use super::manifest::{Manifests, START_LABEL};
 use super::status::Status;
@@ -155,7 +155,7 @@ impl Tracker {
     }
 
     async fn watch_until_gone(&self) {
-        let mut backoff = Backoff::default();
+        let mut backoff = api::backoff();
         let mut is_reported = false;
         while !self.status.borrow().is_gone {
             match timeout(WATCH_TIME, self.watch()).await {
@@ -163,8 +163,8 @@ impl Tracker {
                     tracing::warn!("cannot watch the Pod {}, and trying again: {error}", self.name);
                     is_reported = true;
                 }
-                Ok(_) => backoff.pause().await,
-                Err(_) => backoff = Backoff::default(),
+                Ok(_) => sleep(backoff.advance()).await,
+                Err(_) => backoff.reset(),
             }
         }
     }
@@ -205,11 +205,11 @@ impl Tracker {
     async fn delete_on_request(&self) {
         self.until(|status| !status.uid().is_empty()).await;
         let uid = self.status.borrow().uid().to_owned();
-        let (mut requests, mut backoff) = (self.grace.subscribe(), Backoff::default());
+        let (mut requests, mut backoff) = (self.grace.subscribe(), api::backoff());
         loop {
             let grace = *requests.borrow_and_update();
             if grace.is_some() && self.api.delete_pod(&self.name, &uid, grace).await.is_err() {
-                backoff.pause().await;
+                sleep(backoff.advance()).await;
             } else {
                 let _ = requests.changed().await;
             }

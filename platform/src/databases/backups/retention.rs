@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use nilas_base::{Backoff, doubled};
 use nilas_config::Mode;
 use object_store::ObjectStoreExt;
 use tokio::process::Command;
@@ -47,11 +48,10 @@ struct Retry {
 pub async fn serve(databases: Arc<Databases>, term: CancellationToken) {
     let backups = &databases.backups;
     let working = async {
-        let mut pause = RETRY_MIN;
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         while let Err(error) = read_ledgers(&databases).await {
             tracing::warn!("the backups of databases cannot be listed yet: {error}");
-            databases.sleep(Some(pause)).await;
-            pause = RETRY_MAX.min(2 * pause);
+            databases.sleep(Some(backoff.advance())).await;
         }
         let (mut retries, mut revisions) = (BTreeMap::new(), databases.services.revisions());
         loop {
@@ -98,7 +98,7 @@ async fn run_next(
     let (id, chore) = &key;
     let mut pause = RETRY_MIN;
     if let Err(error) = run(databases, id, *chore).await {
-        pause = retries.get(&key).map_or(RETRY_MIN, |retry| RETRY_MAX.min(2 * retry.pause));
+        pause = retries.get(&key).map_or(RETRY_MIN, |retry| doubled(retry.pause, 1, RETRY_MAX));
         let name = databases.backups.ledger(id).map(|it| it.record.name.clone());
         tracing::warn!(
             "the upkeep of the database {} ({id}) failed, and is repeated in {pause:?}: {error}",

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use nilas_base::Backoff;
 use tokio_util::sync::CancellationToken;
 
 use crate::databases::Databases;
@@ -19,22 +20,21 @@ pub async fn serve(databases: Arc<Databases>, term: CancellationToken) {
         return;
     }
     let sweeping = async {
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
             match sweep(&databases).await {
                 Ok(()) => {
                     databases.streams.may_have_leftovers.notified().await;
-                    pause = PAUSE_MIN;
+                    backoff.reset();
                 }
                 Err(error) => {
                     // The first failure may only mean that the node is starting too.
-                    if pause > PAUSE_MIN {
+                    if backoff.advance() > PAUSE_MIN {
                         tracing::warn!("the node may hold WAL of sleeping databases: {error}");
                     }
-                    pause = PAUSE_MAX.min(pause * 2);
                 }
             }
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(backoff.pause()).await;
         }
     };
     term.run_until_cancelled(sweeping).await;

@@ -11,6 +11,7 @@ use axum::body::Body;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use http::header::{AUTHORIZATION, CONTENT_LENGTH};
 use http::{Request, StatusCode};
+use nilas_base::doubled;
 use nilas_origin::{Connector, Endpoint};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -151,7 +152,7 @@ async fn upload_with_retries(assignment: &Assignment, writes: &[Write<'_>]) -> (
         if !is_transient || uploads == UPLOADS_MAX {
             return (status, reply);
         }
-        tokio::time::sleep(FIRST_DELAY * (1 << (uploads - 1))).await;
+        tokio::time::sleep(doubled(FIRST_DELAY, uploads - 1, Duration::MAX)).await;
     }
 }
 

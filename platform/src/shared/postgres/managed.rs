@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use nilas_base::Backoff;
 use nilas_launcher::postgres::Server;
 
 use super::{Database, Status};
@@ -18,7 +19,7 @@ const ABORT_MAX: Duration = Duration::from_secs(15);
 /// it can cancel this function and then stop the server cleanly.
 pub(super) async fn supervise(database: &Database, server: &mut Option<Server>) -> Infallible {
     let Some(directory) = &database.managed else { return std::future::pending().await };
-    let mut pause = RESTART_MIN;
+    let mut backoff = Backoff::new(RESTART_MIN, RESTART_MAX);
     loop {
         match directory.start().await {
             Ok(Some(started)) => {
@@ -27,7 +28,7 @@ pub(super) async fn supervise(database: &Database, server: &mut Option<Server>) 
                 let ended = server.insert(started).wait().await;
                 *server = None;
                 if connected.take() {
-                    pause = RESTART_MIN;
+                    backoff.reset();
                 }
                 let cause =
                     ended.map_or_else(|it| it.to_string(), |()| "it was stopped".to_owned());
@@ -35,11 +36,10 @@ pub(super) async fn supervise(database: &Database, server: &mut Option<Server>) 
             }
             // The previous server is still ending, or belongs to another platform with the same directory.
             Ok(None) if database.status() == Status::Ready => {}
-            Ok(None) => pause = RESTART_MIN,
+            Ok(None) => backoff.reset(),
             Err(error) => database.report(cannot_start(&error)),
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RESTART_MAX);
+        tokio::time::sleep(backoff.advance()).await;
     }
 }
 

@@ -5,7 +5,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use nilas_base::{ByteRange, Monotonic};
+use nilas_base::{ByteRange, Monotonic, doubled};
 
 use super::{Area, AreaStore, IoClass, Pin};
 use crate::disk::format::{
@@ -57,7 +57,8 @@ pub(super) struct Writer {
     /// Gatherings begun.
     begun: u64,
     paused_until: Option<Monotonic>,
-    pause: Duration,
+    /// Pauses since the last write that succeeded.
+    pauses: u32,
 }
 
 /// Records that will be written together, one behind the other.
@@ -157,12 +158,12 @@ impl Writer {
         if self.paused_until.is_some_and(|until| now < until) {
             return;
         }
-        self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
-        self.paused_until = Some(now.after(self.pause));
+        self.paused_until = Some(now.after(doubled(PAUSE_MIN, self.pauses, PAUSE_MAX)));
+        self.pauses = self.pauses.saturating_add(1);
     }
 
     fn note_success(&mut self) {
-        self.pause = Duration::ZERO;
+        self.pauses = 0;
         self.paused_until = None;
     }
 }
