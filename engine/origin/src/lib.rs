@@ -1,6 +1,6 @@
 //! The object store clients: `s3_relay`, `cloud` and `local_directory`, with the wrappers `observed` and `latency`.
 //! A shard sends requests through its [`ShardPort`]. Reads from S3 run on the shard itself, and all else goes through
-//! the [`OriginPort`] to the control runtime. Nothing here caches.
+//! the [`OriginPort`] to the control runtime. Nothing here caches. Other users of a shard's sockets share [`tls_socket`].
 
 mod ambiguity;
 mod answer;
@@ -27,6 +27,7 @@ mod scheduler;
 mod settings;
 mod signer;
 mod terms;
+pub mod tls_socket;
 mod vended;
 
 pub use ambiguity::{AmbiguityScan, is_ambiguous};

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use nilas_net::tls::{self, ClientConfig, RECORD_BYTES_MAX};
+use nilas_origin::tls_socket::{Input, TlsSocket, tls_error};
 use nilas_shards::{Buffer, Reactor, Reading, Socket};
 use postgres_protocol::message::frontend;
 
@@ -20,11 +21,11 @@ const STEP_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// After an error, it can only be dropped.
 pub(crate) struct Connection {
-    socket: Socket,
-    tls: Option<tls::Session>,
+    socket: TlsSocket,
     /// Plaintext that is not parsed yet.
     input: BytesMut,
     decrypted: Vec<u8>,
+    encrypted: BytesMut,
     /// Empty while a receive has the buffer.
     buffers: Vec<Buffer>,
     posted: Option<Reading>,
@@ -33,10 +34,10 @@ pub(crate) struct Connection {
 impl Connection {
     pub(crate) fn new(socket: Socket) -> Connection {
         Connection {
-            socket,
-            tls: None,
+            socket: TlsSocket::new(socket),
             input: BytesMut::new(),
             decrypted: Vec::new(),
+            encrypted: BytesMut::new(),
             buffers: vec![Buffer::with_capacity(RECEIVE_BYTES)],
             posted: None,
         }
@@ -70,42 +71,33 @@ impl Connection {
         config: &Arc<ClientConfig>,
         host: &str,
     ) -> io::Result<()> {
-        self.tls = Some(tls::Session::connect_to_host(Arc::clone(config), host).map_err(explain)?);
-        while self.tls.as_ref().is_some_and(tls::Session::is_handshaking) {
-            self.send(BytesMut::new()).await?;
-            self.receive_in_time().await?;
-        }
+        let session = tls::Session::connect_to_host(Arc::clone(config), host);
+        let session = session.map_err(|error| explain(io::Error::other(error)))?;
+        let mut input = Input::new(RECORD_BYTES_MAX);
+        let handshake = self.socket.handshake(session, &mut input);
+        let done = self.socket.reactor().timeout(STEP_TIME_MAX, handshake).await;
+        done.map_err(|_| io::ErrorKind::TimedOut)?.map_err(explain)?;
+        self.input.extend_from_slice(input.unread());
         Ok(())
     }
 
     pub(crate) fn is_secure(&self) -> bool {
-        self.tls.is_some()
+        self.socket.is_secure()
     }
 
     /// What binds a SCRAM exchange to this TLS session.
     pub(crate) fn end_point(&self) -> Option<Vec<u8>> {
-        tls::libpq::server_end_point(self.tls.as_ref()?)
+        tls::libpq::server_end_point(&*self.socket.session()?)
     }
 
-    pub(crate) async fn send(&mut self, mut bytes: BytesMut) -> io::Result<()> {
-        if let Some(session) = &mut self.tls {
-            let (mut plaintext, mut records) = (&bytes[..], BytesMut::new());
-            while !plaintext.is_empty() || session.has_output() {
-                records.reserve(RECORD_BYTES_MAX);
-                match plaintext.is_empty() {
-                    true => session.take_output(&mut records),
-                    false => session.encrypt(&mut plaintext, &mut records)?,
-                }
-            }
-            bytes = records;
-        }
+    pub(crate) async fn send(&mut self, bytes: BytesMut) -> io::Result<()> {
         // The next receive goes to the kernel in the same system call.
         self.post();
         let reactor = self.socket.reactor();
         let mut parts = reactor.parts();
         parts.push_bytes(bytes.freeze());
-        let sent = reactor.timeout(STEP_TIME_MAX, self.socket.send(parts)).await;
-        sent.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(drop)
+        let sending = self.socket.send(parts, &mut self.encrypted);
+        reactor.timeout(STEP_TIME_MAX, sending).await.map_err(|_| io::ErrorKind::TimedOut)?
     }
 
     /// The next message among those that have been received.
@@ -135,9 +127,9 @@ impl Connection {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed it"));
         }
         let mut received = self.buffers[0].filled();
-        if let Some(session) = &mut self.tls {
+        if self.socket.is_secure() {
             self.decrypted.clear();
-            session.decrypt(received, &mut self.decrypted).map_err(explain)?;
+            self.socket.decrypt(received, &mut self.decrypted).map_err(explain)?;
             received = &self.decrypted;
         }
         self.input.extend_from_slice(received);
@@ -151,7 +143,8 @@ impl Connection {
 
     fn post(&mut self) {
         if self.posted.is_none() {
-            self.posted = Some(self.socket.receive_vectored(std::mem::take(&mut self.buffers)));
+            self.posted =
+                Some(self.socket.raw().receive_vectored(std::mem::take(&mut self.buffers)));
         }
     }
 }
@@ -159,10 +152,11 @@ impl Connection {
 impl Drop for Connection {
     /// Frees the replication slot at once, even while the kernel still has a receive for the socket.
     fn drop(&mut self) {
-        let _ = self.socket.shutdown(std::net::Shutdown::Both);
+        let _ = self.socket.raw().shutdown(std::net::Shutdown::Both);
     }
 }
 
-fn explain(error: tls::Error) -> io::Error {
-    io::Error::other(format!("TLS failed: {}", tls::explain(&error, "sslrootcert")))
+fn explain(error: io::Error) -> io::Error {
+    let Some(cause) = tls_error(&error) else { return error };
+    io::Error::other(format!("TLS failed: {}", tls::explain(cause, "sslrootcert")))
 }

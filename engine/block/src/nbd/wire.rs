@@ -1,13 +1,15 @@
 //! The bytes of one connection, plain or after STARTTLS. Its [`Reader`] and [`Writer`] run at the same time. Small
 //! messages are copied, so that many share one system call; large plain payloads are not.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::RefCell;
+use std::io;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use nilas_cache::s3::tls::CurrentAcceptor;
 use nilas_net::nbd::Violation;
-use nilas_net::tls::{self, PeerCertificate, Session};
+use nilas_net::tls::{self, PeerCertificate};
+use nilas_origin::tls_socket::{Input, TlsSocket, tls_error};
 use nilas_shards::{Buffer, Parts, Peer, Reactor, Socket};
 
 /// What a connection holds besides its requests: the buffers below, and the state of TLS.
@@ -17,11 +19,11 @@ pub(super) const BUFFER_BYTES_MAX: usize = 512 << 10;
 const RECEIVE_BYTES: usize = 32 << 10;
 /// Data up to this size is copied into the output.
 const COPIED_BYTES_MAX: usize = 8 << 10;
-/// The output is sent once it has this many copied bytes. It is also the size of one encrypted send.
+/// The output is sent once it has this many copied bytes.
 const BATCH_BYTES: usize = 64 << 10;
 /// Large replies are sent and paced in pieces of this size.
 const PIECE_BYTES: usize = 256 << 10;
-/// For one send, or one receive within a payload: a stalled client holds memory that others may need.
+/// For one flush, or one receive within a payload: a stalled client holds memory that others may need.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(60);
 /// For the last TLS alert.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(2);
@@ -49,14 +51,13 @@ impl From<Violation> for Closed {
 
 /// A client's socket.
 pub(super) struct Wire {
-    socket: Socket,
+    socket: TlsSocket,
     /// Recorded at once, because a reset connection no longer has one.
     pub(super) peer: Option<Peer>,
     /// Present if TLS is required.
     acceptor: Option<RefCell<CurrentAcceptor>>,
     /// The setting with the clients' CAs, for messages.
     bundle: &'static str,
-    session: OnceCell<RefCell<Session>>,
 }
 
 impl Wire {
@@ -66,7 +67,7 @@ impl Wire {
         bundle: &'static str,
     ) -> Wire {
         let (peer, acceptor) = (socket.peer().ok(), acceptor.map(RefCell::new));
-        Wire { socket, peer, acceptor, bundle, session: OnceCell::new() }
+        Wire { socket: TlsSocket::new(socket), peer, acceptor, bundle }
     }
 
     pub(super) fn reactor(&self) -> &Reactor {
@@ -78,13 +79,13 @@ impl Wire {
     }
 
     pub(super) fn certificate(&self) -> Option<PeerCertificate> {
-        self.session.get()?.borrow().peer_certificate()
+        self.socket.session()?.peer_certificate()
     }
 
     /// Whether the client has reset the connection, as it does when a reply reaches a socket that it has closed. What it
     /// had sent can still be received.
     pub(super) fn is_reset(&self) -> bool {
-        self.socket.peer().is_err()
+        self.socket.raw().peer().is_err()
     }
 
     pub(super) fn requires_tls(&self) -> bool {
@@ -92,7 +93,7 @@ impl Wire {
     }
 
     pub(super) fn reader(&self) -> Reader<'_> {
-        Reader { wire: self, buffer: None, received: Vec::new(), consumed: 0 }
+        Reader { wire: self, input: Input::new(RECEIVE_BYTES) }
     }
 
     pub(super) fn writer(&self) -> Writer<'_> {
@@ -102,71 +103,64 @@ impl Wire {
 
     /// Sends `close_notify`, or the alert of a failure, if the client still takes it.
     pub(super) async fn close(&self) {
-        let Some(session) = self.session.get() else { return };
-        session.borrow_mut().close();
+        match self.socket.session() {
+            Some(mut session) => session.close(),
+            None => return,
+        }
         let _ = self.reactor().timeout(CLOSE_TIME_MAX, self.writer().flush()).await;
     }
 
-    /// One receive of at least one byte.
-    async fn receive(&self, buffer: Buffer) -> Result<Buffer, Closed> {
-        match self.socket.receive_into(buffer).await {
+    /// One receive of at least one byte, on a connection without TLS.
+    async fn receive_plain(&self, buffer: Buffer) -> Result<Buffer, Closed> {
+        match self.socket.raw().receive_into(buffer).await {
             (Ok(1..), buffer) => Ok(buffer),
             _ => Err(Closed::Quietly),
         }
     }
 
-    fn decrypt(&self, received: &[u8], plaintext: &mut Vec<u8>) -> Result<(), tls::Error> {
-        let Some((session, acceptor)) = self.session.get().zip(self.acceptor.as_ref()) else {
-            plaintext.extend_from_slice(received);
+    /// NBD connections last for months, so a reloaded revocation list must apply to them too.
+    fn verify_after_reload(&self) -> Result<(), Closed> {
+        let Some((session, acceptor)) = self.socket.session().zip(self.acceptor.as_ref()) else {
             return Ok(());
         };
-        let (mut session, mut acceptor) = (session.borrow_mut(), acceptor.borrow_mut());
-        session.decrypt(received, plaintext)?;
-        // NBD connections last for months, so a reloaded revocation list must apply to them too.
-        if !session.is_handshaking() && acceptor.has_changed().unwrap_or(false) {
-            acceptor.borrow_and_update().verify_client(&session)?;
+        let mut acceptor = acceptor.borrow_mut();
+        if !acceptor.has_changed().unwrap_or(false) {
+            return Ok(());
         }
-        Ok(())
+        let verified = acceptor.borrow_and_update().verify_client(&session);
+        verified.map_err(|error| Closed::Because(tls::explain(&error, self.bundle)))
     }
 
-    async fn send(&self, parts: Parts) -> Result<(), Closed> {
-        if parts.len() >= BATCH_BYTES {
-            self.reactor().pace(parts.len() as u64).await;
-        }
-        let sent = self.reactor().timeout(TRANSFER_TIME_MAX, self.socket.send(parts)).await;
-        sent.map_err(|_| Closed::timeout("sending a reply"))?.map(drop).map_err(|_| Closed::Quietly)
+    /// Only a failure of TLS is worth a line in the log.
+    fn explain(&self, error: &io::Error) -> Closed {
+        tls_error(error)
+            .map_or(Closed::Quietly, |it| Closed::Because(tls::explain(it, self.bundle)))
     }
 }
 
 /// The receiving side. After one of its futures is dropped, it cannot be used again.
 pub(super) struct Reader<'a> {
     pub(super) wire: &'a Wire,
-    buffer: Option<Buffer>,
-    /// Plaintext, of which the first `consumed` bytes have been parsed.
-    received: Vec<u8>,
-    consumed: usize,
+    input: Input,
 }
 
 impl Reader<'_> {
     /// Lets `parse` consume bytes from the front of what has been received.
     pub(super) fn parse<T>(&mut self, parse: impl FnOnce(&mut &[u8]) -> T) -> T {
-        let mut input = &self.received[self.consumed..];
-        let parsed = parse(&mut input);
-        self.consumed = self.received.len() - input.len();
+        let mut rest = self.input.unread();
+        let parsed = parse(&mut rest);
+        let count = self.input.unread().len() - rest.len();
+        self.input.consume(count);
         parsed
     }
 
     /// Receives once. With TLS, that may add no plaintext.
     pub(super) async fn receive(&mut self) -> Result<(), Closed> {
-        if self.wire.session.get().is_some_and(|session| session.borrow().peer_has_closed()) {
-            return Err(Closed::Quietly);
+        match self.wire.socket.receive(&mut self.input).await {
+            Ok(true) => self.wire.verify_after_reload(),
+            Ok(false) => Err(Closed::Quietly),
+            Err(error) => Err(self.wire.explain(&error)),
         }
-        self.received.drain(..std::mem::take(&mut self.consumed));
-        let buffer = self.buffer.take().unwrap_or_else(|| Buffer::with_capacity(RECEIVE_BYTES));
-        let buffer = self.buffer.insert(self.wire.receive(buffer).await?);
-        let decrypted = self.wire.decrypt(buffer.filled(), &mut self.received);
-        buffer.clear();
-        decrypted.map_err(|error| Closed::Because(tls::explain(&error, self.wire.bundle)))
     }
 
     /// The next `length` bytes.
@@ -185,9 +179,9 @@ impl Reader<'_> {
                 return Ok(payload.into_bytes());
             }
             let receiving = async {
-                match wire.session.get() {
-                    None => wire.receive(payload).await,
-                    Some(_) => self.receive().await.map(|()| payload),
+                match wire.socket.is_secure() {
+                    false => wire.receive_plain(payload).await,
+                    true => self.receive().await.map(|()| payload),
                 }
             };
             let received = wire.reactor().timeout(TRANSFER_TIME_MAX, receiving).await;
@@ -198,13 +192,11 @@ impl Reader<'_> {
     /// Runs the TLS handshake, after the reply to STARTTLS has been sent.
     pub(super) async fn start_tls(&mut self, writer: &mut Writer<'_>) -> Result<(), Closed> {
         let acceptor = self.wire.acceptor.as_ref().expect("STARTTLS is refused without TLS");
-        let accept = || RefCell::new(acceptor.borrow_mut().borrow_and_update().accept());
-        let session = self.wire.session.get_or_init(accept);
-        while session.borrow().is_handshaking() {
-            self.receive().await?;
-            writer.flush().await?;
-        }
-        Ok(())
+        let session = acceptor.borrow_mut().borrow_and_update().accept();
+        let done = self.wire.socket.handshake(session, &mut self.input).await;
+        done.map_err(|error| self.wire.explain(&error))?;
+        self.wire.verify_after_reload()?;
+        writer.flush().await
     }
 }
 
@@ -243,24 +235,12 @@ impl Writer<'_> {
         self.end_copied();
         let reactor = self.wire.reactor();
         let parts = std::mem::replace(&mut self.parts, reactor.parts());
-        let Some(session) = self.wire.session.get() else { return self.wire.send(parts).await };
-        let (mut plaintext, mut following) = (&[][..], parts.slices());
-        loop {
-            if !self.records.try_reclaim(BATCH_BYTES) {
-                self.records = BytesMut::with_capacity(BATCH_BYTES);
-            }
-            let encrypted = session.borrow_mut().encrypt_chained(
-                &mut plaintext,
-                &mut following,
-                &mut self.records,
-            );
-            let mut records = reactor.parts();
-            records.push_bytes(self.records.split().freeze());
-            self.wire.send(records).await?;
-            encrypted.map_err(|_| Closed::Quietly)?;
-            if plaintext.is_empty() && !session.borrow().has_output() {
-                return Ok(());
-            }
+        // Encrypted output leaves in small batches, each in a turn of its own.
+        if parts.len() >= BATCH_BYTES && !self.wire.socket.is_secure() {
+            reactor.pace(parts.len() as u64).await;
         }
+        let sending = self.wire.socket.send(parts, &mut self.records);
+        let sent = reactor.timeout(TRANSFER_TIME_MAX, sending).await;
+        sent.map_err(|_| Closed::timeout("sending a reply"))?.map_err(|_| Closed::Quietly)
     }
 }

@@ -73,7 +73,7 @@ impl<'a> ClientTrust<'a> {
 
     /// Why the handshake failed, and what to change.
     pub(super) fn explain(&self, error: &std::io::Error) -> String {
-        let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref()) else {
+        let Some(error) = crate::tls_socket::tls_error(error) else {
             return error.to_string();
         };
         let cause = format!("TLS failed: {}", tls::explain(error, self.bundle_name));

@@ -1,15 +1,16 @@
-//! The bytes of one connection: a socket under no, one or two layers of TLS (an HTTPS origin behind an HTTPS proxy).
-//! Plaintext waits in the input until it is consumed. Under at most one layer, a receive can bypass the input: it goes
-//! straight into the caller's memory and is decrypted there.
+//! The bytes of one connection to an origin. Plaintext waits in the input until it is consumed. Under at most one layer
+//! of TLS, a receive can bypass the input: it goes straight into the caller's memory and is decrypted there.
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use nilas_net::tls::{RECORD_BYTES_MAX, RECORD_PLAINTEXT_BYTES_MAX, Session};
+use bytes::BytesMut;
+use nilas_net::tls::{RECORD_BYTES_MAX, Session};
 use nilas_shards::{Buffer, Reactor, Reading, Socket};
+
+use crate::tls_socket::{Input, TlsSocket, unexpected_end};
 
 /// The receive buffer outside large bodies: enough for a head and a metadata sector.
 const SMALL_BUFFER_BYTES: usize = 8 << 10;
@@ -23,39 +24,25 @@ const THRESHOLD_BYTES_MAX: usize = 384 << 10;
 
 /// One connection. After an error other than a timeout, or a dropped call, it can only be dropped.
 pub(super) struct Stream {
-    socket: Socket,
-    /// The one next to the socket comes first.
-    layers: Vec<Session>,
-    input: Vec<u8>,
-    consumed_bytes: usize,
-    /// `None` while a receive has it, and until one needs it.
-    buffer: Option<Buffer>,
+    socket: TlsSocket,
+    input: Input,
     /// The receive that watches an idle connection, and then brings the next response.
     posted: Option<Reading>,
 }
 
 impl Stream {
     pub(super) fn new(socket: Socket) -> Stream {
-        let (layers, input) = Default::default();
-        Stream { socket, layers, input, consumed_bytes: 0, buffer: None, posted: None }
+        Stream {
+            socket: TlsSocket::new(socket),
+            input: Input::new(SMALL_BUFFER_BYTES),
+            posted: None,
+        }
     }
 
     /// Adds a layer of TLS and runs its handshake. The client's last message leaves with the first request.
     pub(super) async fn secure(&mut self, session: Session) -> io::Result<()> {
-        self.layers.push(session);
-        while self.layers.last().is_some_and(Session::is_handshaking) {
-            self.send(Vec::new()).await?;
-            match self.receive(&mut Vec::new(), None).await {
-                Ok(true) => {}
-                Ok(false) => return Err(unexpected_end()),
-                Err(error) => {
-                    // The alert tells the server why; the connection ends either way.
-                    let _ = self.send(Vec::new()).await;
-                    return Err(error);
-                }
-            }
-        }
-        Ok(())
+        self.input.buffer_bytes = SMALL_TLS_BUFFER_BYTES;
+        self.socket.handshake(session, &mut self.input).await
     }
 
     pub(super) fn reactor(&self) -> &Reactor {
@@ -64,27 +51,23 @@ impl Stream {
 
     /// Whether [`Stream::receive`] accepts rooms.
     pub(super) fn can_bypass_input(&self) -> bool {
-        self.layers.len() <= 1
+        self.socket.layer_count() <= 1
     }
 
     /// Plaintext that has not been consumed.
     pub(super) fn input(&self) -> &[u8] {
-        &self.input[self.consumed_bytes..]
+        self.input.unread()
     }
 
     pub(super) fn consume(&mut self, count: usize) {
-        self.consumed_bytes += count;
+        self.input.consume(count);
     }
 
     /// Sends `plaintext`, after any output that the layers have pending.
     pub(super) async fn send(&mut self, plaintext: Vec<u8>) -> io::Result<()> {
-        let mut bytes = Bytes::from(plaintext);
-        for session in self.layers.iter_mut().rev() {
-            bytes = encrypt(session, &bytes)?;
-        }
         let mut parts = self.reactor().parts();
-        parts.push_bytes(bytes);
-        self.socket.send(parts).await.map(drop)
+        parts.push_bytes(plaintext.into());
+        self.socket.send(parts, &mut BytesMut::new()).await
     }
 
     /// Receives once, into `rooms` first and into the input after them. Returns false at an orderly end of the stream,
@@ -100,11 +83,11 @@ impl Stream {
                 || (self.can_bypass_input() && self.posted.is_none() && self.input().is_empty()),
             "rooms get the next bytes of a body"
         );
-        if self.is_closed() {
+        if self.socket.peer_has_closed() {
             return Ok(false);
         }
         let plaintext_bytes = filled(rooms);
-        if let [session] = &self.layers[..] {
+        if let Some(session) = self.socket.session() {
             set_filled(rooms, plaintext_bytes + session.incomplete_bytes());
         }
         let mut reading = self.posted.take().unwrap_or_else(|| self.begin(std::mem::take(rooms)));
@@ -121,19 +104,14 @@ impl Stream {
             }
         };
         *rooms = buffers;
-        let mut buffer = rooms.pop().expect("the stream's own buffer is the last");
-        self.input.drain(..std::mem::take(&mut self.consumed_bytes));
-        let decrypted = match &mut self.layers[..] {
-            [session] => decrypt_rooms(session, rooms, plaintext_bytes),
-            _ => Ok(()),
+        let buffer = rooms.pop().expect("the stream's own buffer is the last");
+        if let Some(mut session) = self.socket.session() {
+            decrypt_rooms(&mut session, rooms, plaintext_bytes)?;
         }
-        .and_then(|()| decrypt(&mut self.layers, buffer.filled(), &mut self.input));
-        buffer.clear();
-        self.buffer = Some(buffer);
-        decrypted?;
+        self.input.append(&self.socket, buffer)?;
         match count? {
             // Without close_notify, anyone on the path may have cut the stream.
-            0 if !self.layers.is_empty() => Err(unexpected_end()),
+            0 if self.socket.is_secure() => Err(unexpected_end()),
             count => Ok(count > 0),
         }
     }
@@ -149,13 +127,14 @@ impl Stream {
         let mut is_raised = false;
         while self.input().is_empty() {
             // Records are longer than their plaintext, so at least this much is still to come.
-            let held_bytes = self.layers.last().map_or(0, Session::incomplete_bytes);
+            let held_bytes = self.socket.session().map_or(0, |it| it.incomplete_bytes());
             let missing_bytes = unfilled(rooms).saturating_sub(held_bytes);
             let now = self.reactor().clock().now();
             if missing_bytes == 0
                 || now >= deadline
                 || self
                     .socket
+                    .raw()
                     .set_receive_threshold(missing_bytes.min(THRESHOLD_BYTES_MAX))
                     .is_err()
             {
@@ -170,31 +149,25 @@ impl Stream {
             }
         }
         if is_raised {
-            self.socket.set_receive_threshold(1)?;
+            self.socket.raw().set_receive_threshold(1)?;
         }
         Ok(())
     }
 
     /// Enlarges the buffer to about `bytes`, for a body that must pass through the input.
     pub(super) fn grow_buffer(&mut self, bytes: usize) {
-        let wanted = bytes.min(LARGE_BUFFER_BYTES);
-        if self.buffer.as_ref().is_some_and(|buffer| 2 * buffer.room() <= wanted) {
-            self.buffer = Some(Buffer::with_capacity(wanted));
-            self.input.reserve_exact(wanted + RECORD_PLAINTEXT_BYTES_MAX);
-        }
+        self.input.grow(bytes.min(LARGE_BUFFER_BYTES));
     }
 
     /// Whether an idle connection is still open and has received nothing, which would be taken for the next response.
     /// `waker` is woken when that changes.
     pub(super) fn is_quiet(&mut self, waker: &Waker) -> bool {
-        if self.is_closed() || !self.input().is_empty() {
+        if self.socket.peer_has_closed() || !self.input().is_empty() {
             return false;
         }
         let mut posted = self.posted.take().unwrap_or_else(|| {
             // An idle connection keeps only a small buffer.
-            (self.input, self.consumed_bytes) = (Vec::new(), 0);
-            let small_bytes = self.small_buffer_bytes();
-            self.buffer.take_if(|buffer| buffer.room() != small_bytes);
+            self.input.release();
             self.begin(Vec::new())
         });
         let is_quiet = Pin::new(&mut posted).poll(&mut Context::from_waker(waker)).is_pending();
@@ -202,33 +175,11 @@ impl Stream {
         is_quiet
     }
 
-    fn small_buffer_bytes(&self) -> usize {
-        if self.layers.is_empty() { SMALL_BUFFER_BYTES } else { SMALL_TLS_BUFFER_BYTES }
-    }
-
-    fn is_closed(&self) -> bool {
-        self.layers.last().is_some_and(Session::peer_has_closed)
-    }
-
     /// The stream's own buffer follows the rooms, so that bytes beyond the end of a body are noticed.
     fn begin(&mut self, mut rooms: Vec<Buffer>) -> Reading {
-        rooms.push(
-            self.buffer.take().unwrap_or_else(|| Buffer::with_capacity(self.small_buffer_bytes())),
-        );
-        self.socket.receive_vectored(rooms)
+        rooms.push(self.input.take_buffer());
+        self.socket.raw().receive_vectored(rooms)
     }
-}
-
-fn encrypt(session: &mut Session, mut plaintext: &[u8]) -> io::Result<Bytes> {
-    let mut records = BytesMut::new();
-    while !plaintext.is_empty() || session.has_output() {
-        records.reserve(RECORD_BYTES_MAX);
-        match plaintext.is_empty() {
-            true => session.take_output(&mut records),
-            false => session.encrypt(&mut plaintext, &mut records)?,
-        }
-    }
-    Ok(records.freeze())
 }
 
 pub(super) fn filled(rooms: &[Buffer]) -> usize {
@@ -265,22 +216,6 @@ fn decrypt_rooms(
     end.map(drop).map_err(io::Error::other)
 }
 
-/// Passes received bytes through the layers, and appends the result to `plaintext`.
-fn decrypt(layers: &mut [Session], received: &[u8], plaintext: &mut Vec<u8>) -> io::Result<()> {
-    match layers {
-        [] => {
-            plaintext.extend_from_slice(received);
-            Ok(())
-        }
-        [session] => session.decrypt(received, plaintext).map_err(io::Error::other),
-        [outer, inner @ ..] => {
-            let mut tunnelled = Vec::with_capacity(received.len());
-            outer.decrypt(received, &mut tunnelled).map_err(io::Error::other)?;
-            decrypt(inner, &tunnelled, plaintext)
-        }
-    }
-}
-
 /// Whether the limit of a receive has passed, as opposed to the kernel giving the connection up.
 pub(super) fn is_silence(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::TimedOut && error.raw_os_error().is_none()
@@ -293,8 +228,4 @@ fn cancelled_to_timed_out(error: io::Error) -> io::Error {
         }
         _ => error,
     }
-}
-
-fn unexpected_end() -> io::Error {
-    io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed in the middle of TLS")
 }
