@@ -79,6 +79,7 @@ def test_a_time_gives_the_database_as_it_was_and_retention_keeps_what_each_timel
         return json.loads(archive.command(scene.node, "prune", "--json", *options).stdout)["deleted_backups"]
 
     before = archive.objects()
+    assert "minutes or months" in archive.command(scene.node, "prune", "--retain=6M", status=ABORTED).stderr
     assert prune("--retain=1h") == [] and set(before) <= set(archive.objects())
     assert prune("--retain=0") == []
     assert clients(scene) == {0, 1, 4}

@@ -5,9 +5,13 @@ use std::time::Duration;
 use nilas_engine::config::parse_duration;
 
 /// As in the configuration file, but `6M` is refused: it would mean minutes, and people write it for months.
-pub(crate) fn parse_period(text: &str) -> Option<Duration> {
-    let mut units = text.split(|it: char| !it.is_ascii_alphabetic());
-    parse_duration(text).filter(|_| !units.any(|unit| unit == "M"))
+pub(crate) fn parse_period(text: &str) -> Result<Duration, &'static str> {
+    if text.split(|it: char| !it.is_ascii_alphabetic()).any(|unit| unit == "M") {
+        return Err(
+            "M could mean minutes or months; write minutes as 6m, and months in days, as 180d",
+        );
+    }
+    parse_duration(text).ok_or("expected a period with a unit, such as 14d or 36h")
 }
 
 #[cfg(test)]
@@ -16,7 +20,11 @@ mod tests {
 
     #[test]
     fn what_may_mean_months_is_refused() {
-        assert_eq!(parse_period("1h30m"), Some(Duration::from_mins(90)));
-        assert_eq!(["6M", "1 M", "1M2s"].map(parse_period), [None; 3]);
+        for text in ["1h30m", "90m", "90MIN", "1H30m", "5400000MS"] {
+            assert_eq!(parse_period(text), Ok(Duration::from_mins(90)), "{text}");
+        }
+        for text in ["6M", "1 M", "1M2s"] {
+            assert!(parse_period(text).is_err_and(|advice| advice.contains("months")), "{text}");
+        }
     }
 }

@@ -230,7 +230,7 @@ pub(super) fn name(table: &Value) -> String {
 
 /// An age or a time, as milliseconds since 1970.
 pub(super) fn parse_time_ms(text: &str) -> Result<u64, &'static str> {
-    if let Some(age) = parse_period(text) {
+    if let Ok(age) = parse_period(text) {
         return Ok(Clock::system().wall().0.saturating_sub(age.as_millis() as u64));
     }
     let time = text.parse::<Timestamp>().map(|it| it.as_millisecond().max(0).cast_unsigned());

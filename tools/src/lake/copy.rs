@@ -33,7 +33,7 @@ pub(crate) struct CopyArguments {
     #[command(flatten)]
     choice: Choice,
     /// How long the destination keeps earlier backups [default: as in its last run, or 30d]
-    #[arg(long, value_name = "DURATION", value_parser = parse_keep)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::period::parse_period)]
     keep: Option<Duration>,
     /// Finish even if some tables or databases cannot be copied
     #[arg(long)]
@@ -165,8 +165,4 @@ fn resolved(path: &Path) -> PathBuf {
         }
     }
     result
-}
-
-fn parse_keep(text: &str) -> std::result::Result<Duration, &'static str> {
-    crate::period::parse_period(text).ok_or("expected a duration with a unit: 12h, 90d")
 }

@@ -21,6 +21,7 @@ use super::walk::{Ending, Walk};
 use crate::exit::{Exit, Failure, Report};
 use crate::object::EndpointArguments;
 use crate::output::{escape, json_text};
+use crate::period::parse_period;
 
 /// How long an unfinished backup must have stored nothing before it counts as abandoned.
 const ABANDONED_AFTER: SignedDuration = SignedDuration::from_hours(24);
@@ -168,9 +169,4 @@ async fn delete_wal(index: &Index<'_>, limits: &[Segment]) -> Result<u64, Failur
         index.archive.delete(GAP_NAME).await?;
     }
     Ok(deleted)
-}
-
-fn parse_period(text: &str) -> Result<Duration, &'static str> {
-    nilas_engine::config::parse_duration(text)
-        .ok_or("expected a period with a unit, such as 14d or 36h")
 }
