@@ -74,6 +74,11 @@ impl OriginError {
         }
     }
 
+    /// Whether the node itself gave up this one request. It had no effect, and says nothing about later ones.
+    pub fn is_declined(&self) -> bool {
+        matches!(self, OriginError::BodyAborted | OriginError::Busy)
+    }
+
     /// A [`OriginError::Broken`] for this cause.
     pub fn broken(cause: impl Into<Cow<'static, str>>) -> OriginError {
         OriginError::Broken { cause: cause.into() }

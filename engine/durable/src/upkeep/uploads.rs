@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Method;
 use nilas_net::checksum::{Algorithm, checksum};
-use nilas_origin::{OriginAnswer, OriginError, OriginResult};
+use nilas_origin::{OriginAnswer, OriginResult};
 use serde::{Deserialize, Serialize};
 
 use crate::objects::{is_rate_limited, set_body};
@@ -56,7 +56,7 @@ impl Upload {
     pub(crate) fn of(result: &OriginResult) -> Upload {
         match result {
             Ok(answer) => Upload::of_answer(answer),
-            Err(OriginError::BodyAborted | OriginError::Busy) => Upload::Undecided,
+            Err(error) if error.is_declined() => Upload::Undecided,
             Err(_) => Upload::Failed,
         }
     }

@@ -115,7 +115,9 @@ impl Partition {
         if backing.has_alias {
             return Ok(own);
         }
-        let named = match self.send(alias::creation(&self.service, name, id, &own)).await {
+        let creation = alias::creation(&self.service, name, id, &own);
+        let alias = Name::new(&creation.bucket, creation.key.as_deref().unwrap_or_default());
+        let named = match self.send(&alias, creation).await {
             Ok(_) => own.clone(),
             // An earlier try or another owner has created it.
             Err(SendFailure::Condition) => {

@@ -191,7 +191,7 @@ impl Partition {
         let query = request::part_query(id, part.number);
         *sent = None;
         let request = request::object(Method::PUT, &name.bucket, &name.key, query);
-        let result = self.scheduled(work, pin!(self.send_part(request, &part, false))).await;
+        let result = self.scheduled(work, pin!(self.send_part(name, request, &part, false))).await;
         self.service.gate(&name.bucket).note_origin(result != Err(SendFailure::Down));
         *sent = result.is_ok().then_some(part.md5);
         result

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use super::offers::Offer;
 use super::resolve::{self, Abort};
-use super::send::{SendFailure, Sent};
+use super::send::{SendFailure, Sent, completion_document};
 use super::stuck::{self, Failing};
 use super::{FLUSH_TIME_MAX, Partition};
 use crate::deferred::is_deferred;
@@ -448,12 +448,13 @@ impl Partition {
             (false, _) => Err(SendFailure::Declined),
             (_, Some((Body::Whole(part), _))) => match offer {
                 Some(offer) => offer.grant(part).await,
-                None => self.send_part(request, part, true).await,
+                None => self.send_part(name, request, part, true).await,
             },
             (_, Some((Body::Parts { parts, lists_checksums, .. }, etag))) => {
-                self.send_completion(request, parts, *lists_checksums, etag).await
+                let document = completion_document(parts, *lists_checksums);
+                self.send_completion(name, request, document, etag).await
             }
-            (_, None) => match self.send(request).await {
+            (_, None) => match self.send(name, request).await {
                 Ok(_) | Err(SendFailure::Condition) => Ok(()),
                 Err(failure) => Err(failure),
             },

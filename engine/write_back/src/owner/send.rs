@@ -7,8 +7,7 @@ use http::Method;
 use nilas_ec::partition::{Content, Headers, Name, Part};
 use nilas_net::error::put_element;
 use nilas_origin::{
-    AmbiguityScan, OriginAnswer, OriginError, OriginRequest, OriginResult, RequestBody,
-    is_ambiguous,
+    AmbiguityScan, OriginAnswer, OriginRequest, OriginResult, RequestBody, is_ambiguous,
 };
 
 use super::Partition;
@@ -70,12 +69,11 @@ impl Partition {
         }
     }
 
-    /// Sends a write. The origin's client reads the error code only of a 400 or 503.
-    pub(super) async fn send(&self, request: OriginRequest) -> Sent<OriginAnswer> {
+    /// Sends a write to `name`. The origin's client reads the error code only of a 400 or 503.
+    pub(super) async fn send(&self, name: &Name, request: OriginRequest) -> Sent<OriginAnswer> {
         let is_post = request.method == Method::POST;
-        let (bucket, key) = (request.bucket.clone(), request.key.clone().unwrap_or_default());
         let result = self.service.forward(request, true).await;
-        self.service.local.note_upload(&bucket, &key, &result);
+        self.service.local.note_upload(&name.bucket, &name.key, &result);
         match result {
             // A proxy that has given up waiting does not use S3's error code.
             Ok(mut answer) if is_post && answer.status == 500 => {
@@ -97,6 +95,7 @@ impl Partition {
     /// Sends a PUT or a part, and checks the ETag. With `confirms`, its last bytes wait until this owner is confirmed.
     pub(super) async fn send_part(
         &self,
+        name: &Name,
         mut request: OriginRequest,
         part: &Part,
         confirms: bool,
@@ -106,7 +105,7 @@ impl Partition {
         let result = match &part.content {
             Content::Inline(payload) => {
                 request.body = RequestBody::whole(payload.0.clone());
-                self.send(request).await
+                self.send(name, request).await
             }
             Content::Staged(blob) => {
                 let (sender, is_complete);
@@ -114,8 +113,7 @@ impl Partition {
                     (RequestBody::channel(blob.length), Cell::new(false));
                 let log = Some(&*self.log).filter(|_| confirms);
                 // A blob that was staged again is freed, and the next try reads its replacement.
-                let name = Name::new(&request.bucket, request.key.as_deref().unwrap_or_default());
-                let is_needed = || self.blob(&name, blob.id).is_some();
+                let is_needed = || self.blob(name, blob.id).is_some();
                 let result = tokio::select! {
                     biased;
                     Err(error) = content::feed(&self.service, &part.content, sender, log, &is_complete) => Err(match error.is_permanent && is_needed() {
@@ -123,7 +121,7 @@ impl Partition {
                         false => SendFailure::Declined,
                     }),
                     () = self.interruption(&is_complete), if confirms => Err(SendFailure::Declined),
-                    result = self.send(request) => result,
+                    result = self.send(name, request) => result,
                 };
                 if is_complete.get() { result } else { result.map_err(without_effect) }
             }
@@ -138,45 +136,32 @@ impl Partition {
         let mut request =
             request::object(Method::POST, &name.bucket, &name.key, "uploads".to_owned());
         request::set_headers(&mut request.headers, headers);
-        self.send_for_document(request)
+        self.send_for_document(name, request)
             .await
             .map_err(without_effect)?
             .upload_id
             .ok_or(SendFailure::Declined)
     }
 
-    /// Completes an upload, and checks the ETag.
+    /// Completes an upload with its [`completion_document`], and checks the ETag.
     pub(super) async fn send_completion(
         &self,
+        name: &Name,
         mut request: OriginRequest,
-        parts: &[Part],
-        lists_checksums: bool,
+        document: Vec<u8>,
         etag: &str,
     ) -> Sent<()> {
-        let mut xml =
-            br#"<CompleteMultipartUpload xmlns="http://s3.amazonaws.com/doc/2006-03-01/">"#
-                .to_vec();
-        for part in parts {
-            xml.extend_from_slice(b"<Part>");
-            put_element(&mut xml, "PartNumber", &part.number.to_string());
-            put_element(&mut xml, "ETag", &content::etag(&part.md5));
-            if let Some((name, value)) = part.checksum.as_ref().filter(|_| lists_checksums) {
-                put_element(&mut xml, &checksum_element(name), value);
-            }
-            xml.extend_from_slice(b"</Part>");
-        }
-        xml.extend_from_slice(b"</CompleteMultipartUpload>");
         set_header(&mut request.headers, "content-type", "application/xml");
-        request.body = RequestBody::whole(xml.into());
+        request.body = RequestBody::whole(document.into());
         check_etag(
-            &self.send_for_document(request).await?.etag.ok_or(SendFailure::Ambiguous)?,
+            &self.send_for_document(name, request).await?.etag.ok_or(SendFailure::Ambiguous)?,
             etag,
         )
     }
 
     /// The origin may report an error within a 200.
-    async fn send_for_document(&self, request: OriginRequest) -> Sent<ResultDocument> {
-        let mut answer = self.send(request).await?;
+    async fn send_for_document(&self, name: &Name, request: OriginRequest) -> Sent<ResultDocument> {
+        let mut answer = self.send(name, request).await?;
         let body = self
             .service
             .local
@@ -191,13 +176,29 @@ impl Partition {
     }
 }
 
+pub(super) fn completion_document(parts: &[Part], lists_checksums: bool) -> Vec<u8> {
+    let mut xml =
+        br#"<CompleteMultipartUpload xmlns="http://s3.amazonaws.com/doc/2006-03-01/">"#.to_vec();
+    for part in parts {
+        xml.extend_from_slice(b"<Part>");
+        put_element(&mut xml, "PartNumber", &part.number.to_string());
+        put_element(&mut xml, "ETag", &content::etag(&part.md5));
+        if let Some((name, value)) = part.checksum.as_ref().filter(|_| lists_checksums) {
+            put_element(&mut xml, &checksum_element(name), value);
+        }
+        xml.extend_from_slice(b"</Part>");
+    }
+    xml.extend_from_slice(b"</CompleteMultipartUpload>");
+    xml
+}
+
 fn succeeded(result: OriginResult) -> Sent<OriginAnswer> {
     match result {
         _ if is_ambiguous(&result) => Err(SendFailure::Ambiguous),
         Ok(answer) if (200..300).contains(&answer.status) => Ok(answer),
         Ok(answer) if answer.is_throttled() => Err(SendFailure::Declined),
         Ok(answer) => Err(refusal(answer.status, answer.error_code().unwrap_or(NO_CODE))),
-        Err(OriginError::BodyAborted | OriginError::Busy) => Err(SendFailure::Declined),
+        Err(error) if error.is_declined() => Err(SendFailure::Declined),
         Err(_) => Err(SendFailure::Down),
     }
 }
