@@ -4,6 +4,7 @@
 pub mod access;
 pub mod admin;
 pub mod balance;
+pub mod disks;
 pub mod exposition;
 pub mod memory;
 pub mod settings;

@@ -2,23 +2,22 @@
 //! original would have had after a power cut, so only its place gives it away: its disk's serial number and its inode.
 //! The superblock's page has a digest of those, which is replaced only once the logs no longer depend on the difference.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use nilas_ec::store::PAGE_BYTES;
+use nilas_service::disks::device_ids;
 use nilas_shards::Buffer;
 use nilas_write_back::WriteBack;
-use rustix::fs::{major, minor};
 use sha2::{Digest, Sha256};
 
 /// In another sector than the superblock's fields. Zeros mean that no place is recorded.
 const DIGEST_OFFSET: usize = 512;
 const DIGEST_BYTES: usize = 16;
-/// Where sysfs has the ID of an NVMe, SCSI and virtio disk. It survives a restart and a move to another machine.
+/// Where sysfs has the ID of an NVMe, SCSI and virtio disk.
 const ID_FILES: [&str; 3] = ["wwid", "device/wwid", "serial"];
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -39,8 +38,7 @@ impl Place {
             digest.update(created.unwrap_or_default().as_nanos().to_le_bytes());
         }
         let device = if is_device { facts.rdev() } else { facts.dev() };
-        let folder = format!("/sys/dev/block/{}:{}", major(device), minor(device));
-        disk_ids(Path::new(&folder)).iter().for_each(|id| digest.update(id));
+        device_ids(device, &ID_FILES).iter().for_each(|id| digest.update(id));
         let digest = digest.finalize()[..DIGEST_BYTES].try_into().expect("a SHA-256 has 32 bytes");
         Ok(Place { file: file.try_clone()?, digest })
     }
@@ -93,16 +91,4 @@ impl Place {
         self.file.write_all_at(page.unfilled_mut(), 0)?;
         self.file.sync_data()
     }
-}
-
-/// The sorted IDs of the disks under a block device. There are none if the system shows none.
-fn disk_ids(folder: &Path) -> Vec<String> {
-    if folder.join("partition").exists() {
-        return disk_ids(&folder.join(".."));
-    }
-    let own = ID_FILES.iter().find_map(|name| fs::read_to_string(folder.join(name)).ok());
-    let members = fs::read_dir(folder.join("slaves")).into_iter().flatten().flatten();
-    let mut ids: Vec<String> = members.flat_map(|it| disk_ids(&it.path())).chain(own).collect();
-    ids.sort();
-    ids
 }

@@ -1,12 +1,11 @@
-//! Identifies the disk under a directory. A block-level snapshot has the same files as its original after a power cut,
-//! so only the disk's serial number tells them apart. That number survives a restart and a move to another machine.
+//! Identifies the disk under a directory, to tell a snapshot of that disk from its original.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use rustix::fs::{major, minor, statfs, statvfs};
+use nilas_service::disks::device_ids;
+use rustix::fs::{statfs, statvfs};
 
 /// Where sysfs has the ID of an NVMe, SCSI, virtio, device-mapper and loop device.
 const ID_FILES: [&str; 5] = ["wwid", "device/wwid", "serial", "dm/uuid", "loop/backing_file"];
@@ -20,18 +19,9 @@ pub fn disk_id(path: &Path) -> String {
     if statfs(path).is_ok_and(|it| TYPES_WITH_SNAPSHOTS.contains(&i128::from(it.f_type))) {
         return statvfs(path).map(|it| it.f_fsid.to_string()).unwrap_or_default();
     }
-    let folder = format!("/sys/dev/block/{}:{}", major(device), minor(device));
-    device_ids(Path::new(&folder)).into_iter().collect()
-}
-
-/// The IDs of a device and of all those that it is built on.
-fn device_ids(folder: &Path) -> BTreeSet<String> {
-    if folder.join("partition").exists() {
-        return device_ids(&folder.join(".."));
-    }
-    let own = ID_FILES.iter().find_map(|name| fs::read_to_string(folder.join(name)).ok());
-    let members = fs::read_dir(folder.join("slaves")).into_iter().flatten().flatten();
-    members.flat_map(|member| device_ids(&member.path())).chain(own).collect()
+    let mut ids = device_ids(device, &ID_FILES);
+    ids.dedup();
+    ids.concat()
 }
 
 #[cfg(test)]
@@ -39,17 +29,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_logical_volume_on_a_partition_has_the_id_of_its_disk_too() {
+    fn a_missing_directory_has_the_disk_of_its_parent() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path();
-        for (name, text) in [("a/wwid", "disk"), ("a/a1/partition", "1"), ("b/dm/uuid", "volume")] {
-            fs::create_dir_all(root.join(name).parent().unwrap()).unwrap();
-            fs::write(root.join(name), text).unwrap();
-        }
-        fs::create_dir(root.join("b/slaves")).unwrap();
-        std::os::unix::fs::symlink(root.join("a/a1"), root.join("b/slaves/a1")).unwrap();
-        assert_eq!(Vec::from_iter(device_ids(&root.join("b"))), ["disk", "volume"]);
-        assert!(device_ids(&root.join("missing")).is_empty());
         assert_eq!(disk_id(&root.join("not/yet/created")), disk_id(root));
     }
 }
