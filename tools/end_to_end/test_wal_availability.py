@@ -145,3 +145,21 @@ def test_postgres_shuts_down_while_the_stream_has_no_quorum(origin, tmp_path, si
     primary = site.create().start(PATIENT)
     with quorum(origin, tmp_path, primary) as (cluster, owner), cluster.broken((owner, ORIGIN), *both_ways(owner, *set(NAMES) - {owner})):
         shut_down(primary)
+
+
+@pytest.mark.parametrize("durability", [pytest.param("local", marks=pytest.mark.long), "quorum"])
+def test_a_restart_is_not_reported_as_a_lost_store(origin, tmp_path, site, durability):
+    primary, archive = site.create().start(PATIENT), Archive(origin)
+    with WriteBackCluster(origin, tmp_path, {"wal": [archive.entry(primary, durability=durability)]}) as cluster:
+
+        def wait_for_stream():
+            cluster.form()
+            wait_until(lambda: any(archive.status(node).get("state") == "streaming" for node in cluster), cluster.describe)
+
+        cluster.form(*NAMES)
+        wait_for_stream()
+        standby = next(name for name in NAMES if archive.status(cluster[name])["state"] == "waiting")
+        cluster[standby].kill()
+        restarted = cluster.restart(standby)
+        wait_for_stream()
+        assert "accept-loss" not in restarted.text()

@@ -239,11 +239,13 @@ impl Local {
         let view = self.view();
         let stream = view.layout.find(name)?;
         let entry = view.layout.logs.get(&stream)?;
-        // This node's own store is missing only while it starts.
-        let replicas = entry.active.as_ref()?.replicas.iter();
-        let mut missing = replicas.filter(|it| !view.directory.is_reachable(it));
-        let has_other = missing.any(|replica| replica.store != self.node.superblock.store);
-        (has_other && !self.node.can_recover(stream))
+        // A restart of this node or of a member puts stores out of reach for a moment, and must not suggest a loss.
+        let is_missing = |replica: &Holder| {
+            replica.store != self.node.superblock.store
+                && matches!(view.directory.presence(replica), Presence::Offline | Presence::Lost)
+        };
+        let has_missing = entry.active.as_ref()?.replicas.iter().any(is_missing);
+        (has_missing && self.has_heard_members(&view) && !self.node.can_recover(stream))
             .then(|| describe_obstacle(&view, name, entry, false))
     }
 

@@ -102,13 +102,7 @@ pub(super) async fn watch(local: Rc<Local>) {
         }
         let view = local.node.view();
         // A member that is about to report may be the rightful owner.
-        let is_complete =
-            local.shard.cluster.as_ref().is_none_or(|cluster| cluster.shared.is_ready())
-                && !view
-                    .directory
-                    .nodes
-                    .iter()
-                    .any(|it| it.is_responsive && it.heard == Heard::Nothing);
+        let is_complete = local.has_heard_members(&view);
         if view.problem.is_some() || view.layout.logs.is_empty() || !is_complete {
             continue;
         }
@@ -157,6 +151,12 @@ async fn open_logs(local: &Local) -> OpenLogs {
 }
 
 impl Local {
+    /// Whether this node has joined its cluster, and has a report from every member that responds, including itself.
+    pub(crate) fn has_heard_members(&self, view: &View) -> bool {
+        self.shard.cluster.as_ref().is_none_or(|cluster| cluster.shared.is_ready())
+            && !view.directory.nodes.iter().any(|it| it.is_responsive && it.heard == Heard::Nothing)
+    }
+
     /// Asks for the takeover of a named log from its active term. Only for the first shard.
     pub(crate) fn request_takeover(&self, stream: StreamId, term: Option<u64>) {
         let request = (term, self.now().after(REQUEST_TIME));
