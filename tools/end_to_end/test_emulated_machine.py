@@ -91,7 +91,7 @@ def start(guest, proxy):
 class StalledReader:
     """A client that reads the response headers and leaves the body unread in its socket."""
 
-    def __init__(self, node, number, first=0, length=OBJECT_BYTES, closes=False):
+    def __init__(self, node, number, first=0, length=OBJECT_BYTES, closes=False, is_first=False):
         self.name, self._expected = f"{length} bytes at {first} of {key(number)}", body(number)[first : first + length]
         self._socket = socket.socket()
         self._socket.settimeout(WAIT_SECONDS_MAX)
@@ -103,6 +103,10 @@ class StalledReader:
             self._socket = context.wrap_socket(self._socket, server_hostname="127.0.0.1")
         # The node copies until one zero-copy send on the connection has been released, so a short response comes first.
         assert_same(self._request(node, number, 0, 64 * KIB, closes=False).read(), body(number)[: 64 * KIB], self.name)
+        if is_first:
+            # That release has then been seen, and the node has leases to spare, so the response is not copied.
+            settled_counts(node)
+            until_no_memory_is_leased(node)
         self._response = self._request(node, number, first, length, closes)
 
     def _request(self, node, number, first, length, closes):
@@ -252,12 +256,13 @@ def assert_paths_are_taken(node):
 
 
 def stall_readers(node, memory_hit, disk_hit):
-    readers = []
-    for number in (memory_hit, disk_hit):
-        # The host takes 400 to 800 KiB. If the rest fits into the socket, the node is done long before the kernel is.
-        readers += [StalledReader(node, number, 2 * MIB + 77, 700 * KIB, closes=True)]
-        readers += [StalledReader(node, number, MIB + 1001, 1000 * KIB)]
-    return readers
+    # The host takes 400 to 800 KiB. If the rest fits into the socket, the node is done long before the kernel is.
+    return [
+        StalledReader(node, memory_hit, MIB + 1001, 1000 * KIB, is_first=True),
+        StalledReader(node, memory_hit, 2 * MIB + 77, 700 * KIB, closes=True),
+        StalledReader(node, disk_hit, 2 * MIB + 77, 700 * KIB, closes=True),
+        StalledReader(node, disk_hit, MIB + 1001, 1000 * KIB),
+    ]
 
 
 def abort_readers(node):
@@ -286,9 +291,13 @@ def evict_under_stalled_and_aborting_readers(node, is_memory_limited=False):
     meter.growth("eviction")
     assert sockets_with_unsent_data(node) >= len(readers)
     # A zero-copy send is counted at its release, so this shows that the kernel held memory throughout the eviction.
+    # With TLS, the abandoned readers have such sends. Without, the node may have copied to them for lack of leases. But the
+    # first reader's response is one send from an idle node, and more than the host takes, so it is still held.
     for reader in abandoned:
         reader.abort()
-    assert meter.growth("resets of stalled readers")["send_zc"] > 0 or is_memory_limited
+    if not node.endpoint.tls_context():
+        readers.pop(0).finish()
+    assert meter.growth("ends of stalled readers")["send_zc"] > 0 or is_memory_limited
     for reader in readers:
         reader.finish()
 
