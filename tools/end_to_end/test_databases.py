@@ -364,6 +364,7 @@ def test_bad_options_are_refused(workers: Workers, database: Database) -> None:
         ({"idle": "0"}, 400, "from 1s"),
         ({"idle": "25d"}, 400, "to 24d"),
         ({"retention": "7"}, 400, "such as 7d"),
+        ({"retention": "6M"}, 400, "minutes or months"),
         ({"memory": "1MiB"}, 400, "memory must be"),
         ({"memory": "3GiB"}, 400, "platform.memory_max"),
         ({"cpu": 0}, 400, "cpu must be"),

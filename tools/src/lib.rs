@@ -18,7 +18,6 @@ pub mod launch;
 mod manual;
 mod object;
 mod output;
-mod period;
 mod progress;
 mod purge;
 pub mod recorder;

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use nilas_base::{GIB, MIB};
-use nilas_config::{parse_duration, parse_size};
+use nilas_config::{parse_duration, parse_period, parse_size};
 use serde::Deserialize;
 
 use super::stream;
@@ -91,6 +91,7 @@ impl Adjustable {
                 .ok_or_else(|| invalid("idle must be a duration from 1s to 24d, such as 5m"))?;
         }
         if let Some(text) = &self.retention {
+            parse_period(text).map_err(|advice| invalid(format!("retention: {advice}")))?;
             database.retention_ms = milliseconds(text, RETENTION_MS).ok_or_else(|| {
                 invalid("retention must be a duration from 1s to 3650d, such as 7d")
             })?;

@@ -9,13 +9,13 @@ use futures_util::{StreamExt, stream};
 use jiff::Timestamp;
 use nilas_base::{Clock, counted};
 use nilas_engine::catalog::{CatalogSession, Trouble};
+use nilas_engine::config::parse_period;
 use nilas_iceberg::catalog::{Answer, CatalogError, Question};
 use serde_json::{Value, json};
 
 use super::{ConnectionArguments, failure};
 use crate::exit::{Exit, Failure, Report};
 use crate::output::{self, escape, json_text, size_text};
-use crate::period::parse_period;
 
 /// The platform lists or deletes whole folders.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3600);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use jiff::{SignedDuration, Timestamp};
 use nilas_base::counted;
+use nilas_engine::config::parse_period;
 use nilas_engine::wal::archive::{GAP_NAME, Location, checked_file};
 use nilas_engine::wal::name::{FileName, Segment};
 use nilas_engine::wal::records::Record;
@@ -21,7 +22,6 @@ use super::walk::{Ending, Walk};
 use crate::exit::{Exit, Failure, Report};
 use crate::object::EndpointArguments;
 use crate::output::{escape, json_text};
-use crate::period::parse_period;
 
 /// How long an unfinished backup must have stored nothing before it counts as abandoned.
 const ABANDONED_AFTER: SignedDuration = SignedDuration::from_hours(24);

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use nilas_engine::config::parse_duration;
+use crate::parse_duration;
 
 /// As in the configuration file, but `6M` is refused: it would mean minutes, and people write it for months.
-pub(crate) fn parse_period(text: &str) -> Result<Duration, &'static str> {
+/// The error says what to write instead.
+pub fn parse_period(text: &str) -> Result<Duration, &'static str> {
     if text.split(|it: char| !it.is_ascii_alphabetic()).any(|unit| unit == "M") {
         return Err(
             "M could mean minutes or months; write minutes as 6m, and months in days, as 180d",
         );
     }
-    parse_duration(text).ok_or("expected a period with a unit, such as 14d or 36h")
+    parse_duration(text).ok_or("expected a period with a unit, such as 7d or 36h")
 }
 
 #[cfg(test)]
