@@ -1,4 +1,4 @@
-# docker build --build-arg BUILD_COMMIT=$(git rev-parse --short=12 HEAD) --tag nilas:0.2.0 .
+# docker build --build-arg BUILD_COMMIT=$(git rev-parse --short=12 HEAD) --tag nilas:0.3.0 .
 # --build-arg QUERY=1 adds nilas-query, which takes much longer to compile.
 # --build-arg PLATFORM=1 adds nilas-platform, with Postgres and what workers and containers need. `nilas up` needs both.
 # Docker's default seccomp profile denies io_uring, so the node falls back to epoll. For io_uring, run

@@ -2,7 +2,7 @@
 name: nilas
 services:
   nilas:
-    image: nilas:0.2.0
+    image: nilas:0.3.0
     build: ../..
     restart: unless-stopped
     environment:

@@ -1,3 +1,3 @@
 """The adapter's version, where dbt looks for it."""
 
-version = "0.2.0"
+version = "0.3.0"
