@@ -179,8 +179,8 @@ def test_both_packages_serve_and_query_a_table_under_systemd(root, seaweed):
 
 @pytest.mark.timeout(14400)
 def test_the_binaries_from_a_git_url_serve_and_query_a_table(seaweed, tmp_path):
-    """Installs the last commit, or that of REPOSITORY_URL, with the README's commands."""
-    commands = re.findall(r"^cargo install .*", page.read("README.md"), re.MULTILINE)
+    """Installs the last commit, or that of REPOSITORY_URL, with the manual's commands."""
+    commands = re.findall(r"^cargo install .*--git .*", page.read("docs/INSTALL.md"), re.MULTILINE)
     defaults = {"REPOSITORY_URL": REPOSITORY.as_uri(), "CARGO_TARGET_DIR": str(REPOSITORY / "target" / "install")}
     environment = {**defaults, **os.environ, "CARGO_INSTALL_ROOT": str(tmp_path)}
     # Cargo does not notice a new commit of an installed repository, and would reuse the crates of the previous one.

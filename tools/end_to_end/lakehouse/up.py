@@ -89,12 +89,13 @@ def connect_pyiceberg(variables: Mapping[str, str]) -> Any:
 
 
 def readme_example() -> str:
-    return (REPOSITORY / "README.md").read_text().split("```")[1].removeprefix("sh\n")
+    blocks = (REPOSITORY / "README.md").read_text().split("```")[1::2]
+    return next(block for block in blocks if "nilas up" in block).removeprefix("sh\n")
 
 
 @contextlib.contextmanager
 def first_steps(home: pathlib.Path, variables: Mapping[str, str], prefix: Sequence[str] = ()) -> Iterator[str]:
-    """Pastes the README's first example into a shell, and yields its output while the lakehouse still runs."""
+    """Pastes the README's example of a lakehouse into a shell, and yields its output while the lakehouse still runs."""
     # The shell stops `nilas up` when its input closes, so also if the test is killed.
     script = f"trap 'kill $!; wait $!' EXIT\n{readme_example()}echo END\ncat"
     command = [*prefix, "setpriv", "--pdeathsig=clear", "sh", "-ec", script]
