@@ -4,7 +4,9 @@ The folders in `released/` were written by those releases, through `lakehouse.co
 make a test pass.
 """
 
+import datetime
 import hashlib
+import json
 import pathlib
 import re
 import shutil
@@ -12,9 +14,11 @@ import shutil
 import pytest
 from pyiceberg.exceptions import BadRequestError
 
+from lakehouse import marks
 from lakehouse.cli import environment, nilas
 from lakehouse.client import Client, until
 from lakehouse.compatibility import (
+    backfills,
     closed_logs,
     configuration,
     device,
@@ -48,6 +52,7 @@ WITH_SERVICES = [folder for folder in RELEASES if (folder / "services.json").exi
 WITH_POOLED_DEVICE = [folder for folder in RELEASES if (folder / "pooled_device.json").exists()]
 WITH_CLOSED_LOGS = [folder for folder in RELEASES if (folder / "closed_logs.json").exists()]
 WITH_PIPELINE = [folder for folder in RELEASES if (folder / "pipeline.json").exists()]
+WITH_BACKFILLS = [folder for folder in RELEASES if (folder / "backfills.json").exists()]
 NEWEST = "f44778d4"
 # The releases between these two have the same formats, and are left to the long run.
 oldest_and_newest = pytest.mark.sample("*0.1.0*", f"*{NEWEST}*")
@@ -250,6 +255,49 @@ def test_a_backup_is_updated_without_transferring_its_files_again(release, tmp_p
         restored = unpacked.lake_command("copy", pipeline.BACKUP, "earlier", "--backup=1")
         assert restored["tables"] > 0 and restored["incomplete"] == []
         assert names.missing(set(read_json(release / "pipeline.json")["backup_names"]), set(pipeline.lake_names(unpacked))) == []
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("release", WITH_BACKFILLS, ids=lambda folder: folder.name)
+def test_interrupted_backfills_and_redos_continue_without_losing_or_repeating_a_row(release, tmp_path, recorded_postgres):
+    def wait_for(**expected):
+        for name, rows in expected.items():
+            backfills.wait(up, lambda name=name, rows=rows: backfills.rows(up, name) == rows)
+
+    def command_of(name):
+        backfills.wait(up, lambda: "`nilas " in backfills.mark(up, name))
+        return marks.repair_command(backfills.mark(up, name))[0]
+
+    recorded, corrected = read_json(release / "backfills.json"), [10, 20, 30, 40]
+    with Up(lake.unpack(release, tmp_path, "backfills"), variables=backfills.VARIABLES) as up:
+        years = list(range(2020, datetime.datetime.now(datetime.UTC).year))
+        wait_for(report=corrected, latest=corrected, load=[1, 3, 4, 9], consumer=[1, 2, 3], years=years)
+        assert without_additions(backfills.records(up), recorded["records"]) == recorded["records"]
+        up.nilas(*command_of("load"))
+        up.nilas("rollback", "away")
+        redo = command_of("ledger")
+        assert backfills.rows(up, "ledger") == recorded["interrupted"]["ledger"]
+        up.sql("DELETE FROM shop.ledger")
+        up.nilas(*redo, "--force")
+        wait_for(load=[1, 2, 3, 4, 9], copy=[1, 2, 3, 4, 9], away=corrected, ledger=corrected)
+        backfills.wait(up, lambda: not any(backfills.mark(up, name) for name in backfills.WORKERS))
+        check_positions(up)
+        wait_for(consumer=[1, 2, 3, 4], copy=[1, 2, 3, 4, 8, 9], daily=[20, 30, 40, 50], load=[1, 2, 3, 4, 8, 9], years=years)
+        assert names.missing(set(recorded["names"]), set(backfills.observe_names(CURRENT, up))) == []
+
+
+def check_positions(up):
+    """What the release has run counts as done, also under a new name, and becomes stale like any other interval."""
+    for name in ("load", "consumer"):
+        up.nilas("undeploy", name)
+        backfills.deploy(up, f"new_{name}", backfills.WORKERS[name], table=name)
+    for name in ("new_load", "daily", "latest"):
+        assert json.loads(up.nilas("backfill", name, *backfills.DAYS, "--json").stdout) == {"created": 0, "retried": 0, "skipped": 4}
+    up.nilas("queue", "send", "orders", '{"n": 4}')
+    up.nilas("sql", input="INSERT INTO shop.load VALUES ('2025-02-02', 8); UPDATE shop.orders SET n = 5 WHERE n = 1;")
+    backfills.wait(up, lambda: "--from 2025-03-01T00:00:00Z --to 2025-03-02T00:00:00Z" in backfills.mark(up, "new_load"))
+    up.nilas("undeploy", "new_load")
+    up.nilas("rollback", "load")
 
 
 @oldest_and_newest

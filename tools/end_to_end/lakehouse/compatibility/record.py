@@ -10,7 +10,7 @@ import argparse
 import pathlib
 import tempfile
 
-from . import closed_logs, configuration, device, directory, heat, lake, named_logs, names, pipeline, services, write_back
+from . import backfills, closed_logs, configuration, device, directory, heat, lake, named_logs, names, pipeline, services, write_back
 from .binaries import Binaries
 
 
@@ -30,6 +30,7 @@ PARTS = {
     "lake": lake.record,
     "services": services.record,
     "pipeline": pipeline.record,
+    "backfills": backfills.record,
     "names": _record_names,
 }
 
