@@ -1,7 +1,7 @@
 -- Schedules get a position, and follow the commits of the tables that they read. See src/workers/schedule.rs.
 
 ALTER TABLE schedules
-    -- See src/shared/schedule/position.rs.
+    -- See src/workers/schedule/position.rs.
     ADD position jsonb NOT NULL DEFAULT '{}',
     -- What the position lacks and the platform does not run, with the command that runs it.
     ADD mark text;

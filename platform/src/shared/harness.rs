@@ -18,7 +18,6 @@ use serde::{Deserialize, Serialize};
 use self::output::Reporter;
 use crate::shared::logs::Kind;
 use crate::shared::pods::Bundle;
-use crate::shared::schedule::Ranges;
 
 /// The argument that starts the harness.
 pub const COMMAND: &str = "run";
@@ -79,7 +78,8 @@ pub struct WriteOptions {
 pub struct CoveredIntervals {
     pub property: String,
     pub table_uuid: String,
-    pub(crate) ranges: Ranges,
+    /// Starts and ends, in microseconds since 1970.
+    pub ranges: Vec<[i64; 2]>,
 }
 
 /// The times have the offsets of the schedule's zone, which decide their dates.

@@ -7,7 +7,7 @@ mod document;
 mod folder;
 mod output;
 mod parse;
-mod reruns;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod trigger;

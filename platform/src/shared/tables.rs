@@ -2,11 +2,11 @@
 //! The built-in catalog is reached like any other, through its `[[catalog]]` entry.
 
 mod catalog;
-mod changes;
 mod column_type;
 mod expired_keys;
 mod history;
 mod name;
+mod schemas;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,10 +25,10 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
 pub use catalog::Table;
-pub(crate) use changes::{Column, Seen, Timeline};
 pub use column_type::fits_type;
 pub use history::History;
 pub use name::{SCRATCH_NAMESPACE_PREFIX, TableName, is_self_contained, split_column};
+pub(crate) use schemas::{Column, Schemas};
 
 use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::platform::Platform;

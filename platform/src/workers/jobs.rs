@@ -30,7 +30,7 @@ use sha2::{Digest, Sha256};
 use crate::shared::cloud_event::CloudEvent;
 use crate::shared::credentials::RunId;
 use crate::shared::error::{ErrorKind, Result};
-use crate::shared::schedule::Interval;
+use crate::workers::schedule::intervals::Interval;
 pub(crate) use runs::routes;
 
 /// Notified when a job begins to wait or ends, and when a deployment changes.

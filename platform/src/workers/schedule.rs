@@ -8,14 +8,21 @@
 //!    each commit and each job.
 //! 4. **A position changes only under the lock of its row, and no table is read under that lock** (`store`).
 //!
-//! `ticker` advances the schedule, and `backfill` runs past intervals. The rules without I/O are in `shared::schedule`.
+//! `ticker` advances the schedule, and `backfill` runs past intervals. `intervals`, `position`, `scheduled` and `findings` do no I/O.
 
 mod backfill;
+mod changes;
 pub(super) mod checks;
+mod findings;
 pub(super) mod holes;
+pub(super) mod intervals;
 mod listing;
+mod position;
 mod queue;
+mod ranges;
+mod reruns;
 pub(super) mod run;
+mod scheduled;
 pub(crate) mod store;
 mod tables;
 pub(crate) mod ticker;

@@ -7,7 +7,7 @@ use super::revision::Deployed;
 use crate::shared::Context;
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::record::{Lines, Record};
-use crate::shared::tables::{Column, TableName, Timeline};
+use crate::shared::tables::{Column, Schemas, TableName};
 
 const WRITERS: &str = "SELECT record FROM deployments WHERE outputs_of(record) @> ARRAY[$1::text]
     ORDER BY name";
@@ -25,7 +25,7 @@ pub(crate) async fn row_time(
     context: &Context,
     reader: &Record,
     name: &TableName,
-    table: &Timeline,
+    table: &Schemas,
 ) -> Result<RowTime> {
     if let Some(Some(chosen)) = reader.time_columns.get(name) {
         let column = table.time_column(chosen).ok_or_else(|| {
@@ -58,7 +58,7 @@ pub(super) async fn check(context: &Context, record: &mut Record, lines: &Lines)
         }
         if let Some(column) = &column
             && let Some(table) = context.tables.load(&name).await?
-            && Timeline::of(&table)?.time_column(column).is_none()
+            && Schemas::of(&table)?.time_column(column).is_none()
         {
             let message = format!("{name} has no date or timestamp column {column}");
             return Err(lines.error("time_columns", message).into());
@@ -74,7 +74,7 @@ pub(super) async fn warnings(context: &Context, record: &Record) -> Result<Vec<S
     for name in record.followed_tables() {
         let Some(table) = context.tables.load(name).await? else { continue };
         if !matches!(
-            row_time(context, record, name, &Timeline::of(&table)?).await?,
+            row_time(context, record, name, &Schemas::of(&table)?).await?,
             RowTime::Column(_)
         ) {
             warnings.push(format!(

@@ -12,12 +12,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::queue::{self, Flags, Unfinished};
+use super::ranges::Ranges;
+use super::scheduled::Scheduled;
 use super::store::{self, SELECT, not_scheduled};
 use super::{holes, tables};
 use crate::shared::caller::Admin;
 use crate::shared::error::Result;
 use crate::shared::request;
-use crate::shared::schedule::{Ranges, Scheduled};
 use crate::workers::Workers;
 use crate::workers::jobs::runs;
 

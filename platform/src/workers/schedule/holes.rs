@@ -7,9 +7,9 @@ use deadpool_postgres::GenericClient;
 
 use super::checks;
 use super::queue::{self, Flags, Unfinished};
+use super::scheduled::{Holes, INTERVALS_MAX, Scheduled};
 use super::store;
 use crate::shared::error::{ErrorKind, Result};
-use crate::shared::schedule::{Holes, INTERVALS_MAX, Scheduled};
 use crate::workers::jobs::TOPIC;
 
 const HAS_JOB: [&str; 3] = ["waiting", "started", "failed"];

@@ -9,11 +9,12 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio_postgres::Row;
 
+use super::ranges::Ranges;
+use super::scheduled::{INTERVALS_MAX, Scheduled};
 use super::store::{self, interval, not_scheduled};
 use crate::shared::caller::Admin;
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::request;
-use crate::shared::schedule::{INTERVALS_MAX, Ranges, Scheduled};
 use crate::workers::Workers;
 
 const LISTED_DEFAULT: usize = 500;

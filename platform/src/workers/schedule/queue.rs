@@ -4,9 +4,11 @@
 use deadpool_postgres::GenericClient;
 use tokio_postgres::Row;
 
+use super::intervals::Interval;
+use super::ranges::Ranges;
+use super::scheduled::{INTERVALS_MAX, Scheduled};
 use super::store;
 use crate::shared::error::Result;
-use crate::shared::schedule::{INTERVALS_MAX, Interval, Ranges, Scheduled};
 use crate::workers::jobs::{self, Enqueued, Trigger, runs};
 
 /// In the ID of an event that is not the first of its interval.

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
+use super::intervals::Interval;
 use super::queue::{REDO, REFILL};
+use super::ranges::Ranges;
+use super::scheduled::Scheduled;
 use super::store;
 use super::{checks, tables};
 use crate::shared::error::{ApiError, Result};
 use crate::shared::harness::{CoveredIntervals, Failure};
 use crate::shared::logs::Kind;
 use crate::shared::runner::stopped;
-use crate::shared::schedule::{Interval, Ranges, Scheduled};
 use crate::shared::tables::TableName;
 use crate::workers::attempt::{Attempt, keys};
 
@@ -101,7 +103,7 @@ impl<'a> Run<'a> {
         let ranges = worker.position.covered.union(&self.interval.into());
         let intervals = worker.position.table_uuids().into_iter().map(|(name, table_uuid)| {
             let property = Scheduled::property(record);
-            (name, CoveredIntervals { property, table_uuid, ranges: ranges.clone() })
+            (name, CoveredIntervals { property, table_uuid, ranges: ranges.clone().into() })
         });
         Ok((intervals.collect(), is_done))
     }

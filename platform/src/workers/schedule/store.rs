@@ -6,12 +6,16 @@ use serde_json::{Value, json};
 use tokio_postgres::Row;
 use tokio_postgres::types::Json;
 
+use super::intervals::Interval;
+use super::position::Position;
+use super::ranges::Ranges;
+use super::scheduled::Scheduled;
 use super::{TOPIC, checks, holes};
 use crate::shared::cloud_event::CloudEvent;
 use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::postgres::notify;
 use crate::shared::registry::Deployed;
-use crate::shared::schedule::{Catchup, Interval, Position, Ranges, Schedule, Scheduled};
+use crate::shared::schedule::{Catchup, Schedule};
 use crate::workers::Workers;
 use crate::workers::jobs::deployment::Deployment;
 

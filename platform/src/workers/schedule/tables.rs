@@ -7,13 +7,16 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::json;
 
+use super::changes::{Seen, Timeline};
+use super::findings::{Findings, FoundOutput};
+use super::ranges::Ranges;
+use super::scheduled::Scheduled;
 use super::store;
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::record::Record;
 use crate::shared::registry::adoption::{SCHEDULE, find_abandoned};
 use crate::shared::registry::{RowTime, row_time};
-use crate::shared::schedule::{Findings, FoundOutput, Ranges, Scheduled};
-use crate::shared::tables::{Column, Seen, TableName, Timeline};
+use crate::shared::tables::{Column, TableName};
 use crate::workers::Workers;
 
 const READ_TIME_MAX: Duration = Duration::from_secs(300);
@@ -96,19 +99,24 @@ async fn load_source(
     else {
         return Ok(Some((seen, Ranges::default())));
     };
-    let difference = timeline.since(earlier).filter(|_| !timeline.has_replaced_column(earlier));
-    let changed = match (row_time(workers, &base.record, name, &timeline).await?, difference) {
-        (RowTime::Unknown, None) => Ranges::default(),
-        (_, None) => Ranges::all(),
-        (RowTime::Column(column), Some(difference)) => {
-            let mut changed = Ranges::default();
-            for delta in difference.deltas {
-                changed.add(&read_times(workers, base, name, &column, delta).await?);
+    let difference = timeline
+        .since(earlier)
+        .filter(|_| !timeline.schemas.has_replaced_column(earlier.schema_id));
+    let changed =
+        match (row_time(workers, &base.record, name, &timeline.schemas).await?, difference) {
+            (RowTime::Unknown, None) => Ranges::default(),
+            (_, None) => Ranges::all(),
+            (RowTime::Column(column), Some(difference)) => {
+                let mut changed = Ranges::default();
+                for delta in difference.deltas {
+                    changed.add(&read_times(workers, base, name, &column, delta).await?);
+                }
+                changed
             }
-            changed
-        }
-        (_, Some(it)) => intervals_of(workers, &[it.undone_keys, it.added_keys].concat()).await?.0,
-    };
+            (_, Some(it)) => {
+                intervals_of(workers, &[it.undone_keys, it.added_keys].concat()).await?.0
+            }
+        };
     Ok(Some((seen, changed)))
 }
 

@@ -8,12 +8,15 @@ use deadpool_postgres::Transaction;
 use tokio_postgres::Row;
 use tokio_postgres::types::Json;
 
+use super::intervals::Interval;
+use super::ranges::Ranges;
+use super::scheduled::Scheduled;
 use super::store::{self, LOCK, SELECT};
 use super::{TOPIC, checks};
 use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::mutation::{Mutation, is_planted};
 use crate::shared::postgres;
-use crate::shared::schedule::{Catchup, Interval, Ranges, Scheduled};
+use crate::shared::schedule::Catchup;
 use crate::workers::Workers;
 use crate::workers::jobs::{self, Trigger};
 

@@ -3,7 +3,8 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Interval, NEVER};
+use super::intervals::Interval;
+use crate::shared::schedule::NEVER;
 
 /// Each range is a start and an end, in microseconds since 1970. They are in order, and none touches the next.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +27,12 @@ impl From<Vec<[i64; 2]>> for Ranges {
             is_joined
         });
         Ranges(ranges)
+    }
+}
+
+impl From<Ranges> for Vec<[i64; 2]> {
+    fn from(ranges: Ranges) -> Self {
+        ranges.0
     }
 }
 

@@ -7,8 +7,8 @@ use nilas_iceberg::idempotency::{KEY, REPLACED_SNAPSHOT};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::Table;
 use crate::shared::error::{ErrorKind, Result};
+use crate::shared::tables::{Schemas, Table};
 
 /// A state of a table.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -16,7 +16,7 @@ pub(crate) struct Seen {
     pub uuid: String,
     snapshot_id: Option<i64>,
     timestamp_ms: i64,
-    schema_id: Option<i64>,
+    pub schema_id: Option<i64>,
     /// The time of the last entry in the log of snapshots.
     logged_ms: Option<i64>,
 }
@@ -29,11 +29,8 @@ pub(crate) struct Timeline {
     current_snapshot_id: Option<i64>,
     snapshots: Option<Vec<Snapshot>>,
     snapshot_log: Option<Vec<Snapshot>>,
-    current_schema_id: Option<i64>,
-    schemas: Vec<Schema>,
-    schema: Option<Schema>,
-    default_spec_id: Option<i64>,
-    partition_specs: Vec<Value>,
+    #[serde(flatten)]
+    pub schemas: Schemas,
 }
 
 #[derive(Deserialize)]
@@ -46,21 +43,6 @@ struct Snapshot {
     summary: Option<BTreeMap<String, Value>>,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct Schema {
-    schema_id: Option<i64>,
-    fields: Vec<Column>,
-}
-
-#[derive(Clone, Deserialize)]
-pub(crate) struct Column {
-    id: i64,
-    pub name: String,
-    #[serde(rename = "type")]
-    kind: Value,
-}
-
 /// The commits that lie between two states, without compactions.
 #[derive(Default)]
 pub(crate) struct Difference<'a> {
@@ -69,16 +51,6 @@ pub(crate) struct Difference<'a> {
     /// The idempotency keys of those that were rolled back.
     pub undone_keys: Vec<&'a str>,
     pub added_keys: Vec<&'a str>,
-}
-
-impl Column {
-    pub fn is_date(&self) -> bool {
-        self.kind == "date"
-    }
-
-    fn is_time(&self) -> bool {
-        self.is_date() || self.kind.as_str().is_some_and(|it| it.starts_with("timestamp"))
-    }
 }
 
 impl Snapshot {
@@ -105,47 +77,9 @@ impl Timeline {
             uuid: self.table_uuid.clone().unwrap_or_default(),
             snapshot_id: head.map(|it| it.snapshot_id),
             timestamp_ms: head.map_or(0, |it| it.timestamp_ms),
-            schema_id: self.current_schema_id,
+            schema_id: self.schemas.current_schema_id,
             logged_ms: self.snapshot_log.iter().flatten().map(|it| it.timestamp_ms).max(),
         }
-    }
-
-    fn columns_of(&self, schema_id: Option<i64>) -> &[Column] {
-        let schema = self.schemas.iter().find(|it| it.schema_id == schema_id);
-        schema.or(self.schema.as_ref()).map_or(&[], |it| &it.fields)
-    }
-
-    /// The date or timestamp column of this name, in any letter case.
-    pub fn time_column(&self, name: &str) -> Option<&Column> {
-        let all = || self.columns_of(self.current_schema_id).iter().filter(|it| it.is_time());
-        let similar = || all().find(|it| it.name.to_lowercase() == name.to_lowercase());
-        all().find(|it| it.name == name).or_else(similar)
-    }
-
-    /// The only date or timestamp column by which the table is partitioned, or else the only one that it has.
-    pub fn evident_time_column(&self) -> Option<&Column> {
-        let spec =
-            self.partition_specs.iter().find(|it| it["spec-id"].as_i64() == self.default_spec_id);
-        let fields = || spec.and_then(|it| it["fields"].as_array()).into_iter().flatten();
-        let is_partition = |column: &&Column| {
-            fields().any(|it| it["source-id"] == column.id && it["transform"] != "void")
-        };
-        let all = || self.columns_of(self.current_schema_id).iter().filter(|it| it.is_time());
-        let choices = [Vec::from_iter(all().filter(is_partition)), Vec::from_iter(all())];
-        choices.iter().find(|it| it.len() == 1).map(|it| it[0])
-    }
-
-    /// Whether a name has passed to another column since, which changes every row without a commit.
-    pub fn has_replaced_column(&self, seen: &Seen) -> bool {
-        if seen.schema_id.is_none() || seen.schema_id == self.current_schema_id {
-            return false;
-        }
-        let then = self.columns_of(seen.schema_id);
-        self.columns_of(self.current_schema_id).iter().any(|column| {
-            let mut ever = self.schemas.iter().flat_map(|it| &it.fields);
-            !then.iter().any(|it| it.name == column.name && it.id == column.id)
-                && ever.any(|it| it.name == column.name && it.id != column.id)
-        })
     }
 
     /// The retained ancestors of a snapshot, from itself back.

@@ -3,11 +3,14 @@
 
 use jiff::Timestamp;
 
-use super::{Catchup, Interval, Position, Ranges, Schedule};
+use super::intervals::Interval;
+use super::position::Position;
+use super::ranges::Ranges;
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::mutation::{Mutation, is_planted};
 use crate::shared::record::{OutputMode, Record};
 use crate::shared::registry::adoption::INTERVALS_PREFIX;
+use crate::shared::schedule::{Catchup, Schedule};
 
 /// The intervals that get their jobs at once. A year has 8,784 hours at most.
 pub(crate) const INTERVALS_MAX: usize = 10_000;

@@ -5,8 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use super::{Ranges, Scheduled};
-use crate::shared::tables::{Seen, TableName};
+use super::changes::Seen;
+use super::ranges::Ranges;
+use super::scheduled::Scheduled;
+use crate::shared::tables::TableName;
 
 /// What has happened to the tables since `base` was loaded.
 pub(crate) struct Findings {

@@ -6,8 +6,10 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Catchup, Ranges, Schedule};
-use crate::shared::tables::{Seen, TableName};
+use super::changes::Seen;
+use super::ranges::Ranges;
+use crate::shared::schedule::{Catchup, Schedule};
+use crate::shared::tables::TableName;
 
 /// More stale ranges than this are joined, so that a worker which nobody attends to stays cheap.
 const STALE_RANGES_MAX: usize = 1000;
