@@ -1,4 +1,5 @@
-//! `nilas init`: writes one of the deployments in `examples/` into a directory. It never overwrites a file.
+//! `nilas init`: writes one of the deployments in `examples/` into a directory.
+//! It never overwrites a file.
 
 use std::fs::{self, File};
 use std::io::Write;
