@@ -18,6 +18,7 @@ pub(super) mod holes;
 pub(super) mod intervals;
 mod listing;
 mod position;
+mod predecessor;
 mod queue;
 mod ranges;
 mod reruns;

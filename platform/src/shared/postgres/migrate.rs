@@ -25,6 +25,7 @@ const MIGRATIONS: &[&str] = &[
     include_str!("../../../migrations/14_waiting_readers.sql"),
     include_str!("../../../migrations/15_intervals.sql"),
     include_str!("../../../migrations/16_adoption.sql"),
+    include_str!("../../../migrations/17_remedies.sql"),
 ];
 
 /// `IF NOT EXISTS` would demand the right to create schemas from a user who already owns this one.

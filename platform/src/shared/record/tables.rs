@@ -1,5 +1,7 @@
 //! What a record says about the tables that a worker writes and follows.
 
+use std::collections::BTreeSet;
+
 use super::{OutputMode, Record, Trigger};
 use crate::shared::tables::TableName;
 
@@ -14,6 +16,12 @@ impl Record {
 
     pub(crate) fn writes_tables(&self) -> bool {
         self.written_tables().next().is_some()
+    }
+
+    /// For a message.
+    pub(crate) fn written_names(&self) -> String {
+        Vec::from_iter(BTreeSet::from_iter(self.written_tables().map(TableName::to_string)))
+            .join(", ")
     }
 
     /// Whether a second run of an interval could add its rows again.

@@ -105,7 +105,7 @@ pub(super) async fn decide(
     if let [first, others @ ..] = predecessors.as_slice() {
         warnings.push(format!(
             "it continues from the position of the undeployed worker {}, and takes over that \
-             worker's state and runs",
+             worker's state and runs; what that worker has handled does not run again",
             first.name
         ));
         let competing = others.iter().filter(|it| !sources(it).is_disjoint(&sources(first)));
@@ -132,9 +132,10 @@ pub(super) async fn decide(
             )));
         }
         warnings.push(format!(
-            "{} is still deployed, and both will write to {table} from {source}; to rename a \
-             worker, undeploy it before you deploy the new name",
-            other.name
+            "{0} is still deployed, and both will write to {table} from {source}{1}; if this is a \
+             rename, run `nilas undeploy {0}` now, and next time before you deploy the new name",
+            other.name,
+            if record.adds_rows() { ", so rows that both produce are added twice" } else { "" }
         ));
         if own.is_none() {
             mark_copy(transaction, record, other).await?;
@@ -225,8 +226,9 @@ async fn mark_copy(transaction: &Transaction<'_>, record: &Record, other: &Recor
             "it was deployed beside {}, which has the same record, so {table} may have rows twice",
             other.name
         );
-        let mark = "INSERT INTO losses VALUES ($1, $2) ON CONFLICT DO NOTHING";
-        transaction.execute(mark, &[&record.name, &cause]).await?;
+        let remedy = format!("run `nilas undeploy {}`, delete the repeated rows", other.name);
+        let mark = "INSERT INTO losses VALUES ($1, $2, $3) ON CONFLICT DO NOTHING";
+        transaction.execute(mark, &[&record.name, &cause, &remedy]).await?;
     }
     Ok(())
 }

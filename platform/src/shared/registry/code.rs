@@ -7,6 +7,7 @@ use bytes::Bytes;
 use object_store::ObjectStoreExt;
 use sha2::{Digest, Sha256};
 
+use super::Revision;
 use super::archive::Archive;
 use super::retention::{KEPT_DAYS, KEPT_VERSIONS};
 use crate::shared::error::{ErrorKind, Result};
@@ -29,6 +30,23 @@ pub(super) async fn store(platform: &Platform, archive: Archive) -> Result<Strin
 pub(super) async fn files_digest(archive: &Archive) -> Result<String> {
     let files = archive.without(FILE_NAME);
     blocking("pack", move || files.pack().map(|tar| digest(&tar))).await
+}
+
+/// Whether two revisions have the same files, apart from the record and the name of the main file. Lost code differs.
+pub async fn is_same_program(
+    platform: &Platform,
+    one: &Revision,
+    other: &Revision,
+) -> Result<bool> {
+    let mut programs = Vec::new();
+    for Revision { code, record, .. } in [one, other] {
+        let archive = match fetch(platform, code).await {
+            Err(error) if error.kind == ErrorKind::Conflict => return Ok(false),
+            archive => archive?.without(FILE_NAME),
+        };
+        programs.push((archive.file(&record.main).cloned(), archive.without(&record.main)));
+    }
+    Ok(programs[0] == programs[1])
 }
 
 pub(super) async fn fetch(platform: &Platform, sha256: &str) -> Result<Archive> {

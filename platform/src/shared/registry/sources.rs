@@ -52,7 +52,9 @@ pub(crate) async fn row_time(
 pub(super) async fn check(context: &Context, record: &mut Record, lines: &Lines) -> Result<()> {
     for (name, column) in std::mem::take(&mut record.time_columns) {
         let name = context.tables.normalise(name);
-        if !record.grants.read.contains(&name) {
+        let is_ignored_output =
+            column.is_none() && record.outputs.values().any(|it| it.table == name);
+        if !record.grants.read.contains(&name) && !is_ignored_output {
             let message = format!("{name} is not in grants.read; add it there, or remove it here");
             return Err(lines.error("time_columns", message).into());
         }

@@ -8,13 +8,14 @@ use nilas_iceberg::idempotency::{KEY, REPLACED_SNAPSHOT, predecessor_id};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use super::Table;
 use super::expired_keys::ExpiredKeys;
+use super::{Schemas, Table};
 use crate::shared::error::{ErrorKind, Result};
 
 pub struct History {
     /// Format version 1 need not have one.
     pub table_uuid: Option<String>,
+    pub(crate) schemas: Schemas,
     /// Newest first.
     snapshots: Vec<Snapshot>,
     expired: ExpiredKeys,
@@ -26,6 +27,8 @@ struct Metadata {
     table_uuid: Option<String>,
     current_snapshot_id: Option<i64>,
     snapshots: Option<Vec<Snapshot>>,
+    #[serde(flatten)]
+    schemas: Schemas,
 }
 
 #[derive(Deserialize)]
@@ -80,7 +83,12 @@ impl History {
             snapshots.push(snapshot);
         }
         let expired = next.map(|id| ExpiredKeys::of(table, id)).unwrap_or_default();
-        Ok(History { table_uuid: metadata.table_uuid, snapshots, expired })
+        Ok(History {
+            table_uuid: metadata.table_uuid,
+            schemas: metadata.schemas,
+            snapshots,
+            expired,
+        })
     }
 
     /// The idempotency key with which a snapshot was committed.

@@ -8,15 +8,6 @@ use crate::shared::error::{ErrorKind, Result};
 use crate::shared::harness::Failure;
 use crate::shared::record::Record;
 use crate::workers::Workers;
-use crate::workers::jobs::retention::RETENTION_DAYS;
-
-/// The successors of an old job may have been deleted. Needs a further condition.
-const OVERTAKEN: &str = "
-    SELECT id FROM jobs AS own WHERE id = ANY ($1) AND trigger <> 'cron' AND stream IS NULL AND (
-        trigger <> 'queue' AND created_at < now() - make_interval(days => $2)
-        OR EXISTS (SELECT FROM jobs
-            WHERE deployment = own.deployment AND id > own.id AND state = 'succeeded'
-                AND (trigger = own.trigger OR trigger <> 'manual')))";
 
 pub(crate) fn refusal(job: i64) -> String {
     format!(
@@ -52,8 +43,10 @@ async fn first_overtaken(
     if !record.overwrites_rows() {
         return Ok(None);
     }
-    let select = format!("{OVERTAKEN} AND {condition} ORDER BY id LIMIT 1");
+    let select = format!(
+        "SELECT id FROM jobs JOIN overtaken_jobs USING (id) WHERE id = ANY ($1) AND {condition} ORDER BY id LIMIT 1"
+    );
     let client = workers.database.client().await?;
-    let row = client.query_opt(&select, &[&jobs, &RETENTION_DAYS]).await?;
+    let row = client.query_opt(&select, &[&jobs]).await?;
     Ok(row.map(|row| row.get(0)))
 }

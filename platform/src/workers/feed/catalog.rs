@@ -18,7 +18,14 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone, PartialEq)]
 pub(super) enum Version {
     Missing,
-    Present { etag: Option<String>, updated_ms: i64, snapshot_id: Option<i64> },
+    Present { etag: Option<String>, updated_ms: i64, snapshot_id: Option<i64>, schema_id: i64 },
+}
+
+impl Version {
+    /// Tables begin with the schema 0.
+    pub fn schema_id(&self) -> i64 {
+        if let Version::Present { schema_id, .. } = self { *schema_id } else { 0 }
+    }
 }
 
 pub(super) struct Loaded {
@@ -61,6 +68,7 @@ pub(super) async fn load_if_changed(
                 etag: table.etag,
                 updated_ms: metadata.last_updated_ms,
                 snapshot_id,
+                schema_id: metadata.current_schema_id,
             };
             Loaded { version, metadata: Some(metadata) }
         }

@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use nilas_base::Backoff;
 use nilas_catalog_client::{CatalogSession, CatalogSettings};
 use nilas_iceberg::catalog::TableName as Name;
 use tokio::sync::Notify;
@@ -257,8 +258,10 @@ impl Watcher {
                         .await?;
                 }
                 in_time(checks::request_for_table(workers, &full_name)).await?;
-                // The feed has no entry for a table that is created again and stays empty.
-                if table.metadata.as_ref().is_some_and(|it| it.current().is_none()) {
+                // The feed has no entry for a table that is created again and stays empty, or whose column is replaced.
+                if table.metadata.as_ref().is_some_and(|it| it.current().is_none())
+                    || table.version.schema_id() != recorded.as_ref().map_or(0, Version::schema_id)
+                {
                     let client = workers.database.client().await?;
                     in_time(catch_up::request_for_writers(&client, &full_name)).await?;
                 }
@@ -281,18 +284,20 @@ async fn periodically<F>(interval: Duration, now: &Notify, step: impl Fn() -> F)
 where
     F: Future<Output = Result<()>>,
 {
-    let (mut retry, mut is_logged) = (RETRY_MIN, false);
+    let (mut backoff, mut is_logged) = (Backoff::new(RETRY_MIN, Duration::MAX), false);
     loop {
         let mut pause = interval;
         match step().await {
-            Ok(()) => (retry, is_logged) = (RETRY_MIN, false),
+            Ok(()) => {
+                backoff.reset();
+                is_logged = false;
+            }
             Err(error) => {
-                if retry >= RETRY_QUIET_MAX && !is_logged {
+                if backoff.pause() >= RETRY_QUIET_MAX && !is_logged {
                     tracing::warn!("the change feed is delayed, and keeps trying: {error}");
                     is_logged = true;
                 }
-                pause = retry.min(interval);
-                retry = retry.saturating_mul(2);
+                pause = backoff.advance().min(interval);
             }
         }
         let _ = tokio::time::timeout(pause, now.notified()).await;

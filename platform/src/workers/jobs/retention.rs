@@ -7,7 +7,8 @@ use crate::shared::error::Result;
 use crate::shared::postgres;
 use crate::workers::Workers;
 
-pub(crate) const RETENTION_DAYS: i32 = 30;
+/// The view `overtaken_jobs` has it too.
+const RETENTION_DAYS: i32 = 30;
 const JOBS_AT_ONCE_MAX: i64 = 1000;
 
 /// A job that a schedule or subscription waits for stays, so that it can be retried. Schedules note what they can no longer

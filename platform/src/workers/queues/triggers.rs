@@ -95,13 +95,18 @@ async fn start(transaction: Transaction<'_>, deployment: &str, queue: &str) -> R
         let cause =
             format!("{missed} messages of the queue {queue} expired before {deployment} got them");
         tracing::warn!("{cause}");
-        let mark = "INSERT INTO losses VALUES ($1, $2) ON CONFLICT DO NOTHING";
-        transaction.execute(mark, &[&deployment, &cause]).await?;
+        let mark = "INSERT INTO losses VALUES ($1, $2, $3) ON CONFLICT DO NOTHING";
+        transaction.execute(mark, &[&deployment, &cause, &resend(queue)]).await?;
     }
     let event = event(queue, missed, &messages);
     let job = jobs::enqueue(&transaction, deployment, jobs::Trigger::Queue, &event).await?;
     transaction.execute(ADVANCE, &[&deployment, &queue, &last.offset, &job.id]).await?;
     Ok(transaction.commit().await?)
+}
+
+/// The remedy for messages that have expired.
+fn resend(queue: &str) -> String {
+    format!("get those messages from their sender, pipe them into `nilas queue send {queue}`")
 }
 
 /// Has the retained messages delivered again. Marks the worker if it had handled an `oldest` one that has expired.
@@ -119,11 +124,16 @@ pub(crate) async fn rewind(
         ), parts AS (
             DELETE FROM queue_parts WHERE deployment = $1 AND queue = $2
         ), marked AS (
-            INSERT INTO losses SELECT $1, format('its outputs were created again, but some messages of the queue %s have expired', $2)
+            INSERT INTO losses SELECT $1, format('its outputs were created again, but some messages of the queue %s have expired', $2), $4
             WHERE $3 < (SELECT coalesce(min(sent_at), 'infinity') FROM queue_messages WHERE queue = $2) ON CONFLICT DO NOTHING
         ) UPDATE queue_triggers SET position = first_offset - 1 FROM queue_bounds
         WHERE deployment = $1 AND queue = $2 AND name = $2"#;
-    workers.database.client().await?.execute(rewind, &[&deployment, &queue, &oldest]).await?;
+    workers
+        .database
+        .client()
+        .await?
+        .execute(rewind, &[&deployment, &queue, &oldest, &resend(queue)])
+        .await?;
     Ok(())
 }
 

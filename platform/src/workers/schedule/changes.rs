@@ -107,6 +107,17 @@ impl Timeline {
             })
     }
 
+    /// The parent, the ID and the idempotency key of each commit since that may have deleted or changed rows.
+    pub fn removals(&self, seen: &Seen) -> Vec<(Option<i64>, i64, Option<&str>)> {
+        let mut later = self.ancestors(self.current_snapshot_id);
+        match later.iter().position(|it| Some(it.snapshot_id) == seen.snapshot_id) {
+            Some(count) => later.truncate(count),
+            None => later.retain(|it| it.timestamp_ms >= seen.timestamp_ms),
+        }
+        later.retain(|it| it.changes_rows() && it.property("operation") != Some("append"));
+        later.iter().map(|it| (it.parent_snapshot_id, it.snapshot_id, it.property(KEY))).collect()
+    }
+
     /// `None` if it is another table, or if snapshots between the two states have expired.
     pub fn since(&self, seen: &Seen) -> Option<Difference<'_>> {
         if self.table_uuid.as_deref().unwrap_or_default() != seen.uuid {

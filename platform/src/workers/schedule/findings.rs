@@ -19,13 +19,15 @@ pub(crate) struct Findings {
     pub sources: BTreeMap<TableName, (Seen, Ranges)>,
     /// Why a source is not among those.
     pub trouble: Option<String>,
+    /// A worker with another program whose position this one takes over, and the times in that position.
+    pub inherited: Option<(String, Ranges)>,
 }
 
 pub(crate) struct FoundOutput {
     pub seen: Seen,
     /// From the table's property.
     pub covered: Ranges,
-    /// The intervals whose commits have been rolled back.
+    /// The intervals whose rows have been rolled back or changed, or have lost a column.
     pub undone: Ranges,
 }
 
@@ -37,16 +39,24 @@ impl Findings {
         }
         let mut is_complete = self.trouble.is_none();
         if let Some(outputs) = &self.outputs {
-            if worker.position.outputs == self.base.position.outputs {
+            let (position, base) = (&worker.position, &self.base.position);
+            let is_current = position.outputs == base.outputs && position.worker == base.worker;
+            if is_current {
                 apply_outputs(worker, outputs);
-            } else {
-                is_complete = false;
             }
+            is_complete &= is_current;
             let (known, position) = (worker.position.table_uuids(), &mut worker.position);
             for (name, output) in outputs {
                 if known.get(name) == Some(&output.seen.uuid) {
                     position.cover(&output.covered.minus(&position.covered));
                 }
+            }
+            if is_current {
+                position.worker = Some(worker.record.name.clone());
+            }
+            if let Some((name, times)) = &self.inherited {
+                position.inherited.add(&times.intersection(&position.past()));
+                position.predecessor.clone_from(name);
             }
         }
         let Scheduled { record, position, .. } = worker;

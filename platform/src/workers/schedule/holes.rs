@@ -58,15 +58,16 @@ pub(super) async fn resolve(
 pub(crate) async fn dismiss(transaction: &impl GenericClient, name: &str) -> Result<bool> {
     let Some(mut worker) = store::lock(transaction, name).await? else { return Ok(false) };
     let jobs = Unfinished::load(transaction, name).await?;
-    let Holes { missing, stale, .. } = find(transaction, &worker, &jobs).await?;
-    worker.position.give_up(&missing.union(&stale));
+    let Holes { missing, stale, inherited, .. } = find(transaction, &worker, &jobs).await?;
+    let marked = missing.union(&stale).union(&inherited);
+    worker.position.give_up(&marked);
     let cancelled = Vec::from_iter(jobs.rows(&["cancelled"]).map(|job| job.get::<_, i64>("id")));
     worker.position.give_up(&jobs.times(&["cancelled"]).minus(&jobs.times(&HAS_JOB)));
     transaction
         .execute("UPDATE jobs SET is_settled = true WHERE id = ANY ($1)", &[&cancelled])
         .await?;
     resolve(transaction, &mut worker).await?;
-    Ok(!missing.is_empty() || !stale.is_empty())
+    Ok(!marked.is_empty())
 }
 
 /// Gives up those of the jobs that have failed, with their intervals. Returns their number.

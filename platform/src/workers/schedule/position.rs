@@ -32,6 +32,11 @@ pub(crate) struct Position {
     pub touched: Ranges,
     /// A run has been ordered for them, and has not succeeded yet.
     pub owed: Ranges,
+    /// The worker's name when the position was last compared with its tables.
+    pub worker: Option<String>,
+    /// They were covered by `predecessor`, whose program may have loaded other rows than this worker's.
+    pub inherited: Ranges,
+    pub predecessor: String,
     /// The tables that the worker writes, unless they have never been loaded.
     pub outputs: Option<BTreeMap<TableName, Seen>>,
     /// The commits up to these are reflected in `stale`.
@@ -74,7 +79,7 @@ impl Position {
     pub fn cover(&mut self, times: &Ranges) {
         self.wanted.add(times);
         self.covered.add(times);
-        for other in [&mut self.owed, &mut self.presumed, &mut self.lost] {
+        for other in [&mut self.owed, &mut self.presumed, &mut self.lost, &mut self.inherited] {
             other.remove(times);
         }
     }
@@ -82,8 +87,9 @@ impl Position {
     /// Accepts the rows of these times as they are.
     pub fn give_up(&mut self, times: &Ranges) {
         self.wanted.remove(&times.minus(&self.covered));
-        self.stale.remove(times);
-        self.owed.remove(times);
+        for other in [&mut self.stale, &mut self.owed, &mut self.inherited] {
+            other.remove(times);
+        }
     }
 
     /// Notes that the tables have none of their earlier rows.
@@ -91,7 +97,7 @@ impl Position {
         let past = self.past();
         self.wanted.add(&past);
         self.lost.add(&past);
-        for other in [&mut self.covered, &mut self.presumed, &mut self.stale] {
+        for other in [&mut self.covered, &mut self.presumed, &mut self.stale, &mut self.inherited] {
             *other = Ranges::default();
         }
     }

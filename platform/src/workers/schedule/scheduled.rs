@@ -1,6 +1,8 @@
 //! The rules that follow from a worker's record, schedule and position, without I/O: which intervals a commit makes
 //! stale, which a backfill runs, which run by themselves, and the commands for the others.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 
 use super::intervals::Interval;
@@ -27,6 +29,8 @@ pub(crate) struct Scheduled {
     pub awaited_job: Option<i64>,
     /// Intervals that ended by this time may have run although they have no job.
     pub forgotten_until: Option<Timestamp>,
+    /// Whether it has values in `/v1/state`.
+    pub has_state: bool,
     /// When this was loaded, by the database's clock.
     pub now: Timestamp,
 }
@@ -37,6 +41,7 @@ pub(crate) struct Holes {
     pub automatic: Ranges,
     pub missing: Ranges,
     pub stale: Ranges,
+    pub inherited: Ranges,
 }
 
 impl Scheduled {
@@ -102,7 +107,8 @@ impl Scheduled {
         automatic.remove(cancelled);
         let missing = if record.keeps_intervals() { position.missing() } else { Ranges::default() };
         let missing = missing.intersection(&open).minus(&automatic);
-        Holes { missing, stale: outdated.minus(&automatic), automatic }
+        let inherited = position.inherited.intersection(&open).minus(&automatic);
+        Holes { missing, inherited, stale: outdated.minus(&automatic), automatic }
     }
 
     /// Why the worker is incomplete, if it is. The first command of each cause repairs it.
@@ -115,10 +121,24 @@ impl Scheduled {
                  --to {end}`, or do without them with `nilas skip {name}`"
             ));
         }
-        if let Some(command) = self.redo_command(&holes.stale) {
+        let force = if self.record.can_repeat() { "" } else { " --force" };
+        if let Some(range) = self.first_range(&holes.stale) {
+            let first = self.preparation(range).map(|it| it + ", and then ").unwrap_or_default();
             causes.push(format!(
-                "intervals are stale, because a table has changed since they ran; run `{command}`, or \
-                 keep their rows with `nilas skip {name}`"
+                "intervals are stale, because a table has changed since they ran; {first}run \
+                 `{}{force}`, or keep their rows with `nilas skip {name}`",
+                self.redo(range)
+            ));
+        }
+        if let Some(range) = self.first_range(&holes.inherited) {
+            let state =
+                if self.has_state { "delete the state that it has taken over, and " } else { "" };
+            causes.push(format!(
+                "it skips the intervals in the position of {0}, which had other code or settings; if \
+                 it loads other rows than {0}, {state}run `{1}{force}`; otherwise confirm with \
+                 `nilas skip {name}`",
+                self.position.predecessor,
+                self.redo(range)
             ));
         }
         (!causes.is_empty()).then(|| causes.join(". Also, "))
@@ -132,18 +152,37 @@ impl Scheduled {
         Some(Interval { start: span.start, end: last.end })
     }
 
-    pub fn redo_command(&self, times: &Ranges) -> Option<String> {
-        let (record, Interval { start, end }) = (&self.record, self.first_range(times)?);
-        let mut command =
-            format!("nilas backfill {} --from {start} --to {end} --redo", record.name);
+    fn redo(&self, Interval { start, end }: Interval) -> String {
+        format!("nilas backfill {} --from {start} --to {end} --redo", self.record.name)
+    }
+
+    /// What only the worker's author can do, and has to do before a redo.
+    fn preparation(&self, Interval { start, end }: Interval) -> Option<String> {
+        let (record, intervals) = (&self.record, format!("its intervals from {start} to {end}"));
+        let appending = record.outputs.values().filter(|it| it.mode == OutputMode::Append);
+        let tables = appending.map(|it| &it.table).chain(&record.grants.write);
+        let tables =
+            Vec::from_iter(BTreeSet::from_iter(tables.map(ToString::to_string))).join(", ");
         if record.adds_rows() {
-            command += "  # first delete its rows of that range, and add --force";
+            Some(format!(
+                "first delete the rows that {intervals} have added to {tables} (the platform cannot \
+                 tell which those are)"
+            ))
         } else if record.may_count_twice() {
-            command += "  # first undo what those intervals added or sent, and add --force";
-        } else if !record.outputs.is_empty() {
-            command += "  # if it keeps a running total, first undo what those intervals added";
+            Some(format!("first undo what {intervals} have added or sent"))
+        } else {
+            (self.has_state || !record.grants.databases.is_empty()).then(|| {
+                format!("if it keeps a running total outside its tables, first undo what {intervals} have added")
+            })
         }
-        Some(command)
+    }
+
+    /// A script may run this line unread, so it never has `--force` outside its comment.
+    pub fn redo_command(&self, times: &Ranges) -> Option<String> {
+        let range = self.first_range(times)?;
+        let force = if self.record.can_repeat() { "" } else { ", and add --force" };
+        let comment = self.preparation(range).map(|it| format!("  # {it}{force}"));
+        Some(self.redo(range) + &comment.unwrap_or_default())
     }
 
     /// Refuses a redo that could write rows or count them twice.

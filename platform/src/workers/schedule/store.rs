@@ -19,8 +19,9 @@ use crate::shared::schedule::{Catchup, Schedule};
 use crate::workers::Workers;
 use crate::workers::jobs::deployment::Deployment;
 
-pub(super) const SELECT: &str =
-    "SELECT schedules.*, record, now() FROM schedules JOIN deployments ON name = deployment";
+pub(super) const SELECT: &str = "
+    SELECT schedules.*, record, now(), EXISTS (SELECT FROM state_values WHERE deployment = name) AS has_state
+    FROM schedules JOIN deployments ON name = deployment";
 pub(super) const LOCK: &str = "FOR NO KEY UPDATE OF schedules";
 
 /// Reads a result of `SELECT`.
@@ -32,6 +33,7 @@ pub(super) fn parse(row: &Row) -> Result<Scheduled> {
         next: interval(row),
         awaited_job: row.get("awaited_job"),
         forgotten_until: row.get("forgotten_until"),
+        has_state: row.get("has_state"),
         now: row.get("now"),
     };
     let touched = std::mem::take(&mut worker.position.touched);

@@ -11,10 +11,10 @@ use super::changes::{Seen, Timeline};
 use super::findings::{Findings, FoundOutput};
 use super::ranges::Ranges;
 use super::scheduled::Scheduled;
-use super::store;
+use super::{predecessor, store};
 use crate::shared::error::{ErrorKind, Result};
-use crate::shared::record::Record;
-use crate::shared::registry::adoption::{SCHEDULE, find_abandoned};
+use crate::shared::record::{OutputMode, Record};
+use crate::shared::registry::adoption::{INTERVALS_PREFIX, SCHEDULE, find_abandoned};
 use crate::shared::registry::{RowTime, row_time};
 use crate::shared::tables::{Column, TableName};
 use crate::workers::Workers;
@@ -40,36 +40,97 @@ pub(super) async fn find_all(workers: &Workers, base: Scheduled) -> Result<Findi
 }
 
 pub(super) async fn find_outputs(workers: &Workers, base: Scheduled) -> Result<Findings> {
-    let mut findings = Findings { base, outputs: None, sources: BTreeMap::new(), trouble: None };
-    let (Scheduled { record, position, .. }, mut outputs) = (&findings.base, BTreeMap::new());
+    let (Scheduled { record, position, .. }, mut outputs) = (&base, BTreeMap::new());
+    let mut inherited = None;
+    if let Some(former) = position.worker.as_deref().filter(|it| *it != record.name) {
+        let other =
+            predecessor::if_different(workers, record, record.position_name(), Some(former));
+        inherited = other.await?.map(|name| (name, position.past()));
+    }
     for name in record.written_tables() {
         let Some(table) = workers.tables.load(name).await? else { continue };
         let timeline = Timeline::of(&table)?;
+        let seen = timeline.seen();
+        let mut undone = Ranges::default();
         let mut all_earlier = position.outputs.iter().flat_map(|all| all.values());
-        let gone_back = all_earlier.find(|it| timeline.has_gone_back(it));
-        let undone = match gone_back.map(|earlier| timeline.since(earlier)) {
-            Some(Some(difference)) => undone(workers, record, difference.undone_keys).await?,
-            Some(None) => Ranges::all(),
-            None => Ranges::default(),
-        };
-        // The next commit replaces a value that is damaged.
-        let mut text = table.properties.get(&Scheduled::property(record));
-        if text.is_none() && position.covered.is_empty() {
-            text = find_abandoned(workers, name, &table.properties, SCHEDULE).await?.map(|it| it.1);
+        if let Some(earlier) = all_earlier.find(|it| it.uuid == seen.uuid) {
+            undone = rolled_back(workers, record, &timeline, earlier).await?;
+            undone.add(&edited(workers, &base, name, &timeline, earlier).await?);
         }
-        let covered = text.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
-        outputs.insert(name.clone(), FoundOutput { seen: timeline.seen(), covered, undone });
+        // The next commit replaces a value that is damaged.
+        let parse = |text: &String| serde_json::from_str::<Ranges>(text).unwrap_or_default();
+        let mut covered = table.properties.get(&Scheduled::property(record)).map(parse);
+        if covered.is_none()
+            && position.covered.is_empty()
+            && let Some((property, text)) =
+                find_abandoned(workers, name, &table.properties, SCHEDULE).await?
+        {
+            let owner = property.trim_start_matches(INTERVALS_PREFIX);
+            let other = predecessor::if_different(workers, record, owner, None).await?;
+            inherited = other.map(|name| (name, parse(text))).or(inherited);
+            covered = Some(parse(text));
+        }
+        let covered = covered.unwrap_or_default();
+        outputs.insert(name.clone(), FoundOutput { seen, covered, undone });
     }
     let has_all = record.written_tables().all(|name| outputs.contains_key(name));
-    findings.outputs = has_all.then_some(outputs);
-    Ok(findings)
+    let outputs = has_all.then_some(outputs);
+    Ok(Findings { base, outputs, sources: BTreeMap::new(), trouble: None, inherited })
 }
 
 /// A commit of the worker whose job has been deleted may belong to any interval.
-async fn undone(workers: &Workers, record: &Record, mut keys: Vec<&str>) -> Result<Ranges> {
+async fn rolled_back(
+    workers: &Workers,
+    record: &Record,
+    table: &Timeline,
+    earlier: &Seen,
+) -> Result<Ranges> {
+    if !table.has_gone_back(earlier) {
+        return Ok(Ranges::default());
+    }
+    let Some(mut keys) = table.since(earlier).map(|it| it.undone_keys) else {
+        return Ok(Ranges::all());
+    };
     keys.retain(|key| key.split('/').next() == Some(record.position_name()));
     let (intervals, has_all) = intervals_of(workers, &keys).await?;
     Ok(if has_all { intervals } else { Ranges::all() })
+}
+
+/// The times whose rows have lost a column, or have been deleted or changed by anyone but a worker.
+/// Workers that share a table would otherwise make each other run without end.
+async fn edited(
+    workers: &Workers,
+    base: &Scheduled,
+    name: &TableName,
+    table: &Timeline,
+    earlier: &Seen,
+) -> Result<Ranges> {
+    if table.schemas.has_replaced_column(earlier.schema_id) {
+        return Ok(Ranges::all());
+    }
+    let (record, mut times) = (&base.record, Ranges::default());
+    let output = record.outputs.values().find(|it| it.table == *name);
+    let Some(output) = output.filter(|_| record.time_columns.get(name) != Some(&None)) else {
+        return Ok(times);
+    };
+    for (parent, id, key) in table.removals(earlier) {
+        let author = key.and_then(|it| it.split_once('/')).map(|it| it.0);
+        let select = "SELECT FROM revisions WHERE position_name = $1 LIMIT 1";
+        if author == Some(record.position_name())
+            || workers.database.client().await?.query_opt(select, &[&author]).await?.is_some()
+        {
+            continue;
+        }
+        // The time in a merged row need not be that of its run.
+        if matches!(output.mode, OutputMode::Merge | OutputMode::Replace) {
+            return Ok(Ranges::all());
+        }
+        // Without a time column, the deletion that precedes the redo of one interval would make all stale.
+        if let RowTime::Column(column) = row_time(workers, record, name, &table.schemas).await? {
+            times.add(&read_times(workers, base, name, &column, (parent, id)).await?);
+        }
+    }
+    Ok(times)
 }
 
 /// The intervals of the runs that have these idempotency keys, and whether each key has a job.

@@ -1,5 +1,5 @@
 //! Ties a worker's state to the tables that it writes, so that a cursor does not outlive the rows that it stands for.
-//! If all those tables are new and empty, the state is deleted. If they have lost rows otherwise, the worker is marked.
+//! If all those tables are new and empty, the state is deleted. If they have lost rows or values otherwise, the worker is marked.
 
 use serde::{Deserialize, Serialize};
 use tokio_postgres::types::Json;
@@ -19,7 +19,7 @@ const STORE: &str = "
         INSERT INTO state_tables VALUES ($1, $3) ON CONFLICT (deployment) DO UPDATE SET tables = $3
         WHERE state_tables.tables = $2 RETURNING deployment
     ), marked AS (
-        INSERT INTO losses SELECT deployment, $4 FROM stored WHERE $4::text IS NOT NULL ON CONFLICT DO NOTHING
+        INSERT INTO losses SELECT deployment, $4, $6 FROM stored WHERE $4::text IS NOT NULL ON CONFLICT DO NOTHING
     ) DELETE FROM state_values WHERE $5 AND deployment = (TABLE stored)";
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -28,6 +28,7 @@ struct Seen {
     uuid: Option<String>,
     /// The ID and time of the worker's last snapshot in an output.
     commit: Option<(i64, i64)>,
+    schema_id: Option<i64>,
 }
 
 /// Compares the tables with those that the state was written for. `is_starting` says that the caller is an attempt
@@ -52,10 +53,14 @@ pub(crate) async fn compare(workers: &Workers, record: &Record, is_starting: boo
         let is_output = record.outputs.values().any(|it| it.table == *name);
         let commit =
             history.last_commit(&format!("{}/", record.position_name())).filter(|_| is_output);
-        let seen = Seen { name: name.to_string(), uuid: history.table_uuid.clone(), commit };
+        let (uuid, schema_id) = (history.table_uuid.clone(), history.schemas.current_schema_id);
+        let seen = Seen { name: name.to_string(), uuid, commit, schema_id };
         let same = before.iter().find(|it| it.uuid == seen.uuid);
         let has_lost_rows = match same {
-            Some(same) => same.commit.is_some_and(|(id, time_ms)| history.has_undone(id, time_ms)),
+            Some(same) => {
+                same.commit.is_some_and(|(id, time_ms)| history.has_undone(id, time_ms))
+                    || history.schemas.has_replaced_column(same.schema_id)
+            }
             None => before.iter().any(|it| it.name == seen.name),
         };
         damaged = damaged.or(has_lost_rows.then_some(name));
@@ -68,10 +73,15 @@ pub(crate) async fn compare(workers: &Workers, record: &Record, is_starting: boo
         return Ok(());
     }
     let cause = damaged.filter(|_| has_values && !is_rebuild).map(|table| {
-        format!("{table} was rolled back or replaced, so the worker's state may stand for rows that it has lost")
+        format!("{table} has lost rows or values, so the worker's state may be ahead of it")
     });
+    let remedy = format!(
+        "restore the table or correct the state or, to start over, drop {} and deploy it again",
+        record.written_names()
+    );
     let (client, name) = (workers.database.client().await?, &record.name);
-    let deleted = client.execute(STORE, &[name, &stored, &Json(now), &cause, &is_rebuild]).await?;
+    let deleted =
+        client.execute(STORE, &[name, &stored, &Json(now), &cause, &is_rebuild, &remedy]).await?;
     if deleted > 0 {
         tracing::warn!("the tables of {name} are new, so its state is deleted ({deleted} keys)");
     }

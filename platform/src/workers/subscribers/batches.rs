@@ -183,20 +183,23 @@ async fn after_loss(
     handled: &Handled,
 ) -> Result<Option<Work>> {
     let Some(table) = positions.undone_output(queue) else { return Ok(None) };
-    let (workers, grants) = (attempt.workers, &attempt.deployed.record.grants);
-    let can_repeat = positions.are_outputs_new(queue)
-        && grants.write.is_empty()
-        && grants.queues.is_empty()
-        && grants.databases.is_empty();
-    let is_rebuild = can_repeat && positions.are_outputs_empty();
+    let (workers, record) = (attempt.workers, &attempt.deployed.record);
+    let grants = &record.grants;
+    let can_repeat =
+        grants.write.is_empty() && grants.queues.is_empty() && grants.databases.is_empty();
+    let are_new = positions.are_outputs_new(queue);
+    let is_rebuild = can_repeat && are_new && positions.are_outputs_empty();
+    let remedy = match (can_repeat, are_new) {
+        (true, true) => "leave it empty to get the queue's messages again".to_owned(),
+        (true, false) => format!(
+            "if the queue still has all messages, drop {}, deploy it again",
+            record.written_names()
+        ),
+        (false, _) => "send those again".to_owned(),
+    };
     let cause = format!(
-        "{table} has lost the rows of earlier messages; restore them or {}, and continue with \
-         `nilas retry {}`",
-        if can_repeat {
-            "leave it empty to get the queue's messages again"
-        } else {
-            "send those again"
-        },
+        "{table} has lost the rows of earlier messages, or some of their values; restore them, or \
+         {remedy}, and continue with `nilas retry {}`",
         attempt.run_id
     );
     // Whoever has created a table by hand may be about to copy the old rows into it.
@@ -210,7 +213,7 @@ async fn after_loss(
         attempt.log.write(Kind::Warning, message).await;
         let oldest_us = remaining.0.drain(..).map(|it| it.sent_at_us[0]).min();
         let oldest = oldest_us.and_then(|it| Timestamp::from_microsecond(it).ok());
-        queues::rewind(workers, &attempt.deployed.record.name, queue, oldest).await?;
+        queues::rewind(workers, &record.name, queue, oldest).await?;
     }
     positions.store(workers, queue, positions.next(Place::Queue(remaining))).await?;
     Ok(is_rebuild.then_some(Work::Done))

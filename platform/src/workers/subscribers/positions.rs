@@ -49,6 +49,7 @@ struct Written {
     uuid: String,
     /// The ID and time of the worker's last snapshot, unless that had expired.
     commit: Option<(i64, i64)>,
+    schema_id: Option<i64>,
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -132,7 +133,7 @@ impl Positions {
         self.outputs.iter().filter_map(|it| it.position(stream)).collect()
     }
 
-    /// An output that has lost rows of the worker, and has no earlier position to continue from.
+    /// An output that has lost rows or values of the worker, and has no earlier position to continue from.
     pub fn undone_output(&self, stream: &str) -> Option<&TableName> {
         let entry = self.stored.streams.get(stream)?;
         let is_undone = |output: &&Output| {
@@ -141,6 +142,7 @@ impl Positions {
             let now = output.position(stream).map(|it| it.number);
             match written.commit {
                 _ if written.uuid != output.uuid => true,
+                _ if output.history.schemas.has_replaced_column(written.schema_id) => true,
                 // The position has gone back with the rows. That is enough, unless another output is ahead.
                 _ if now.is_some() && now < then => self.get(stream).map(|it| it.number) >= then,
                 Some((id, time_ms)) => output.history.has_undone(id, time_ms),
@@ -155,7 +157,9 @@ impl Positions {
         for output in &self.outputs {
             let commit = output.history.last_commit(&prefix);
             if commit.is_some() || output.position(stream).is_some() {
-                all.insert(output.table.to_string(), Written { uuid: output.uuid.clone(), commit });
+                let (uuid, schema_id) =
+                    (output.uuid.clone(), output.history.schemas.current_schema_id);
+                all.insert(output.table.to_string(), Written { uuid, commit, schema_id });
             }
         }
         all
