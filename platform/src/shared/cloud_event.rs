@@ -54,6 +54,10 @@ impl CloudEvent {
         CloudEvent { data: Some(to_raw_value(data).expect("the data has a JSON form")), ..self }
     }
 
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("an event has a JSON form")
+    }
+
     /// Checks an event from outside. The error says what to change.
     pub fn checked(
         mut attributes: Map<String, Value>,

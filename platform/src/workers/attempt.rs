@@ -122,7 +122,7 @@ impl Attempt<'_> {
         let consequence = if is_before_start {
             queues::split::stop_queue(workers, job).await
         } else {
-            queues::split::after_failure(workers, job, record, is_fatal).await
+            queues::split::after_failure(self, job, is_fatal).await
         };
         match consequence {
             Ok(Some(consequence)) => message = format!("{consequence}: {message}"),

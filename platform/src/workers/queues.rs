@@ -22,7 +22,9 @@ use nilas_service::access::Mode;
 use serde_json::{Value, json};
 
 pub(crate) use self::log::RETENTION_DAYS;
-pub(crate) use self::triggers::{TOPIC as TRIGGERS_TOPIC, rewind, start_empty_batch};
+pub(crate) use self::triggers::{
+    BATCH_TYPE, Batch, TOPIC as TRIGGERS_TOPIC, rewind, start_empty_batch,
+};
 use crate::shared::caller::{Admin, Caller};
 use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::postgres::in_time;

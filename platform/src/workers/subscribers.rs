@@ -39,7 +39,7 @@ use crate::shared::mutation::{Mutation, is_planted};
 use crate::shared::runner::stopped;
 use crate::shared::tables::TableName;
 use crate::workers::attempt::Attempt;
-use crate::workers::{schedule, state};
+use crate::workers::{queues, schedule, state};
 
 /// What an attempt has to do.
 enum Work {
@@ -128,7 +128,7 @@ async fn decide(attempt: &Attempt<'_>) -> Result<Work, Failure> {
     let decision = async {
         match kind.as_deref() {
             Ok(COMMIT_TYPE) => commits::decide(attempt).await,
-            Ok(batches::EVENT_TYPE) => Ok(batches::decide(attempt).await?),
+            Ok(queues::BATCH_TYPE) => Ok(batches::decide(attempt).await?),
             _ => Ok(Work::Unordered),
         }
     };

@@ -11,6 +11,7 @@ use crate::shared::record::{Record, Trigger};
 use crate::shared::request;
 use crate::shared::tables::TableName;
 use crate::workers::Workers;
+use crate::workers::queues::BATCH_TYPE;
 
 /// The parameters of the request. Both are JSON.
 #[derive(Deserialize)]
@@ -41,7 +42,7 @@ pub(super) async fn event(workers: &Workers, record: &Record, options: Options) 
                 let data = last_commit(workers, &event).await?;
                 event = event.with_data(&data);
             }
-            Ok(serde_json::to_string(&event).expect("an event is JSON"))
+            Ok(event.to_json())
         }
     }
 }
@@ -64,7 +65,7 @@ fn for_trigger(record: &Record) -> Result<CloudEvent> {
         Some(Trigger::Queue { queue, .. }) => {
             let messages = [json!({"offset": 1, "sent_at": Timestamp::now(), "body": {}})];
             let data = json!({"queue": queue, "messages": messages});
-            new("nilas.queue.batch", &format!("/queues/{queue}"), data)
+            new(BATCH_TYPE, &format!("/queues/{queue}"), data)
         }
         Some(Trigger::Event { event_type, source, subject, .. }) => {
             let mut event = new(event_type, source.as_ref().unwrap_or(&own_source), json!({}));

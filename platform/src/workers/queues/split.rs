@@ -9,31 +9,21 @@
 
 use deadpool_postgres::Transaction;
 use jiff::Timestamp;
-use serde::Deserialize;
 use tokio_postgres::Row;
 
 use super::log::Message;
-use super::triggers;
+use super::triggers::{self, Batch};
 use crate::shared::cloud_event::CloudEvent;
-use crate::shared::error::{ErrorKind, Result};
-use crate::shared::record::Record;
+use crate::shared::error::Result;
 use crate::shared::request;
-use crate::shared::tables::History;
 use crate::workers::Workers;
-use crate::workers::attempt::keys;
+use crate::workers::attempt::{Attempt, keys};
 use crate::workers::jobs::{self, Job};
 
 /// The SDKs begin the key of a send, and the ID of an event, with the job's prefix.
 const HAS_SENT: &str = "SELECT
     EXISTS (SELECT FROM queue_messages WHERE sent_at >= $2 AND starts_with(key, $3))
     OR EXISTS (SELECT FROM jobs WHERE id > $1 AND trigger = 'event' AND strpos(event, $3) > 0)";
-
-#[derive(Deserialize)]
-struct Batch {
-    queue: String,
-    missed: i64,
-    messages: Vec<Message>,
-}
 
 /// Keeps a batch whose program could not start whole, and ahead of later messages. Returns what to add to the error.
 pub(crate) async fn stop_queue(workers: &Workers, job: &Job) -> Result<Option<String>> {
@@ -47,18 +37,19 @@ pub(crate) async fn stop_queue(workers: &Workers, job: &Job) -> Result<Option<St
 
 /// Splits the job if it is a batch, and this was its last attempt. Returns what to add to the error.
 pub(crate) async fn after_failure(
-    workers: &Workers,
+    attempt: &Attempt<'_>,
     job: &Job,
-    record: &Record,
     is_fatal: bool,
 ) -> Result<Option<String>> {
+    let workers = attempt.workers;
     let select =
         "SELECT event, created_at, first_started_at, forgotten_since, is_part, failures + 1 >= attempts AS is_last
         FROM jobs JOIN deployments ON name = deployment WHERE id = $1 AND trigger = 'queue' AND NOT stops_queue";
     let row = workers.database.client().await?.query_opt(select, &[&job.run.job]).await?;
     let Some(row) = row else { return Ok(None) };
     let event: CloudEvent = request::parse(row.get::<_, &str>("event").as_bytes())?;
-    let batch: Batch = request::parse(event.data.as_deref().map_or("", |it| it.get()).as_bytes())?;
+    let batch: Batch<Message> =
+        request::parse(event.data.as_deref().map_or("", |it| it.get()).as_bytes())?;
     let is_last = is_fatal || row.get::<_, bool>("is_last");
     // The whole batch has had all its attempts, so its parts need not wait for theirs.
     if !is_last && !row.get::<_, bool>("is_part") {
@@ -69,7 +60,7 @@ pub(crate) async fn after_failure(
         [] => return Ok(None),
         [only] => format!("message {} of {} is {cure}", only.offset, batch.queue),
         all => {
-            if has_effects(workers, job, record, &row).await? {
+            if has_effects(attempt, job, &row).await? {
                 format!(
                     "the batch may have written already, so all its {} messages are {cure}",
                     all.len()
@@ -84,7 +75,8 @@ pub(crate) async fn after_failure(
     Ok(is_last.then_some(what))
 }
 
-async fn has_effects(workers: &Workers, job: &Job, record: &Record, row: &Row) -> Result<bool> {
+async fn has_effects(attempt: &Attempt<'_>, job: &Job, row: &Row) -> Result<bool> {
+    let (workers, record) = (attempt.workers, &attempt.deployed.record);
     // The halves would not know of an attempt that a restore has erased.
     if row.get::<_, Option<Timestamp>>("forgotten_since").is_some() {
         return Ok(true);
@@ -92,17 +84,9 @@ async fn has_effects(workers: &Workers, job: &Job, record: &Record, row: &Row) -
     let prefix = format!("{}/{}/", record.position_name(), job.identity);
     let created_at: Timestamp = row.get("created_at");
     let since = row.get::<_, Option<Timestamp>>("first_started_at").unwrap_or(created_at);
-    let tables: Vec<_> = record.written_tables().collect();
-    for name in tables {
-        if let Some(table) = workers.tables.load(name).await? {
-            let history = History::of(&table)?;
-            if !history.is_complete_since(since) || history.keys().any(|it| it.starts_with(&prefix))
-            {
-                return Ok(true);
-            }
-        }
-    }
-    if !keys::are_kept_since(workers, record, since).await? {
+    if keys::has_written_since(attempt, since).await?
+        || !keys::are_kept_since(workers, record, since).await?
+    {
         return Ok(true);
     }
     let client = workers.database.client().await?;
@@ -110,7 +94,7 @@ async fn has_effects(workers: &Workers, job: &Job, record: &Record, row: &Row) -
 }
 
 /// Does nothing if the attempt is no longer the job's, or the trigger has been removed.
-async fn store_halves(workers: &Workers, job: &Job, batch: &Batch) -> Result<bool> {
+async fn store_halves(workers: &Workers, job: &Job, batch: &Batch<Message>) -> Result<bool> {
     let (run, queue) = (&job.run, &batch.queue);
     let mut client = workers.database.client().await?;
     let transaction = client.transaction().await?;
@@ -124,8 +108,7 @@ async fn store_halves(workers: &Workers, job: &Job, batch: &Batch) -> Result<boo
     }
     let (first, second) = batch.messages.split_at(batch.messages.len() / 2);
     for (half, missed) in [(first, batch.missed), (second, 0)] {
-        let event = serde_json::to_string(&triggers::event(queue, missed, half));
-        let event = event.map_err(|error| ErrorKind::Internal.error(error.to_string()))?;
+        let event = triggers::event(queue, missed, half).to_json();
         let insert =
             "INSERT INTO queue_parts (deployment, queue, first_offset, messages, sent_at, event)
             VALUES ($1, $2, $3, $4, $5, $6)";

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use deadpool_postgres::Transaction;
 use jiff::Timestamp;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::log::{self, Message};
 use crate::shared::cloud_event::CloudEvent;
@@ -17,7 +17,7 @@ use crate::workers::{Workers, jobs};
 
 /// The job queue notifies this when a batch's job ends. Sends and deploys do so too.
 pub(crate) const TOPIC: &str = "finished:queue";
-const EVENT_TYPE: &str = "nilas.queue.batch";
+pub(crate) const BATCH_TYPE: &str = "nilas.queue.batch";
 /// The triggers with messages, and for how many more seconds each waits for its batch to fill.
 const DUE: &str = r#"
     SELECT deployment, queue, CASE WHEN due.wait_ms > 0 AND NOT has_parts AND last_offset - due.position < due.batch THEN (
@@ -31,12 +31,13 @@ const ADVANCE: &str = "
         WHERE id = job AND revision = (SELECT revision FROM deployments WHERE name = $1)
     ), 0) WHERE deployment = $1 AND queue = $2";
 
-#[derive(Serialize)]
-struct Batch<'a> {
-    queue: &'a str,
+/// The data of a batch's event.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Batch<M> {
+    pub queue: String,
     /// The messages before this batch that expired while the trigger was not deployed.
-    missed: i64,
-    messages: &'a [Message],
+    pub missed: i64,
+    pub messages: Vec<M>,
 }
 
 /// A new trigger starts at the oldest retained message.
@@ -151,21 +152,20 @@ pub(crate) async fn start_empty_batch(
         ), added AS (
             INSERT INTO jobs (deployment, identity, trigger, event) SELECT $1, gen_random_uuid(), 'queue', $3 FROM idle RETURNING id
         ) UPDATE queue_triggers SET job = id FROM added WHERE deployment = $1 AND queue = $2";
-    let event = CloudEvent::new(EVENT_TYPE, &format!("/queues/{queue}"), "empty")
-        .with_data(&Batch { queue, missed: 0, messages: &[] });
-    let event = serde_json::to_string(&event).expect("an event has a JSON form");
+    let event = event(queue, 0, &[]).to_json();
     workers.database.client().await?.execute(start, &[&deployment, &queue, &event]).await?;
     Ok(())
 }
 
-/// The event for at least one message.
 pub(super) fn event(queue: &str, missed: i64, messages: &[Message]) -> CloudEvent {
-    let (first, last) = (&messages[0], &messages[messages.len() - 1]);
     // Offsets are used again if Postgres is lost or restored. Without the time, the new batch would have the idempotency
     // keys of an old one, and its rows would be dropped.
-    let id = format!("{}-{}@{}", first.offset, last.offset, last.sent_at);
-    let mut event = CloudEvent::new(EVENT_TYPE, &format!("/queues/{queue}"), &id)
-        .with_data(&Batch { queue, missed, messages });
-    event.time = Some(last.sent_at);
+    let id = match messages.first().zip(messages.last()) {
+        Some((first, last)) => format!("{}-{}@{}", first.offset, last.offset, last.sent_at),
+        None => "empty".to_owned(),
+    };
+    let batch = Batch { queue: queue.to_owned(), missed, messages: Vec::from_iter(messages) };
+    let mut event = CloudEvent::new(BATCH_TYPE, &format!("/queues/{queue}"), &id).with_data(&batch);
+    event.time = messages.last().map(|it| it.sent_at).or(event.time);
     event
 }

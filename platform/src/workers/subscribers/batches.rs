@@ -15,10 +15,10 @@ use crate::shared::cloud_event::CloudEvent;
 use crate::shared::error::Result;
 use crate::shared::logs::Kind;
 use crate::shared::record::Record;
+use crate::workers::Workers;
 use crate::workers::attempt::{Attempt, late};
-use crate::workers::{Workers, queues};
+use crate::workers::queues::{self, Batch};
 
-pub(super) const EVENT_TYPE: &str = "nilas.queue.batch";
 /// A position has at most 5 KB. Only a backup from before this many gaps could repeat messages.
 const RANGES_MAX: usize = 64;
 
@@ -37,13 +37,6 @@ pub(super) struct Handled(Vec<Range>);
 pub(super) struct MessageId {
     pub offset: i64,
     pub sent_at: Timestamp,
-}
-
-#[derive(Deserialize)]
-struct Batch {
-    queue: String,
-    missed: i64,
-    messages: Vec<Box<RawValue>>,
 }
 
 impl Range {
@@ -130,7 +123,8 @@ pub(super) async fn decide(attempt: &Attempt<'_>) -> Result<Work> {
     }
     let event: CloudEvent = serde_json::from_str(attempt.event).map_err(unreadable)?;
     let data = event.data.as_ref().map_or("", |it| it.get());
-    let Batch { queue, missed, messages } = serde_json::from_str(data).map_err(unreadable)?;
+    let Batch::<Box<RawValue>> { queue, missed, messages } =
+        serde_json::from_str(data).map_err(unreadable)?;
     let mut positions = Positions::load(attempt.workers, &attempt.deployed.record).await?;
     let mut handled = Handled::of(&positions, &queue);
     if positions.undone_output(&queue).is_some() {
@@ -171,7 +165,7 @@ pub(super) async fn decide(attempt: &Attempt<'_>) -> Result<Work> {
     let mut members: BTreeMap<String, Box<RawValue>> =
         serde_json::from_str(data).map_err(unreadable)?;
     members.insert("messages".to_owned(), to_raw_value(&new).map_err(unreadable)?);
-    let event = serde_json::to_string(&event.with_data(&members)).map_err(unreadable)?;
+    let event = event.with_data(&members).to_json();
     Ok(Work::Deliver(Box::new(Delivery { event, identity: attempt.identity.to_owned(), advance })))
 }
 

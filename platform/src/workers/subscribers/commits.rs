@@ -119,8 +119,7 @@ async fn choose(
         let mark = main.mark(Some(step.snapshot), epoch);
         let event = event::of_step(name, step, &mark, own.seq);
         let identity = Trigger::Event.identity(&event);
-        let event = serde_json::to_string(&event).expect("an event has a JSON form");
-        Some(Next { event, identity, mark, is_last: step.is_last })
+        Some(Next { event: event.to_json(), identity, mark, is_last: step.is_last })
     };
     let mut next = after(&mark);
     while let Some(step) = &next

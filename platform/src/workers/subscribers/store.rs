@@ -104,7 +104,9 @@ pub(crate) async fn publish(
             Err(error) if error.kind == ErrorKind::QueueFull => {
                 let extend = "UPDATE jobs SET event = $3 WHERE generation = 0 AND id = (SELECT id FROM open_commits
                     WHERE deployment = $1 AND stream = $2 ORDER BY precedence DESC, id DESC LIMIT 1)";
-                if transaction.execute(extend, &[&deployment, &stream, &text(event)]).await? == 0 {
+                if transaction.execute(extend, &[&deployment, &stream, &event.to_json()]).await?
+                    == 0
+                {
                     add_job(transaction, &deployment, &stream, event).await?;
                 }
             }
@@ -124,7 +126,7 @@ pub(super) async fn add_job(
 ) -> Result<()> {
     let insert = "INSERT INTO jobs (deployment, identity, trigger, event, stream)
         VALUES ($1, gen_random_uuid(), 'event', $2, $3)";
-    client.execute(insert, &[&deployment, &text(event), &stream]).await?;
+    client.execute(insert, &[&deployment, &event.to_json(), &stream]).await?;
     Ok(())
 }
 
@@ -202,10 +204,6 @@ pub(super) async fn has_succeeded_unordered(attempt: &Attempt<'_>, identity: &st
         WHERE identity = $1 AND deployment = $2 AND state = 'succeeded' AND stream IS NULL AND NOT is_skipped";
     let client = attempt.workers.database.client().await?;
     Ok(client.query_opt(select, &[&identity, &attempt.deployed.record.name]).await?.is_some())
-}
-
-fn text(event: &CloudEvent) -> String {
-    serde_json::to_string(event).expect("an event has a JSON form")
 }
 
 fn ended() -> ApiError {
