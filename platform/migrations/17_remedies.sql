@@ -2,6 +2,9 @@
 
 ALTER TABLE losses ADD remedy text NOT NULL DEFAULT 'check the outputs, send or run again what they lack';
 
+-- Marks a subscriber for as long as its table has this snapshot. See src/workers/subscribers/catch_up.rs.
+ALTER TABLE subscribers ADD notice text, ADD notice_snapshot_id bigint;
+
 -- A schedule's position names its worker, so that another one which takes it over is noticed.
 UPDATE schedules SET position = position || jsonb_build_object('worker', deployment);
 
@@ -32,6 +35,9 @@ CREATE OR REPLACE VIEW incomplete_deployments AS SELECT deployment, string_agg(c
     UNION
     SELECT deployment, format('%s; %s, and then confirm with `nilas skip %s`', string_agg(cause, '; ' ORDER BY cause), remedy, deployment)
     FROM losses GROUP BY deployment, remedy
+    UNION
+    SELECT deployment, notice FROM subscribers WHERE is_deployed AND notice IS NOT NULL
+        AND notice_snapshot_id = (SELECT (mark ->> 'snapshot_id')::bigint FROM feed_marks WHERE table_name = stream)
     UNION
     SELECT deployment, mark FROM schedules WHERE mark IS NOT NULL AND state <> 'removed'
     UNION

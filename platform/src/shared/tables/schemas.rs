@@ -74,13 +74,17 @@ impl Schemas {
         choices.iter().find(|it| it.len() == 1).map(|it| it[0])
     }
 
-    /// Whether a name has passed to another column since that schema, which changes every row without a commit.
     pub fn has_replaced_column(&self, schema_id: Option<i64>) -> bool {
+        self.replaced_column(schema_id).is_some()
+    }
+
+    /// A column that has taken another's name since that schema, which changes every row without a commit.
+    pub fn replaced_column(&self, schema_id: Option<i64>) -> Option<&Column> {
         if schema_id.is_none() || schema_id == self.current_schema_id {
-            return false;
+            return None;
         }
         let then = self.columns_of(schema_id);
-        self.columns_of(self.current_schema_id).iter().any(|column| {
+        self.columns_of(self.current_schema_id).iter().find(|column| {
             let mut ever = self.schemas.iter().flat_map(|it| &it.fields);
             !then.iter().any(|it| it.name == column.name && it.id == column.id)
                 && ever.any(|it| it.name == column.name && it.id != column.id)

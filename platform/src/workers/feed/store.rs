@@ -180,8 +180,10 @@ impl Writer<'_> {
         }
         let last = snapshots.last().copied().unwrap_or(current);
         self.set_position(table, last, epoch).await?;
-        // Subscribers can move past a compaction, and may have missed commits of a table that appears.
-        if last.summary.operation == Some(Operation::Replace)
+        // Subscribers can move past a compaction, may have missed commits of a table that appears, and after a
+        // rollback may have a snapshot that precedes the replacement of a column.
+        if is_reset
+            || last.summary.operation == Some(Operation::Replace)
             || at_name.is_none_or(|it| it.is_dropped)
         {
             subscribers::catch_up::request(&self.transaction, self.name).await?;

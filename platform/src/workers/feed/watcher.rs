@@ -251,7 +251,10 @@ impl Watcher {
                 has_arrived = in_time(advance).await?;
             }
             if has_arrived {
-                if recorded.as_ref().is_none_or(|it| *it == Version::Missing)
+                let has_new_schema =
+                    table.version.schema_id() != recorded.as_ref().map_or(0, Version::schema_id);
+                if has_new_schema
+                    || recorded.as_ref().is_none_or(|it| *it == Version::Missing)
                     || table.metadata.is_none()
                 {
                     in_time(catch_up::request(&workers.database.client().await?, &full_name))
@@ -260,7 +263,7 @@ impl Watcher {
                 in_time(checks::request_for_table(workers, &full_name)).await?;
                 // The feed has no entry for a table that is created again and stays empty, or whose column is replaced.
                 if table.metadata.as_ref().is_some_and(|it| it.current().is_none())
-                    || table.version.schema_id() != recorded.as_ref().map_or(0, Version::schema_id)
+                    || has_new_schema
                 {
                     let client = workers.database.client().await?;
                     in_time(catch_up::request_for_writers(&client, &full_name)).await?;

@@ -55,7 +55,11 @@ pub(crate) async fn after_failure(
     if !is_last && !row.get::<_, bool>("is_part") {
         return Ok(None);
     }
-    let cure = format!("set aside until `nilas retry {}`", job.run.job);
+    let mut cure = "set aside".to_owned();
+    // Otherwise the worker's mark has the command, which depends on the runs that follow.
+    if !attempt.deployed.record.overwrites_rows() {
+        cure += &format!(" until `nilas retry {}`", job.run.job);
+    }
     let what = match batch.messages.as_slice() {
         [] => return Ok(None),
         [only] => format!("message {} of {} is {cure}", only.offset, batch.queue),

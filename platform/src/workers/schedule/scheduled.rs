@@ -105,7 +105,12 @@ impl Scheduled {
             automatic.remove(&outdated);
         }
         automatic.remove(cancelled);
-        let missing = if record.keeps_intervals() { position.missing() } else { Ranges::default() };
+        let mut missing = position.missing();
+        if !record.keeps_intervals() {
+            // It skips intervals, but a table that was created again is empty until one has run.
+            let last = self.schedule.last_of(&position.lost).filter(|_| position.past().is_empty());
+            missing = missing.intersection(&Ranges::from_iter(last));
+        }
         let missing = missing.intersection(&open).minus(&automatic);
         let inherited = position.inherited.intersection(&open).minus(&automatic);
         Holes { missing, inherited, stale: outdated.minus(&automatic), automatic }

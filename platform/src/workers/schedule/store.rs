@@ -113,6 +113,14 @@ pub(crate) async fn put(transaction: &impl GenericClient, deployment: &Deploymen
         if cron != new.expression || zone != new.timezone() {
             worker.position.earlier.push((cron, zone, new.containing(now).end));
         }
+        // The schedule never goes back, so what an earlier start asks for becomes a hole.
+        let asked = |it: &Schedule| it.start.filter(|_| it.catchup != Catchup::None);
+        let before = schedule(old).ok().as_ref().and_then(asked);
+        if let Some(start) = asked(new).filter(|it| before.is_none_or(|before| *it < before)) {
+            let known =
+                worker.position.known().span().map_or(next.start, |it| it.start.min(next.start));
+            worker.position.wanted.add(&Ranges::between(new.first_from(start).start, known));
+        }
         if old.get::<_, &str>("state") != "active" {
             let resumed = worker.catching_up().resumed(next, now);
             worker.position.wanted.add(&Ranges::between(next.start, resumed.start));

@@ -100,9 +100,13 @@ async fn serve(
     if transaction.execute(delete, &[&requests]).await? == 0 {
         return Ok(());
     }
-    let note = "UPDATE subscribers SET is_table_missing = NOT $3, has_started = has_started OR $3
-        WHERE deployment = $1 AND stream = $2";
-    transaction.execute(note, &[&deployment, &stream, &located.is_some()]).await?;
+    let note = "UPDATE subscribers SET is_table_missing = NOT $3, has_started = has_started OR $3,
+        notice = $4, notice_snapshot_id = $5 WHERE deployment = $1 AND stream = $2";
+    let (notice, snapshot_id) =
+        located.as_ref().and_then(|it| replacement_notice(&name, &it.1)).unzip();
+    transaction
+        .execute(note, &[&deployment, &stream, &located.is_some(), &notice, &snapshot_id])
+        .await?;
     if let Some((mark, main)) = &located {
         let revive = format!("{} AND stream = $2", store::REVIVE);
         transaction.execute(&revive, &[&deployment, &stream]).await?;
@@ -112,6 +116,19 @@ async fn serve(
     }
     notify(&transaction, jobs::TOPIC).await?;
     Ok(transaction.commit().await?)
+}
+
+/// A reset reads a snapshot, and no snapshot has the values of a replaced column before the table's next commit.
+/// Returns the worker's mark until then, and the current snapshot.
+fn replacement_notice(name: &TableName, main: &Branch<'_>) -> Option<(String, i64)> {
+    let column = &main.replaced_column()?.name;
+    let quoted = format!("\"{}\"", column.replace('"', "\"\""));
+    let update = format!("UPDATE {} SET {quoted} = {quoted}", name.sql()).replace('\'', r"'\''");
+    let notice = format!(
+        "the column {column} of {name} was replaced, and the worker gets its values with the \
+         table's next commit; wait for that, or make one with `nilas sql '{update}'`"
+    );
+    Some((notice, main.snapshots.last()?.id))
 }
 
 async fn check_outputs(workers: &Workers, record: &Record) -> Result<()> {

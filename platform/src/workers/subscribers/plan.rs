@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use nilas_iceberg::metadata::{Operation, Snapshot, TableMetadata};
 use serde::{Deserialize, Serialize};
 
+use crate::shared::tables::{Column, Schemas};
 use crate::workers::feed::{ancestors, index_with_rows_of};
 
 /// The state of a table that a subscriber has handled.
@@ -50,6 +51,7 @@ pub(super) struct Source {
     pub table: TableMetadata,
     /// By the snapshot's ID.
     pub schema_ids: BTreeMap<i64, Option<i64>>,
+    pub schemas: Schemas,
 }
 
 /// The retained history of a table's `main`.
@@ -69,6 +71,12 @@ impl<'a> Branch<'a> {
     pub fn has_schema_of(&self, mark: &Mark, snapshot: &Snapshot) -> Option<bool> {
         let schema_of = |id: i64| *self.source.schema_ids.get(&id)?;
         Some(schema_of(mark.snapshot_id?)? == schema_of(snapshot.id)?)
+    }
+
+    /// A column that has been replaced since the last commit that changed rows.
+    pub fn replaced_column(&self) -> Option<&Column> {
+        let last = self.snapshots.iter().rfind(|it| !is_compaction(it))?;
+        self.source.schemas.replaced_column(*self.source.schema_ids.get(&last.id)?)
     }
 
     pub fn mark(&self, snapshot: Option<&Snapshot>, epoch: i64) -> Mark {
@@ -163,7 +171,7 @@ mod tests {
             "current-snapshot-id": current, "snapshots": Vec::from_iter(snapshots.values()),
         });
         let table = TableMetadata::parse("", document.to_string().as_bytes()).unwrap();
-        Source { table, schema_ids: BTreeMap::new() }
+        Source { table, schema_ids: BTreeMap::new(), schemas: Schemas::default() }
     }
 
     #[test]

@@ -172,5 +172,6 @@ pub(super) fn metadata(name: &TableName, table: &Table) -> Result<Source> {
     let parsed = TableMetadata::parse("", &table.metadata).map_err(|fault| {
         ErrorKind::Conflict.error(format!("cannot read the metadata of {name}: {fault}"))
     })?;
-    Ok(Source { table: parsed, schema_ids: History::of(table)?.schema_ids() })
+    let history = History::of(table)?;
+    Ok(Source { table: parsed, schema_ids: history.schema_ids(), schemas: history.schemas })
 }
