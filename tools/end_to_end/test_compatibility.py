@@ -266,7 +266,7 @@ def test_interrupted_backfills_and_redos_continue_without_losing_or_repeating_a_
 
     def command_of(name):
         backfills.wait(up, lambda: "`nilas " in backfills.mark(up, name))
-        return marks.repair_command(backfills.mark(up, name))[0]
+        return marks.repair_command(backfills.mark(up, name))
 
     recorded, corrected = read_json(release / "backfills.json"), [10, 20, 30, 40]
     with Up(lake.unpack(release, tmp_path, "backfills"), variables=backfills.VARIABLES) as up:
@@ -278,7 +278,7 @@ def test_interrupted_backfills_and_redos_continue_without_losing_or_repeating_a_
         redo = command_of("ledger")
         assert backfills.rows(up, "ledger") == recorded["interrupted"]["ledger"]
         up.sql("DELETE FROM shop.ledger")
-        up.nilas(*redo, "--force")
+        up.nilas(*redo)
         wait_for(load=[1, 2, 3, 4, 9], copy=[1, 2, 3, 4, 9], away=corrected, ledger=corrected)
         backfills.wait(up, lambda: not any(backfills.mark(up, name) for name in backfills.WORKERS))
         check_positions(up)

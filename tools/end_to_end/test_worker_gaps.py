@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from lakehouse import runs, sdk
+from lakehouse import marks, runs, sdk
 from lakehouse.pipeline import on_commit, pipelines
 from lakehouse.query import QueryFailed
 from lakehouse.runs import output, python, shell
@@ -73,6 +73,20 @@ def test_a_failed_event_marks_its_worker_and_its_retry_overwrites_no_newer_row(l
     assert lake.finished(old)["state"] == "succeeded" and not incomplete(lake, kind)
 
 
+def test_the_mark_of_an_overtaken_message_names_commands_that_are_not_refused(lake):
+    code = "assert ctx.messages[0]['name'] != 'bad'; ctx.outputs['rows'].append(ctx.messages)"
+    settings = 'trigger = [{queue = "passed", batch = 1}]\n' + output("shop.passed") + MERGE
+    name = runs.deploy(lake, python(code), settings)
+    sdk.connect(lake).queue("passed").send([{"id": 1, "name": "bad"}, {"id": 2, "name": "good"}])
+    assert states(lake, name, 2) == ["failed", "succeeded"]
+    force, listing, give_up = marks.commands(incomplete(lake, name))
+    assert force == ["retry", str(lake.runs(name)[0]["id"]), "--force"] and "AssertionError" in lake.nilas(*listing).stdout
+    send(lake, "queue", "passed", {"id": 1, "name": "current"})
+    assert states(lake, name, 3)[-1] == "succeeded"
+    lake.nilas(*give_up)
+    assert lake.sql("SELECT name FROM shop.passed ORDER BY id") == [["current"], ["good"]] and not incomplete(lake, name)
+
+
 def test_a_retried_message_overwrites_no_row_of_another_trigger(lake):
     script = r"""grep -q value-old "$NILAS_TRIGGER" && exit 65; printf "id\n1" >"$NILAS_OUTPUT/rows.csv" """
     lake.deploy_script("mixed", script, 'trigger = [{queue = "mixed"}, {webhook = "HOOK"}]\n' + output("shop.mixed") + MERGE)
@@ -132,6 +146,10 @@ def test_scheduled_readers_follow_a_redo_through_a_subscriber_or_show_that_they_
     lake.until(lambda: f"nilas backfill {appender} --from 2025-03-02T00:00:00Z --to 2025-03-03T00:00:00Z" in incomplete(lake, appender))
     backfill(lake, appender, 2, 2, redo=True, force=True)
     assert not incomplete(lake, appender)
+    lake.until(lambda: "--redo`" in incomplete(lake, total))
+    assert "running total" not in incomplete(lake, total)
+    lake.call("PUT", f"/v1/state/sum?deployment={total}", b"7")
+    lake.postgres(f"INSERT INTO schedule_checks (deployment) VALUES ('{total}')")
     lake.until(lambda: "if it keeps a running total" in incomplete(lake, total))
     assert len(lake.runs(total)) == 1
     lake.deploy_script(total, "", DAILY + 'grants.read = ["shop.total"]\n' + output("shop.total") + MERGE)

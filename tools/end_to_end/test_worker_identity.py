@@ -1,10 +1,11 @@
 """A position belongs to an output table and a source, and state belongs to the tables, whatever the worker is called."""
 
+import re
 import uuid
 
 import pytest
 
-from lakehouse import sdk
+from lakehouse import marks, sdk
 from lakehouse.pipeline import on_commit, pipelines
 from lakehouse.query import QueryFailed
 from lakehouse.workers import Gate
@@ -94,6 +95,11 @@ def shop(lake):
         lake.change(deployment["name"], "undeploy")
 
 
+def replace_column(lake, table):
+    lake.sql(f"ALTER TABLE {table} RENAME COLUMN id TO former")
+    lake.sql(f"ALTER TABLE {table} ADD COLUMN id bigint")
+
+
 def test_a_renamed_worker_continues_its_queue_and_can_get_its_name_back(shop):
     assert not shop.deploy("a")
     shop.send(1)
@@ -164,7 +170,9 @@ def test_an_interrupted_run_returns_under_the_new_name_with_its_keys(lake, shop)
 
 def test_deploy_says_when_two_workers_write_and_marks_a_copy(shop):
     shop.deploy("a")
-    assert "both will write" in shop.deploy("b") and "may have rows twice" in shop.mark("b")
+    warning = shop.deploy("b")
+    assert "both will write" in warning and "twice" in warning and f"`nilas undeploy {shop.name('a')}`" in warning
+    assert "may have rows twice" in shop.mark("b")
     assert "both will write" in shop.deploy("c", 'env.KIND = "c"\n' + shop.queues() + shop.outputs()) and not shop.mark("c")
     assert not shop.deploy("d", shop.queues("other") + shop.outputs())
     for worker in "cab":
@@ -204,6 +212,25 @@ def test_a_schedule_repeats_no_interval_after_a_rename_or_a_split(lake, shop):
     shop.deploy("c", NEVER + shop.outputs("other"), code)
     backfill("c", 2)
     assert (shop.ids("other"), shop.mark("b"), shop.mark("c")) == ([1, 2], "", "")
+
+
+@pytest.mark.parametrize("order", ["after the undeploy", "before the undeploy"])
+def test_another_loader_that_takes_over_a_position_is_marked_until_it_has_its_own_rows(lake, shop, order):
+    code = 'def worker(ctx): ctx.outputs["rows"].append({"id": int(ctx.env["SHOP"]) + ctx.interval_start.day})'
+    days = {"from": "2025-03-01", "to": "2025-03-03"}
+    shop.deploy("a", 'env.SHOP = "10"\n' + NEVER + shop.outputs(), code)
+    lake.call("POST", f"/v1/deployments/{shop.name('a')}/backfill", days)
+    assert shop.ids() == [11, 12]
+    if order == "after the undeploy":
+        shop.undeploy("a")
+        assert "does not run again" in shop.deploy("b", 'env.SHOP = "10"\n' + NEVER + shop.outputs(), code.replace("int(", "10 + int("))
+    else:
+        shop.deploy("b", 'env.SHOP = "20"\n' + NEVER + shop.outputs(), code)
+        shop.undeploy("a")
+    assert lake.call("POST", f"/v1/deployments/{shop.name('b')}/backfill", days)["skipped"] == 2
+    assert f"position of {shop.name('a')}" in shop.mark("b")
+    lake.nilas(*marks.repair_command(shop.mark("b")))
+    assert (shop.ids(), shop.mark("b")) == ([11, 12, 21, 22], "")
 
 
 @pytest.mark.long
@@ -254,22 +281,29 @@ def test_state_moves_with_the_position_and_ends_with_the_table(lake, shop):
     assert (shop.ids(), shop.mark("b")) == ([1, 2, 3], "")
 
 
-@pytest.mark.parametrize("fault", ["rollback", "one of two", pytest.param("copy", marks=pytest.mark.long)])
+@pytest.mark.parametrize("fault", ["rollback", "one of two", "column", pytest.param("copy", marks=pytest.mark.long)])
 def test_state_stays_and_marks_its_worker_if_the_tables_are_not_all_empty(lake, shop, fault):
-    shop.deploy("a", shop.outputs("rows", "other") if fault == "one of two" else shop.outputs(), LOADER)
+    outputs = shop.outputs("rows", "other") if fault == "one of two" else shop.outputs()
+    shop.deploy("a", outputs, LOADER)
     shop.load("a", 1)
     first = lake.metadata(shop.table())["current-snapshot-id"]
     shop.load("a", 2)
     if fault == "rollback":
         lake.sql(f"ALTER TABLE {shop.table()} ROLLBACK TO VERSION {first}")
+    elif fault == "column":
+        replace_column(lake, shop.table())
     else:
         lake.sql(f"DROP TABLE {shop.table()}")
         lake.sql(f"CREATE TABLE {shop.table()} " + ("AS SELECT 1::bigint AS id" if fault == "copy" else "(id bigint)"))
     shop.load("a", 3)
-    assert 2 not in shop.ids() and f"{shop.table()} was rolled back or replaced" in shop.mark("a")
-    lake.nilas("skip", shop.name("a"))
+    assert 2 not in shop.ids() and f"{shop.table()} has lost rows or values" in shop.mark("a")
+    [confirm] = marks.commands(shop.mark("a"))
+    for table in re.search("to start over, drop (.*) and deploy it again", shop.mark("a"))[1].split(", "):
+        lake.sql(f"DROP TABLE {table}")
+    shop.deploy("a", outputs, LOADER)
+    lake.nilas(*confirm)
     shop.load("a", 4)
-    assert not shop.mark("a")
+    assert (shop.ids(), shop.mark("a")) == ([1, 2, 3, 4], "")
 
 
 @pytest.mark.parametrize("has_expired", [False, True])
@@ -284,6 +318,29 @@ def test_a_rebuilt_table_gets_the_messages_that_the_queue_still_has(lake, shop, 
         lake.postgres(f"""DELETE FROM queue_messages WHERE queue = '{shop.name("q")}' AND "offset" < 3""")
     shop.deploy("a")
     assert (shop.ids(), "have expired" in shop.mark("a")) == ([3] if has_expired else [1, 2], has_expired)
+    if has_expired:
+        send, confirm = marks.commands(shop.mark("a"))
+        lake.nilas(*send, input='{"id": 1}\n{"id": 2}\n')
+        lake.nilas(*confirm)
+        assert (shop.ids(), shop.mark("a")) == ([1, 2, 3], "")
+
+
+def test_a_replaced_column_of_an_output_resets_an_idle_subscriber_and_stops_a_queue(lake, shop):
+    source = shop.table("source")
+    lake.sql(f"CREATE TABLE {source} AS SELECT 1::bigint AS id")
+    shop.deploy("a", on_commit(source, "existing = true") + shop.outputs("copy").replace("output.copy", "output.rows"), COPY)
+    shop.deploy("b")
+    shop.send(1)
+    lake.until(lambda: shop.ids("copy") == shop.ids() == [1])
+    for table in ("copy", "rows"):
+        replace_column(lake, shop.table(table))
+    lake.until(lambda: shop.ids("copy") == [1] and shop.mark("b"))
+    assert f"drop {shop.table()}, deploy it again" in shop.mark("b")
+    retry = marks.repair_command(shop.mark("b"))
+    lake.sql(f"DROP TABLE {shop.table()}")
+    shop.deploy("b")
+    lake.nilas(*retry)
+    assert (shop.ids(), shop.mark("a"), shop.mark("b")) == ([1], "", "")
 
 
 def test_a_table_that_is_created_again_by_hand_stops_its_idle_queue_until_a_retry_fills_it(lake, shop):
@@ -311,10 +368,23 @@ def test_a_replaced_column_leads_to_a_reset(lake, shop, compacts):
     if compacts:
         lake.sql(f"OPTIMIZE {source}")
         assert len(lake.metadata(source)["snapshots"]) == 3
+    lake.until(lambda: "amount of" in shop.mark("a"))
     lake.sql(f"INSERT INTO {source} VALUES (3, 30)")
     lake.settle(shop.name("a"), source)
     assert lake.sql(f"SELECT * FROM {shop.table()} ORDER BY id") == [[1, None], [2, None], [3, 30]]
-    assert [(run["state"], run["attempt"]) for run in lake.runs(shop.name("a"))] == [("succeeded", 1)] * 3
+    assert [(run["state"], run["attempt"]) for run in lake.runs(shop.name("a"))] == [("succeeded", 1)] * 3 and not shop.mark("a")
+
+
+def test_a_replaced_column_of_a_quiet_source_marks_its_subscriber_with_a_command_that_commits(lake, shop):
+    source = shop.table("source")
+    lake.sql(f"CREATE TABLE {source} AS SELECT 1::bigint AS id")
+    shop.deploy("a", on_commit(source, "existing = true") + shop.outputs() + "new_columns = true\n", COPY)
+    lake.settle(shop.name("a"), source)
+    replace_column(lake, source)
+    lake.until(lambda: shop.mark("a"))
+    lake.nilas(*marks.repair_command(shop.mark("a")))
+    lake.settle(shop.name("a"), source)
+    assert (shop.ids(), shop.mark("a")) == ([None], "")
 
 
 @pytest.mark.parametrize("attempts", ["first", "later"])

@@ -3,11 +3,10 @@
 import datetime
 import json
 import re
-import shlex
 
 import pytest
 
-from lakehouse import runs, sdk
+from lakehouse import marks, runs, sdk
 from lakehouse.pipeline import pipelines
 from lakehouse.query import QueryFailed
 from lakehouse.runs import output, shell
@@ -68,7 +67,7 @@ def march(*days):
 
 def repair(lake, name):
     """Runs the first command of the worker's mark, as a shell would."""
-    lake.nilas(*shlex.split(re.search("`nilas ([^`]*)`", incomplete(lake, name))[1], comments=True))
+    marks.repair(lake, incomplete(lake, name), "since")
     settle(lake, name)
 
 
@@ -137,6 +136,46 @@ def test_parallel_runs_add_their_intervals_to_the_table_and_a_new_table_has_none
     assert starts(lake, "rebuilt") == march(1, 2, 3) and backfill(lake, "rebuilt", 1, 3)["skipped"] == 3
 
 
+def test_a_worker_that_only_replaces_is_marked_while_its_new_table_is_empty(lake):
+    deploy(lake, "emptied", "replace")
+    backfill(lake, "emptied", 1, 2)
+    settle(lake, "emptied")
+    lake.sql("DROP TABLE shop.emptied")
+    deploy(lake, "emptied", "replace")
+    settle(lake, "emptied")
+    repair(lake, "emptied")
+    assert starts(lake, "emptied") == march(2) and not incomplete(lake, "emptied")
+
+
+def test_a_redo_that_fails_keeps_the_rows_of_its_interval(lake):
+    deploy(lake, "kept", "replace_interval")
+    backfill(lake, "kept", 1, 1)
+    settle(lake, "kept")
+    deploy(lake, "kept", "replace_interval", script="exit 65")
+    backfill(lake, "kept", 1, 1, redo=True)
+    await_grid(lake, "kept", ["failed"])
+    assert starts(lake, "kept") == march(1) and "nilas retry kept" in incomplete(lake, "kept")
+
+
+def test_a_waiting_backfill_survives_a_deploy_with_another_schedule(lake):
+    deploy(lake, "moved")
+    lake.change("moved", "pause")
+    backfill(lake, "moved", 1, 2)
+    deploy(lake, "moved", settings=DAILY.replace("@daily", "@hourly"))
+    lake.change("moved", "resume")
+    settle(lake, "moved")
+    assert starts(lake, "moved") == march(1, 2) and not incomplete(lake, "moved")
+
+
+def test_an_earlier_start_marks_the_new_intervals_and_repeats_no_other(lake):
+    for start in (-1, -3):
+        deploy(lake, "earlier", settings=daily("parallel", start))
+        settle(lake, "earlier")
+    assert grid(lake, "earlier") == ["missing", "missing", "done"]
+    repair(lake, "earlier")
+    assert starts(lake, "earlier") == [day(-3), day(-2), day(-1)] and not incomplete(lake, "earlier")
+
+
 def test_a_run_whose_table_is_created_again_meanwhile_claims_no_other_interval(lake, tmp_path):
     script = f"grep -q 03-03T \"$NILAS_TRIGGER\" && until [ -e {tmp_path}/gate ]; do touch {tmp_path}/began; sleep 0.05; done\n{START_ROW}"
     deploy(lake, "swapped", script=script)
@@ -160,7 +199,46 @@ def test_one_new_table_of_two_makes_the_intervals_stale(lake):
     lake.sql("DROP TABLE shop.second")
     deploy(lake, "first", settings=settings)
     await_grid(lake, "first", ["stale"])
-    assert "first delete its rows" in incomplete(lake, "first") and backfill(lake, "first", 1, 1)["skipped"] == 1
+    assert backfill(lake, "first", 1, 1)["skipped"] == 1
+    assert "have added to shop.first, shop.second" in incomplete(lake, "first")
+    lake.sql("DELETE FROM shop.first")
+    lake.nilas(*marks.repair_command(incomplete(lake, "first")))
+    await_grid(lake, "first", ["done"])
+    assert starts(lake, "first") == march(1) and not incomplete(lake, "first")
+
+
+@pytest.mark.sample("replace_interval", "append")
+@pytest.mark.parametrize("mode", MODES)
+def test_rows_of_an_output_that_are_changed_by_hand_or_lose_a_column_are_stale(lake, mode):
+    name, (column, type) = f"edited_{mode}", ("since", "timestamptz") if mode == "merge" else ("id", "bigint")
+    deploy(lake, name, mode)
+    backfill(lake, name, 1, 2)
+    settle(lake, name)
+    rows = lake.sql(f"SELECT id, since FROM shop.{name} ORDER BY since")
+    for statements, expected in [
+        (["UPDATE {} SET since = '2025-03-02T07:00:00Z' WHERE since > '2025-03-01T12:00:00Z'"], ["stale" if mode == "merge" else "done", "stale"]),
+        ([f"ALTER TABLE {{}} DROP COLUMN {column}", f"ALTER TABLE {{}} ADD COLUMN {column} {type}"], ["done" if mode == "replace" else "stale", "stale"]),
+    ]:
+        for statement in statements:
+            lake.sql(statement.format(f"shop.{name}"))
+        await_grid(lake, name, expected)
+        assert "running total" not in incomplete(lake, name)
+        repair(lake, name)
+        assert lake.sql(f"SELECT id, since FROM shop.{name} ORDER BY since") == rows and not incomplete(lake, name)
+
+
+def test_rows_can_be_deleted_from_an_output_for_good_by_a_worker_or_with_time_columns(lake):
+    deploy(lake, "pruned", "replace_interval")
+    backfill(lake, "pruned", 1, 3)
+    settle(lake, "pruned")
+    pruner = runs.deploy(lake, runs.python("ctx.client.sql('DELETE FROM shop.pruned WHERE day(since) = 1')"), 'grants.write = ["shop.pruned"]')
+    assert lake.finished(lake.start_run(pruner))["state"] == "succeeded"
+    assert backfill(lake, "pruned", 1, 3)["skipped"] == 3
+    deploy(lake, "pruned", "replace_interval", DAILY + 'time_columns = {"shop.pruned" = false}\n')
+    lake.sql("DELETE FROM shop.pruned WHERE day(since) = 2")
+    # A backfill looks at the outputs first.
+    assert backfill(lake, "pruned", 1, 3)["skipped"] == 3
+    assert starts(lake, "pruned") == march(3) and grid(lake, "pruned") == ["done"] * 3
 
 
 def test_a_cancelled_run_marks_its_worker_but_an_undeployed_one_returns_under_a_new_name(lake):

@@ -1,6 +1,6 @@
 """Three stages of workers stay equal to their sources, or are marked with a command that makes them so.
 
-A seed chooses outages, renames, rebuilds, changes of columns, and writes by three engines, and lets them overlap. Each output is
+A seed chooses outages, renames, rebuilds, changes of columns, damaged outputs, and writes by three engines, and lets them overlap. Each output is
 then compared with a computation in Python from the rows of its sources. All tables have the columns `id`, `placed` and `n`.
 
     orders -+- mirror (commits, merge) -+- daily (schedule, replace_interval) -+- latest (schedule, merge)
@@ -37,7 +37,7 @@ def changes(ctx):
     return ctx.client.sql(f"SELECT * FROM {ctx.data['table']} VERSION AS OF {snapshot}") if snapshot else []
 
 def interval(ctx, *tables):
-    parts = [f"SELECT id, placed, n FROM shop.{table} WHERE placed >= $1 AND placed < $2" for table in tables]
+    parts = [f"SELECT id, placed, coalesce(n, 0) AS n FROM shop.{table} WHERE placed >= $1 AND placed < $2" for table in tables]
     return ctx.client.sql(" UNION ALL ".join(parts), [ctx.interval_start, ctx.interval_end])
 
 def totals(ctx, rows):
@@ -76,10 +76,10 @@ WORKERS = {
     "ledger": (
         on_commit("shop.daily", "existing = true"),
         APPEND,
-        '[{"id": it["id"], "placed": it["placed"], "n": -it["n"] if it.get("_change_type") == "delete" else it["n"]} for it in changes(ctx)]',
+        '[{"id": it["id"], "placed": it["placed"], "n": (it["n"] or 0) * (-1 if it.get("_change_type") == "delete" else 1)} for it in changes(ctx)]',
     ),
 }
-FAULTS = ["outage", "rename", "rebuild", "replace_column", "write_with_every_engine", "rewrite_source"]
+FAULTS = ["outage", "rename", "rebuild", "replace_column", "write_with_every_engine", "rewrite_source", "damage_outputs"]
 
 
 def day_of(placed):
@@ -194,7 +194,8 @@ class Scenario:
         print(time.strftime("%X"), *words)
 
     def rows(self, table):
-        return [(id, datetime.datetime.fromisoformat(placed), n) for id, placed, n in self.lake.sql(f"SELECT id, placed, n FROM shop.{table}")]
+        rows = self.lake.sql(f"SELECT id, placed, coalesce(n, -1) FROM shop.{table}")
+        return [(id, datetime.datetime.fromisoformat(placed), n) for id, placed, n in rows]
 
     def differences(self):
         tables = {table: self.rows(table) for table in ("orders", *WORKERS)}
@@ -252,7 +253,17 @@ class Scenario:
         self.check()
         self.lake.sql("ALTER TABLE shop.orders DROP COLUMN n")
         self.lake.sql("ALTER TABLE shop.orders RENAME COLUMN exact TO n")
-        self.sources.write(kind="insert")
+
+    def damage_outputs(self):
+        """One output loses a column's values, and a scheduled one some rows. Nothing can repeat the messages of a queue."""
+        self.check()
+        emptied = self.random.choice([table for table, (trigger, _, _) in WORKERS.items() if trigger != QUEUE])
+        edited = self.random.choice(["direct", "daily", "latest", "archive"])
+        self.note("damaging", emptied, edited)
+        self.lake.sql(self.random.choice(["DELETE FROM shop.{} WHERE id = 0", "UPDATE shop.{} SET n = 1 WHERE id = 1"]).format(edited))
+        self.lake.sql(f"ALTER TABLE shop.{emptied} ADD COLUMN fresh bigint")
+        self.lake.sql(f"ALTER TABLE shop.{emptied} RENAME COLUMN n TO former_{next(self.numbers)}")
+        self.lake.sql(f"ALTER TABLE shop.{emptied} RENAME COLUMN fresh TO n")
 
     def write_with_every_engine(self):
         for writer in self.random.sample(["nilas", "duckdb", "pyiceberg"], 3):
@@ -302,7 +313,7 @@ class Scenario:
             return True
         if mark := marks.listed(self.lake).get(table):
             self.note(mark)
-            marks.repair(self.lake, table, mark, "placed")
+            marks.repair(self.lake, mark, "placed")
         assert mark or starts[-1] < end + 3 * marks.IDLE_SECONDS_MAX, f"wrong and not marked: {table} has {starts}"
         return False
 

@@ -69,7 +69,7 @@ class Reader:
     def __init__(self, lake, source, ticks=MARCH, **options):
         self.lake, self.source, self.ticks, self.name = lake, source, ticks, f"w{secrets.token_hex(4)}"
         self.table, self.gate = f"shop.{self.name}", lake.folder / self.name
-        self.options = {"cron": "@daily", "zone": "UTC", "type": "timestamptz", "mode": REPLACE_INTERVAL}
+        self.options = {"cron": "@daily", "zone": "UTC", "type": "timestamptz", "mode": REPLACE_INTERVAL, "read": [source]}
         self.deploy(**options)
         self.backfill(ticks[0], ticks[-1])
         check(self)
@@ -79,7 +79,7 @@ class Reader:
         settings = """follow_redo = true
             trigger = [{{cron = "{cron}", timezone = "{zone}", start = 2100-01-01}}]
             env = {{SOURCE = "{0.source}", GATE = "{0.gate}", ZONE = "{zone}", TYPE = "{type}"}}
-            grants.read = ["{0.source}"]
+            grants.read = {read}
             [output.sums]
             table = "{0.table}"
             columns = ["placed timestamptz", "n bigint"]
@@ -174,7 +174,7 @@ def test_a_full_refresh_of_the_source_empties_the_intervals_that_it_lacks(lake, 
 def test_a_reader_of_a_view_follows_the_table_behind_it(lake):
     source = new_table(lake, ORDERS)
     lake.sql(f"CREATE VIEW {source}_view AS SELECT * FROM {source}")
-    reader = Reader(lake, f"{source}_view")
+    reader = Reader(lake, f"{source}_view", read=[f"{source}_view", source])
     lake.sql(f"UPDATE {source} SET n = 8 WHERE n = 2")
     check(reader)
 

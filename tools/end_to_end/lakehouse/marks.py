@@ -14,7 +14,7 @@ COMMANDS_MAX = 12
 IS_IDLE = """SELECT NOT EXISTS (SELECT FROM catch_ups) AND NOT EXISTS (SELECT FROM schedule_checks)
     AND NOT EXISTS (SELECT FROM jobs WHERE finished_at IS NULL)"""
 END_COLLECTION = "UPDATE schedule_checks SET deadline = now(); NOTIFY nilas, 'schedule checks'"
-DELETE_FIRST = "first delete its rows of that range, and add --force"
+DELETE_FIRST = r"first delete the rows that its intervals from (?P<start>\S+) to (?P<end>\S+) have added to (?P<tables>[^(]+) \("
 
 # For each worker whose output is wrong, a description of the difference.
 Differences = Callable[[], Mapping[str, object]]
@@ -25,24 +25,23 @@ def listed(lake: Workers) -> dict[str, str]:
     return {it["name"]: mark for it in listed if (mark := it.get("stopped") or it.get("incomplete"))}
 
 
-def repair_command(mark: str) -> tuple[list[str], str]:
-    """The arguments of the first command in a mark, and its comment."""
-    found = re.search(r"`nilas ([^`#]*)(?:# ([^`]*))?`", mark)
-    assert found, f"the mark has no command: {mark}"
-    arguments = shlex.split(found[1])
-    assert arguments[0] not in ("skip", "cancel"), f"the mark's command repairs nothing: {mark}"
-    return arguments, found[2] or ""
+def commands(mark: str) -> list[list[str]]:
+    """The arguments of each command in a mark, as a shell would pass them."""
+    return [shlex.split(it) for it in re.findall(r"`nilas ([^`]*)`", mark)]
 
 
-def repair(lake: Workers, name: str, mark: str, time_column: str) -> None:
+def repair_command(mark: str) -> list[str]:
+    found = commands(mark)
+    assert found and found[0][0] not in ("skip", "cancel"), f"the mark has no command that repairs it: {mark}"
+    return found[0]
+
+
+def repair(lake: Workers, mark: str, time_column: str) -> None:
     """Does what the mark says. Only a worker's author knows by which column an interval's appended rows are found."""
-    arguments, comment = repair_command(mark)
-    if comment == DELETE_FIRST:
-        start, end = (arguments[arguments.index(flag) + 1] for flag in ("--from", "--to"))
-        for output in lake.call("GET", f"/v1/deployments/{name}")["record"]["outputs"].values():
-            lake.sql(f"DELETE FROM {output['table']} WHERE {time_column} >= '{start}' AND {time_column} < '{end}'")
-        arguments.append("--force")
-    lake.nilas(*arguments)
+    if found := re.search(DELETE_FIRST, mark.partition("`")[0]):
+        for table in found["tables"].split(", "):
+            lake.sql(f"DELETE FROM {table} WHERE {time_column} >= '{found['start']}' AND {time_column} < '{found['end']}'")
+    lake.nilas(*repair_command(mark))
 
 
 def wait_until_right_or_marked(lake: Workers, differences: Differences) -> dict[str, str]:
@@ -73,7 +72,7 @@ def require_right(lake: Workers, differences: Differences, time_column: str = "p
     followed: list[str] = []
     while marked := wait_until_right_or_marked(lake, differences):
         for name, mark in marked.items():
-            repair(lake, name, mark, time_column)
+            repair(lake, mark, time_column)
             followed.append(f"{name}: {mark}")
         assert len(followed) <= COMMANDS_MAX, f"the commands do not end the marks: {followed}"
     return followed
