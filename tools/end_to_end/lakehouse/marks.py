@@ -71,7 +71,9 @@ def require_right(lake: Workers, differences: Differences, time_column: str = "p
     """Runs the marks' commands until every output is right and no mark is left. Returns the marks that it has followed."""
     followed: list[str] = []
     while marked := wait_until_right_or_marked(lake, differences):
-        for name, mark in marked.items():
+        # The reader of a table that was created again waits for the command that fills it. Its mark fails if it is left alone.
+        ready = {name: mark for name, mark in marked.items() if "its first commit sends a reset" not in mark}
+        for name, mark in (ready or marked).items():
             repair(lake, mark, time_column)
             followed.append(f"{name}: {mark}")
         assert len(followed) <= COMMANDS_MAX, f"the commands do not end the marks: {followed}"
