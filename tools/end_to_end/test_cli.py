@@ -205,6 +205,13 @@ def test_top_outlives_a_restart_of_the_node(start):
         terminal.expect(b"768 MiB")
 
 
+@pytest.mark.parametrize("name", ["server.pin", "cache.write_allocate", "wal.durability"])
+def test_no_default_is_shown_that_would_act_differently_if_it_were_set(name):
+    text = nilas("config", "explain", name).stdout
+    assert "default    none" in text and "effective  not set" in text
+    assert f"\n{name.split('.')[1]} = " not in nilas("config", "check", "--show").stdout
+
+
 def test_config_check_and_explain(tmp_path):
     file = tmp_path / "nilas.toml"
     file.write_text('cache.data_bytes = "2GiB"\nserver.admin_token = "very-secret-0123456789"\n')

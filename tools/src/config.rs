@@ -134,14 +134,18 @@ fn explain(name: Option<&str>, source: &ConfigSource, json: bool) -> Result<Repo
     let describe = |id: &SettingId| {
         let key = id.key.key();
         let name = if id.item == 0 { key.dotted() } else { id.dotted() };
+        // The JSON of earlier releases has every default.
+        let hides_default =
+            !json && key.shown_default().is_none() && key.default.is_some_and(|it| !it.is_empty());
+        let effective = effective.as_ref().ok().map(|all| &all[id.dotted()]);
         json!({
             "key": name,
             "description": key.help,
             "type": key.kind.expected(),
-            "default": key.default,
+            "default": key.default.filter(|_| !hides_default),
             "flag": format!("--{name}"),
             "variable": format!("NILAS_{}", name.replace('.', "_").to_ascii_uppercase()),
-            "effective": effective.as_ref().ok().map(|all| &all[id.dotted()]),
+            "effective": effective.filter(|it| !hides_default || it["source"] != "default"),
         })
     };
     let entries: Vec<Value> = settings.iter().map(describe).collect();

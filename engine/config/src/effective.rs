@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::key::{KeyIndex, brackets, is_listed, sections};
 use super::kind::{DECIMAL_SCALE, Value};
-use super::setting::{Setting, SettingId, Settings};
+use super::setting::{Setting, SettingId, Settings, Source};
 use super::unit::{duration_text, size_text};
 
 /// Column at which sources stand.
@@ -35,7 +35,12 @@ fn write_keys(text: &mut String, settings: &Settings, section: &str, item: usize
         if let Some(Setting { value, source }) = settings.get(id)
             && !super::value_file::is_resolved(settings, id)
         {
-            let line = format!("{} = {}", key.key().name, toml_value(value));
+            let name = key.key().name;
+            let line = if key.key().differs_when_unset && *source == Source::Default {
+                format!("# {name} is not set")
+            } else {
+                format!("{name} = {}", toml_value(value))
+            };
             let _ = writeln!(text, "{line:SOURCE_COLUMN$} # {source}");
         }
     }

@@ -58,9 +58,9 @@ fn write_key(text: &mut String, key: &Key) {
     let short = key.short_flag.map(|flag| format!(", --{flag}")).unwrap_or_default();
     let flag = format!("--{}{short} {}", key.dotted(), placeholder(&key.kind));
     let _ = writeln!(text, "  {flag}  [{}]", key.variable());
-    let meaning = match key.default {
-        Some(default) if !default.is_empty() => format!("{} Default: {default}.", key.help),
-        _ => key.help.to_owned(),
+    let meaning = match key.shown_default() {
+        Some(default) => format!("{} Default: {default}.", key.help),
+        None => key.help.to_owned(),
     };
     for line in wrapped(&meaning, LINE_CHARACTERS_MAX - MEANING_COLUMN) {
         let _ = writeln!(text, "{:MEANING_COLUMN$}{line}", "");
@@ -140,7 +140,7 @@ fn write_row(page: &mut String, key: &Key) {
         let _ = write!(page, ", `{}`", file_key.name);
     }
     let _ = write!(page, " | {}", short_type(&key.kind));
-    if let Some(default) = key.default.filter(|default| !default.is_empty()) {
+    if let Some(default) = key.shown_default() {
         let _ = write!(page, " (`{default}`)");
     }
     let mark = if key.is_reloadable() { " **Reloadable.**" } else { "" };

@@ -24,6 +24,8 @@ pub struct Key {
     pub short_flag: Option<&'static str>,
     /// Whether it names a file that holds the value of the key without the `_file` suffix.
     pub(super) is_value_file: bool,
+    /// Whether leaving it out has another effect than setting it to `default`. `help` then says which.
+    pub(super) differs_when_unset: bool,
     /// What it does, in a sentence.
     pub help: &'static str,
 }
@@ -37,6 +39,12 @@ impl Key {
     /// The environment variable that sets it.
     pub fn variable(&self) -> String {
         format!("NILAS_{}_{}", self.section, self.name).to_ascii_uppercase()
+    }
+
+    /// The default to show to people: only one that they could set without changing anything.
+    #[doc(hidden)]
+    pub fn shown_default(&self) -> Option<&'static str> {
+        self.default.filter(|default| !default.is_empty() && !self.differs_when_unset)
     }
 
     /// Whether it is a memory budget of the whole node, which may be a percentage.
@@ -71,6 +79,11 @@ impl Key {
 
     pub(super) const fn short(mut self, flag: &'static str) -> Key {
         self.short_flag = Some(flag);
+        self
+    }
+
+    pub(super) const fn different_when_unset(mut self) -> Key {
+        self.differs_when_unset = true;
         self
     }
 }

@@ -21,7 +21,16 @@ const fn key(
     default: Option<&'static str>,
     help: &'static str,
 ) -> Key {
-    Key { section, name, kind, default, short_flag: None, is_value_file: false, help }
+    Key {
+        section,
+        name,
+        kind,
+        default,
+        short_flag: None,
+        is_value_file: false,
+        differs_when_unset: false,
+        help,
+    }
 }
 
 /// `name` is another key's with `_file` appended; see `value_file`.
@@ -101,8 +110,8 @@ const NODE_KEYS: &[Key] = &[
     key("server", "ring", Kind::Choice(&["auto", "io_uring", "epoll"]), Some("auto"),
         "The I/O backend. auto: io_uring if it is available, otherwise epoll.").short("ring"),
     key("server", "pin", Kind::Boolean, Some("true"),
-        "Whether each shard is pinned to one core. Under a CPU quota below the usable cores, shards are pinned only \
-         if this or server.numa_nodes is set."),
+        "Whether each shard is pinned to one core. If it is not set, shards are pinned, except under a CPU quota \
+         below the usable cores and without server.numa_nodes.").different_when_unset(),
     key("server", "numa_nodes", Kind::Text, None,
         "NUMA nodes over which shards, and so their memory, are spread evenly: all, or a list such as 0 or \
          0-1,3. Without it, shards fill one node after the other, physical cores first."),
@@ -386,8 +395,9 @@ const NODE_KEYS: &[Key] = &[
     key("cache", "stale_if_error", Kind::Duration { min_ns: 0, max_ns: DAY }, Some("0s"),
         "How long after cache.mutable_ttl a mutable object is still served while the origin is failing. 0s: never."),
     key("cache", "write_allocate", Kind::Choice(&["off", "metadata", "all"]), Some("metadata"),
-        "Which uploads are cached as they pass through the node: none, Iceberg metadata, or all. While it is not set, \
-         data files are cached too: Parquet, ORC, Avro and Puffin files, and all keys under a `data/` folder."),
+        "Which uploads are cached as they pass through the node: none, Iceberg metadata, or all. If it is not set, \
+         Iceberg metadata and data files are: Parquet, ORC, Avro and Puffin files, and all keys under a `data/` folder.")
+        .different_when_unset(),
     key("cache", "prefetch", Kind::Boolean, Some("true"),
         "Whether the node reads ahead of Parquet scans and block devices, and revalidates keys in use before they expire."),
     key("cache", "immutable_globs", Kind::Globs, Some(""),

@@ -361,7 +361,9 @@ fn the_effective_configuration_reads_back_as_toml() {
     let again = file::parse(FILE.as_ref(), &text, &mut errors);
     assert_eq!(errors, []);
     for (id, setting) in config.settings.iter() {
-        assert_eq!(again.get(*id).map(|it| &it.value), Some(&setting.value), "{}", id.dotted());
+        let is_left_out = id.key.key().differs_when_unset;
+        let expected = Some(&setting.value).filter(|_| !is_left_out);
+        assert_eq!(again.get(*id).map(|it| &it.value), expected, "{}", id.dotted());
     }
 }
 

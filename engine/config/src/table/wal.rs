@@ -20,5 +20,6 @@ pub(super) const KEYS: &[Key] = &[
         "s3://BUCKET/PREFIX of the archive, at the layout's origin. Each database system needs one of its own."),
     key("wal", "durability", Kind::Choice(&["local", "quorum"]), Some("local"),
         "What an acknowledged commit survives. local: a crash or power loss. quorum: also the lost nodes that the \
-         cluster tolerates. Unless it is set, the stream is local only while the cluster has a single member."),
+         cluster tolerates. If it is not set: quorum in a cluster, and local while there is a single member.")
+        .different_when_unset(),
 ];
