@@ -286,6 +286,27 @@ def test_a_file_that_the_source_loses_or_changes_stays_in_the_backup(lake):
     assert lake.restore("--backup=2") == moment
 
 
+def test_a_changed_file_is_reported_although_a_failed_run_has_copied_it(lake):
+    moment = lake.back_up()
+    _, lost = lake.table("broken")
+    lake.publish()
+    del lake.objects[lost.path]
+    lake.objects[lake.file.path] = bytes(len(lake.objects[lake.file.path]))
+    assert lost.path in lake.run("copy", lake.root, lake.copy, status=1)
+    notes = lake.run("copy", lake.root, lake.copy, "--allow-incomplete")["notes"]
+    assert any("have changed at the source" in note and lake.file.path in note for note in notes), notes
+    assert lake.restore("--backup=1") == moment
+
+
+def test_a_backup_says_how_to_restore_it_and_a_restore_how_to_start_it(lake):
+    def advice(source, destination):
+        return nilas("lake", "copy", source, destination, env=environment(lake.origin)).stdout
+
+    assert f"To restore it: nilas lake copy {lake.copy} NEW_DIRECTORY" in advice(lake.root, lake.copy)
+    restored = advice(lake.copy, "s3://lake/restored")
+    assert "To use it: nilas up" in restored and "To restore it" not in restored
+
+
 @pytest.mark.parametrize("part", ["inventory", "page"])
 @pytest.mark.parametrize("harm", ["lost", "truncated"])
 def test_a_damaged_inventory_is_reported_and_its_backup_is_saved(lake, part, harm):

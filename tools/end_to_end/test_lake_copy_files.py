@@ -289,7 +289,7 @@ def test_a_path_with_an_empty_segment_survives_a_store_that_lists_it_without(lak
     lake.table("t", f"{lake.root}/tables/shop/t/")
     for _ in range(3):
         report = lake.run("copy", lake.root, lake.copy, "--keep=0s")
-    assert (report["files_written"], report["files_deleted"], len(report["notes"])) == (0, 0, 2)
+    assert (report["files_written"], report["files_deleted"], len(report["notes"])) == (0, 0, 1)
     lake.run("copy", lake.copy, f"{lake.base}/restored")
     lake.check("t")
 

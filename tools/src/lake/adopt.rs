@@ -70,7 +70,7 @@ impl AdoptArguments {
         let copier = Copier::new(Source::lake(store), destination);
         let work = Box::pin(self.adopt(&copier, state.etag));
         let outcome = supervise(&copier.destination, work).await?;
-        Ok(outcome.report(&copier, &lake.up_command, json))
+        Ok(outcome.report(&copier, &[format!("To use it: {}", lake.up_command)], json))
     }
 
     async fn adopt(&self, copier: &Copier, state_etag: String) -> Result<Outcome> {

@@ -40,6 +40,9 @@ pub(super) async fn copy_tables(
     previous: Option<&Backup>,
     outcome: &mut Outcome,
 ) -> Result<(State, Groups)> {
+    let entries = previous.iter().flat_map(|it| it.groups.values().flatten());
+    let digests = entries.filter(|it| it.source.is_some()).map(|it| (it.name.clone(), it.digest));
+    copier.backed_up.replace(digests.collect());
     let mut copies = previous.map(|it| unchanged_tables(copier, it)).unwrap_or_default();
     let mut state = copy_one_version(copier, &mut copies, outcome).await?;
     let mut groups = Groups::new();
@@ -65,7 +68,7 @@ pub(super) async fn copy_tables(
         copier.lost_files.take(),
     );
     outcome.note_all(
-        "files of tables that have changed at the source since the last backup",
+        "files of tables that have changed at the source since the last backup, and so may be damaged in this one",
         copier.changed_files.take(),
     );
     Ok((state, groups))

@@ -1,4 +1,5 @@
 //! What all steps of a copy share, and the groups in which they collect the entries of the inventory.
+//! It also remembers which files of tables the source has lost or changed, for the notes at the end of the run.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +9,7 @@ use tokio::sync::Semaphore;
 
 use super::Result;
 use super::destination::Destination;
-use super::digest::Version;
+use super::digest::{Digest, Version};
 use super::inventory::Entry;
 use super::paths::{Paths, Route};
 use super::source::{Found, Source};
@@ -26,6 +27,8 @@ pub(super) struct Copier {
     transfers: Semaphore,
     /// Files of tables that only the destination still has whole.
     pub(super) lost_files: RefCell<BTreeSet<String>>,
+    /// The content in the last backup, by name. A failed run may have changed the destination's objects since.
+    pub(super) backed_up: RefCell<BTreeMap<Rc<str>, Digest>>,
     /// Files of tables whose content has changed at the source.
     pub(super) changed_files: RefCell<BTreeSet<String>>,
 }
@@ -41,6 +44,7 @@ impl Copier {
             manifests: Semaphore::new(MANIFESTS_MAX),
             transfers: Semaphore::new(TRANSFERS_MAX),
             lost_files: RefCell::default(),
+            backed_up: RefCell::default(),
             changed_files: RefCell::default(),
         }
     }
@@ -53,6 +57,12 @@ impl Copier {
     /// What the destination is known to have at the route's end.
     pub(super) fn copied(&self, route: &Route) -> Option<Entry> {
         self.destination.objects.entry(self.name(route))
+    }
+
+    /// Whether the destination has other content at the route's end than the last backup has.
+    pub(super) fn differs_from_backup(&self, route: &Route) -> bool {
+        let backed_up = self.backed_up.borrow().get(self.name(route)).copied();
+        backed_up.zip(self.copied(route)).is_some_and(|(digest, copy)| digest != copy.digest)
     }
 
     fn name<'a>(&self, route: &'a Route) -> &'a str {

@@ -20,6 +20,7 @@ use super::store::{Store, Stored, unless_damaged};
 use super::{Result, catalog, databases, others};
 use crate::exit::{Exit, Report};
 use crate::up::offline::{Access, Lake};
+use crate::up::variables::quoted;
 
 /// What a start leaves in a directory. It does not work with any other lake.
 const LOCAL_STATE: [&str; 2] = ["platform", "nilas.store"];
@@ -69,9 +70,18 @@ impl CopyArguments {
         }
         let copier = Copier::new(source, self.claim(to, origin).await?);
         let work = self.copy(&copier, &original, &copy, outcome);
-        let mut outcome = supervise(&copier.destination, Box::pin(work)).await?;
-        outcome.notes.push("a copy cannot be updated once it has been started; to test a backup, copy it again and start that".to_owned());
-        Ok(outcome.report(&copier, &copy.up_command, json))
+        let outcome = supervise(&copier.destination, Box::pin(work)).await?;
+        let start = &copy.up_command;
+        let advice = if copier.source.is_live() {
+            let restore = format!("nilas lake copy {} NEW_DIRECTORY", quoted(&self.destination));
+            vec![
+                format!("To restore it: {restore}"),
+                format!("To move to it, after which it takes no more backups: {start}"),
+            ]
+        } else {
+            vec![format!("To use it: {start}")]
+        };
+        Ok(outcome.report(&copier, &advice, json))
     }
 
     async fn copy(
@@ -130,7 +140,10 @@ impl CopyArguments {
             return Destination::claim(store, identity, None).await;
         };
         if !identity.source.as_ref().is_some_and(|recorded| recorded.may_be(&original)) {
-            return self.refuse("is another lake, or a copy of one");
+            return self.refuse(match identity.status {
+                Status::Active => "holds a lake that has been started, and is never overwritten",
+                _ => "is a copy of another lake",
+            });
         }
         let state = unless_damaged(State::read(&store).await)?.flatten();
         if !identity.is_unused(state.as_ref().map(|it| &it.value)) {

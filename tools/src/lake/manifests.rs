@@ -181,9 +181,8 @@ async fn copy_file(group: &Group<'_>, path: &str, file: &File) -> Result<Option<
             copier.lost_files.borrow_mut().insert(route.from);
             Ok(Some(group.add(earlier)).filter(|_| file.deletes_format.is_some()))
         }
-        (result, earlier) => {
-            if earlier.zip(copier.copied(&route)).is_some_and(|(old, new)| old.digest != new.digest)
-            {
+        (result, _) => {
+            if copier.differs_from_backup(&route) {
                 copier.changed_files.borrow_mut().insert(route.from);
             }
             result

@@ -48,7 +48,7 @@ impl Outcome {
         self.notes.extend(summary(what, examples));
     }
 
-    pub(super) fn report(&self, copier: &Copier, up_command: &str, json: bool) -> Report {
+    pub(super) fn report(&self, copier: &Copier, advice: &[String], json: bool) -> Report {
         let Outcome { tables, databases, backup, files_deleted, problems, notes } = self;
         let Copier { source, destination, .. } = copier;
         let restored = source.inventory.as_ref().map(|it| (it.number, time_text(it.time_ms)));
@@ -75,7 +75,7 @@ impl Outcome {
         }
         lines.extend(problems.iter().map(|it| format!("Incomplete: {}", escape(it))));
         lines.extend(notes.iter().map(|it| format!("Note: {}", escape(it))));
-        lines.push(format!("To use it: {}", escape(up_command)));
+        lines.extend(advice.iter().map(|it| escape(it)));
         lines.join("\n").into()
     }
 }
