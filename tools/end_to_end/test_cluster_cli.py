@@ -51,6 +51,7 @@ def test_the_doctor_finds_a_wrong_secret_an_unknown_seed_and_a_dead_member(clust
     stranger = cluster.start("d", {"cluster.seeds": [cluster["a"].address, "seed.invalid"]})
     until_doctor_says(stranger, "(?s)seed.invalid does not resolve.*secrets differ.*found no other member")
     until_doctor_says(cluster["a"], "secrets differ.*cluster.secret_file")
+    assert "has no other member, and peer connections were refused" in nilas("status", admin(stranger), status=None).stdout
     assert stranger.stop() == 0
     until_doctor_says(cluster["a"], "cluster ok")
     cluster["c"].kill()

@@ -140,7 +140,7 @@ def test_a_cluster_is_judged_only_by_the_sum_of_its_members(tmp_path):
         wire.close()
 
         assert (status(owner)[1]["hot"]["savings"]["bytes"], status(owner)[1]["hot"]["is_losing"]) == (-MIB, None)
-        assert "Add to --admin: a." in nilas("status", admin(owner)).stdout
+        assert "Give --admin the admin ports of these members too: a." in nilas("status", admin(owner)).stdout
         _, tables = status(reader, owner)
         assert (tables["hot"]["savings"]["bytes"], tables["hot"]["is_losing"], tables["ids"]["is_losing"]) == (MIB, False, True)
         config = owner.folder / "nilas.toml"

@@ -186,11 +186,26 @@ fn report(nodes: &[Node], total: &Summary, balances: &Balances) -> String {
     parts.extend(write_back_text(samples, nodes.iter().all(|(_, result)| result.is_ok())));
     let samples = nodes.iter().filter_map(|(_, result)| result.as_ref().ok());
     parts.extend(crate::block::status_text(samples.map(|sample| &sample.0["block"])));
+    parts.extend(nodes.iter().filter_map(isolation_warning));
     let failures = nodes.iter().filter_map(|(_, result)| result.as_ref().err());
     parts.extend(
         failures.map(|it| format!("{}: {}", Style::Red.paint("error"), escape(&it.message))),
     );
     parts.join("\n\n")
+}
+
+/// A node that the others refuse, for example because of its secret, is still ready.
+fn isolation_warning((port, result): &Node) -> Option<String> {
+    let cluster = &result.as_ref().ok()?.0["cluster"];
+    let was_refused = cluster["traffic"]["refusals"].as_object()?.values().any(|it| number(it) > 0);
+    let is_alone = list(&cluster["members"]).filter(|it| it["state"] != "dead").count() == 1;
+    (was_refused && is_alone).then(|| {
+        format!(
+            "{}: {} has no other member, and peer connections were refused; its log has the cause",
+            Style::Yellow.paint("warning"),
+            port.host()
+        )
+    })
 }
 
 fn totals_text(Summary { traffic, hit_ratio, savings, traffic_cost, .. }: &Summary) -> String {

@@ -99,7 +99,7 @@ impl Balances {
         }
         if !self.missing_members.is_empty() {
             paragraphs.push(format!(
-                "The savings are partial, because members fetch for each other. Add to --admin: {}.",
+                "The savings are partial, because members fetch for each other. Give --admin the admin ports of these members too: {}.",
                 escape(&self.missing_members.join(", "))
             ));
         }
