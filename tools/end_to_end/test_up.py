@@ -261,7 +261,7 @@ def test_a_missing_program_is_refused_before_anything_is_created(tmp_path):
     command = with_scripts(tmp_path / "bin", {})
     (tmp_path / "bin/nilas-query").unlink()
     message = nilas("up", tmp_path / "lake", "--port=0", command=[command], env=environment(PATH="/none"), status=1).stderr
-    assert "nilas-query is neither beside" in message and not (tmp_path / "lake").exists()
+    assert "nilas-query is neither beside" in message and "docs/INSTALL.md" in message and not (tmp_path / "lake").exists()
 
 
 def test_under_cargo_the_servers_are_built_first(tmp_path):

@@ -27,7 +27,7 @@ pub(super) fn find() -> Result<Vec<Program>, Failure> {
         build()?;
         if cfg!(debug_assertions) {
             output::warn(
-                "nilas: this is a debug build, which is many times slower; for real work, install Nilas as the README describes",
+                "nilas: this is a debug build, which is many times slower; for real work, install Nilas as docs/INSTALL.md describes",
             );
         }
     }
@@ -39,7 +39,7 @@ pub(super) fn locate(name: &'static str) -> Result<Program, Failure> {
     let sibling = Some(own.with_file_name(name)).filter(|path| is_executable(path));
     let path = sibling.or_else(|| on_path(name)).ok_or_else(|| {
             format!(
-                "{name} is neither beside {} nor on the PATH; install it as the README describes, or run `cargo nilas up` in a source checkout",
+                "{name} is neither beside {} nor on the PATH; install it as docs/INSTALL.md describes, or run `cargo nilas up` in a source checkout",
                 own.display()
             )
         })?;
