@@ -133,6 +133,35 @@ def test_a_run_that_fails_loses_no_rows(up, tmp_path):
 
 
 @pytest.mark.long
+def test_a_column_that_needs_a_wider_type_is_refused_and_not_rounded(up, tmp_path):
+    model = "{{ config(materialized='incremental', %s) }} select id, amount from {{ ref('orders') }}"
+    models = {"appended": "unique_key=none", "merged": "unique_key='id'", "staged": "on_schema_change='append_new_columns'"}
+    project = Project(up, tmp_path, {f"models/{name}.sql": model % setting for name, setting in models.items()})
+    tables = [*models, "order_history"]
+    project.dbt("build", "--select", "orders", *tables)
+    before = [project.rows(f"SELECT * FROM {table} ORDER BY id") for table in tables]
+    seed = (tmp_path / "seeds/orders.csv").read_text()
+    project.write({"seeds/orders.csv": seed + "5,Riga,10.5,2026-01-06,paid\n"})
+    assert "dbt seed --full-refresh" in project.dbt("seed", status=1)
+    project.dbt("seed", "--full-refresh")
+    assert project.dbt("build", "--select", *tables, status=1).count('would round 10.5 in the column "amount"') == len(tables)
+    assert [project.rows(f"SELECT * FROM {table} ORDER BY id") for table in tables] == before
+    assert not up.sql("SELECT table_name FROM information_schema.tables WHERE table_name LIKE '%dbt%'")
+
+    up.sql(f"UPDATE {project.schema}.orders SET amount = 10 WHERE id = 5")
+    project.dbt("build", "--select", *tables)
+    assert [project.rows(f"SELECT amount FROM {table} WHERE id = 5") for table in tables] == [[[10]]] * len(tables)
+
+
+def test_an_error_shows_its_line(up):
+    profile = dict(re.findall(r'(\w+): "?([^"\n]+)', up.nilas("connect", "dbt").stdout))
+    authorization = CLIENT["Client"].basic(profile["access_key"], profile["secret_key"])
+    client = CLIENT["Client"](profile["endpoint"], authorization, profile["database"], profile["schema"])
+    with pytest.raises(CLIENT["NilasError"], match=r"\n'é', amont\n {5}\^$"):
+        client.run("/* dbt's comment */\nselect\n'é', amont\nfrom (select 1 as amount)")
+
+
+@pytest.mark.long
 def test_descriptions_hooks_and_contracts(up, tmp_path):
     text = "It's; a -- \\ note"
     columns = [{"name": "city", "data_type": "varchar", "description": text}, {"name": "total", "data_type": "bigint"}]

@@ -87,7 +87,13 @@ class NilasAdapter(SQLAdapter):
         """Uploads a seed. Unlike `INSERT`, that takes a file of any size in one commit."""
         name = ".".join(self.stored_names(relation))
         with self.connections.exception_handler(name):
-            self.connections.get_thread_connection().handle.replace_rows(name, (row.dict() for row in table.rows))
+            try:
+                self.connections.get_thread_connection().handle.replace_rows(name, (row.dict() for row in table.rows))
+            except NilasError as error:
+                if error.kind != "invalid_input":
+                    raise
+                hint = "If the seed's columns or types have changed, run `dbt seed --full-refresh`."
+                raise NilasError(f"{error}\n{hint}", error.kind) from error
 
     @available
     def stored_names(self, relation: BaseRelation) -> list[str]:

@@ -75,7 +75,7 @@ class Client:
 
     def run(self, statement: str, parameters: Sequence[Any] = ()) -> Any:
         body = {"sql": statement, "params": list(parameters), **self._defaults}
-        return self._post("/v1/query", json.dumps(body, default=str).encode(), "application/json")
+        return self._post("/v1/query", json.dumps(body, default=str).encode(), "application/json", statement)
 
     def replace_rows(self, table: str, rows: Iterable[Mapping[str, Any]]) -> None:
         """Replaces all rows of `CATALOG.NAMESPACE.TABLE` in one commit."""
@@ -95,7 +95,7 @@ class Client:
         context = ssl.create_default_context(cafile=os.environ.get("AWS_CA_BUNDLE") or None)
         return http.client.HTTPSConnection(self._url.netloc, timeout=SILENCE_SECONDS_MAX, context=context)
 
-    def _post(self, path: str, body: bytes, content_type: str) -> Any:
+    def _post(self, path: str, body: bytes, content_type: str, statement: str = "") -> Any:
         try:
             with contextlib.closing(self._connect()) as self._connection:
                 # A server that refuses a large body closes the connection, but its response says why.
@@ -113,8 +113,7 @@ class Client:
             result = json.loads(text)
             if response.status == 200:
                 return result
-            position = " at [{line}:{column}]".format(**result["position"]) if result.get("position") else ""
-            raise NilasError(result["message"] + position, result["kind"])
+            raise NilasError(result["message"] + _marked_line(statement, result.get("position")), result["kind"])
         except (ValueError, KeyError) as error:
             raise NilasError(
                 f"{self._url.geturl()} responded with {response.status}: {text[:200]}; is it nilas-query?"
@@ -150,6 +149,15 @@ class Cursor:
 
     def fetchall(self) -> list[tuple[Any, ...]]:
         return self.fetchmany(len(self._rows))
+
+
+def _marked_line(statement: str, position: Mapping[str, int] | None) -> str:
+    """A line's number would match no file, since dbt puts a comment before the statement."""
+    lines = statement.split("\n")
+    if not statement or not position or position["line"] > len(lines):
+        return ""
+    line = lines[position["line"] - 1].rstrip().replace("\t", " ")
+    return f"\n{line}\n{'^':>{position['column']}}"
 
 
 def _converted(value: Any, kind: str) -> Any:

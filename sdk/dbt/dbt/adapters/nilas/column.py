@@ -21,6 +21,17 @@ class NilasColumn(Column):
             return cls(name, "decimal", numeric_precision=int(digits[1]), numeric_scale=int(digits[2]))
         return cls(name, type_name)
 
+    def may_round(self, type_name: str) -> bool:
+        """Whether a value of that type can change when it is written to this column."""
+        digits = re.fullmatch(r"decimal\(\d+,(\d+)\)", type_name)
+        if self.dtype == "date":
+            return type_name.startswith("timestamp")
+        if self.dtype == "real":
+            return bool(digits) or type_name in ("integer", "bigint", "double")
+        if self.dtype in ("integer", "bigint", "decimal"):
+            return int(digits[1]) > (self.numeric_scale or 0) if digits else type_name in ("real", "double")
+        return False
+
     @classmethod
     def string_type(cls, size: int) -> str:
         return "varchar"

@@ -29,6 +29,28 @@
   {% call statement('main') %}{{ build_sql }}{% endcall %}
 {% endmacro %}
 
+{#
+  A table has the types of its first run, and a write rounds values to them. `source` is a temporary table or a subquery.
+  Its rows are read only if a type has changed so that a value might not fit.
+#}
+{% macro nilas_refuse_rounding(relation, source, remedy, ignored=[]) %}
+  {% set columns = adapter.get_columns_in_relation(relation) %}
+  {% for new in get_column_schema_from_query('select * from ' ~ source) if new.name | lower not in ignored %}
+    {% for old in columns if old.name | lower == new.name | lower and old.may_round(new.dtype) %}
+      {% set stored = 'cast(cast(' ~ new.quoted ~ ' as ' ~ old.data_type ~ ') as ' ~ new.dtype ~ ')' %}
+      {% for row in run_query('select cast(' ~ new.quoted ~ ' as varchar) as v from ' ~ source ~ ' where ' ~ stored ~ ' <> ' ~ new.quoted ~ ' limit 1') %}
+        {% if source is not string %}
+          {% do adapter.drop_relation(source.incorporate(type='table')) %}
+        {% endif %}
+        {% do exceptions.raise_compiler_error(
+          relation ~ ' would round ' ~ row[0] ~ ' in the column ' ~ old.quoted ~ ', whose type is ' ~ old.data_type ~ '. To make it '
+          ~ new.dtype ~ ', ' ~ remedy ~ '. To round, cast the column to ' ~ old.data_type ~ ' in the query.'
+        ) %}
+      {% endfor %}
+    {% endfor %}
+  {% endfor %}
+{% endmacro %}
+
 {% macro nilas_increment(relation, sql, strategy) %}
   {% set on_schema_change = incremental_validate_on_schema_change(config.get('on_schema_change'), default='ignore') %}
   {# The new rows are stored first only if their columns are compared, or if a project's own strategy may need a table. #}
@@ -40,11 +62,13 @@
   {% if is_staged %}
     {% do run_query(get_create_table_as_sql(true, source, sql)) %}
   {% endif %}
+  {% set columns = process_schema_changes(on_schema_change, source, relation) or adapter.get_columns_in_relation(relation) %}
+  {% do nilas_refuse_rounding(relation, source, 'run the model with --full-refresh') %}
   {% set build_sql = strategy({
     'target_relation': relation,
     'temp_relation': source,
     'unique_key': config.get('unique_key'),
-    'dest_columns': process_schema_changes(on_schema_change, source, relation) or adapter.get_columns_in_relation(relation),
+    'dest_columns': columns,
     'incremental_predicates': config.get('predicates') or config.get('incremental_predicates'),
   }) %}
   {% call statement('main') %}{{ build_sql }}{% endcall %}

@@ -16,6 +16,7 @@
 {% macro nilas__snapshot_merge_sql(target, source, insert_cols) %}
   {% set names = config.get('snapshot_table_column_names') or get_snapshot_table_column_names() %}
   {% set times = [names.dbt_valid_from, names.dbt_valid_to, names.dbt_updated_at] | map('lower') | list %}
+  {% do nilas_refuse_rounding(target, source, 'run CREATE OR REPLACE TABLE t AS SELECT * REPLACE (CAST(c AS type) AS c) FROM t', times) %}
   {% set casts = [] %}
   {% for column in adapter.get_columns_in_relation(target) if column.dtype == 'date' and column.name | lower in times %}
     {% do casts.append('cast(' ~ column.quoted ~ ' as date) as ' ~ column.quoted) %}
