@@ -1,4 +1,5 @@
 //! Sets of times, stored as ranges. A million intervals that join take one range.
+//! Positions and the changes of tables are both kept in this form, so that they can be compared.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,5 @@
 //! Moves the position at the start and at the end of an interval's attempt.
+//! The start catches up with the tables and clears the interval's staleness. The end notes that the interval is covered.
 
 use std::collections::BTreeMap;
 

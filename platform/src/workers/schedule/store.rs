@@ -1,4 +1,5 @@
 //! Schedules in Postgres, with their next intervals and their positions, and what a new revision changes about them.
+//! An undeploy keeps the row, so that the worker or its successor continues from it.
 
 use deadpool_postgres::GenericClient;
 use jiff::Timestamp;

@@ -1,4 +1,5 @@
 //! Finds out what has happened to the tables that a scheduled worker writes and reads.
+//! It only reads, and holds no lock. `findings` applies the result to the position.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -138,13 +138,17 @@ def records(up: Up) -> dict[str, Any]:
     return {name: services.ask_platform(up, "GET", f"/v1/deployments/{name}").json()["record"] for name in WORKERS if name != "away"}
 
 
+def _await_four_runs(up: Up, name: str) -> None:
+    wait(up, lambda: up.nilas("runs", name).stdout.count("succeeded") == 4)
+
+
 def _start_redo(up: Up) -> None:
     up.nilas("sql", input=ORDERS)
     (up.directory / "secrets/HOLD").write_text(HOLD)
     for name in ("daily", "report", "latest", "ledger", "away"):
         deploy(up, name, WORKERS[name])
         up.nilas("backfill", name, *DAYS)
-        wait(up, lambda name=name: up.nilas("runs", name).stdout.count("succeeded") == 4)
+        _await_four_runs(up, name)
     up.nilas("undeploy", "away")
     deploy(up, "daily", dataclasses.replace(WORKERS["daily"], factor=10))
     up.nilas("backfill", "daily", *DAYS, "--redo")

@@ -10,7 +10,20 @@ import argparse
 import pathlib
 import tempfile
 
-from . import backfills, closed_logs, configuration, device, directory, heat, lake, named_logs, names, pipeline, services, write_back
+from . import (
+    backfills,
+    closed_logs,
+    configuration,
+    device,
+    directory,
+    heat,
+    lake,
+    named_logs,
+    names,
+    pipeline,
+    services,
+    write_back,
+)
 from .binaries import Binaries
 
 
