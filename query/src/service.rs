@@ -31,7 +31,7 @@ use tokio::runtime::Handle;
 use self::admission::Admission;
 pub use self::admission::Progress;
 pub use self::control::Control;
-pub use self::dependencies::{true_schema, without_false_dependencies};
+pub use self::dependencies::{true_schema, without_dependencies, without_false_dependencies};
 pub use self::growth::check_growth;
 pub use self::join_keys::add_null_safe_keys;
 pub use self::options::QueryOptions;

@@ -66,6 +66,23 @@ def test_a_joined_key_is_no_key_of_a_finer_grouping(started, text):
 @pytest.mark.parametrize(
     "text",
     [
+        "SELECT x.s, count(*) FROM {tables} GROUP BY x.s",
+        "SELECT DISTINCT x.s FROM {tables}",
+        "SELECT x.s, sum(x.n) OVER (ORDER BY x.s) FROM {tables}",
+        "SELECT s, sum(n) FROM (SELECT x.* FROM {tables}) y GROUP BY s",
+    ],
+)
+@pytest.mark.parametrize("rest", ["", "HAVING count(*) > 0 ORDER BY 1 LIMIT 2"])
+def test_a_key_of_a_lateral_subquery_is_no_key_of_the_join(started, text, rest):
+    tables = f"small o CROSS JOIN LATERAL (SELECT s, count(*) AS n FROM large i WHERE i.id > 3 * o.id GROUP BY s {rest}) x"
+    started.load(seeded_tables(0))
+    ours, theirs = (engine.run([text.format(tables=tables)]) for engine in (started.nilas[USUAL], started.oracles["PostgreSQL"]))
+    assert is_same(ours, theirs, is_sorted=False), (ours, theirs)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
         "SELECT id FROM large WHERE id IN ((SELECT count(*) FROM small), 1)",
         "SELECT id FROM large WHERE id NOT IN ((SELECT count(*) FROM small) + 1)",
         "SELECT id FROM large WHERE id IN (((SELECT 1) INTERSECT (SELECT 1)), (2) * 2)",

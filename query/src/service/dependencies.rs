@@ -50,7 +50,8 @@ fn has_suspect(plan: &LogicalPlan) -> bool {
     !matches!(found, Ok(TreeNodeRecursion::Continue))
 }
 
-fn without_dependencies(schema: &DFSchema) -> DFSchemaRef {
+/// The same columns, of which none determines another.
+pub fn without_dependencies(schema: &DFSchema) -> DFSchemaRef {
     let schema = schema.clone().with_functional_dependencies(FunctionalDependencies::empty());
     Arc::new(schema.expect("an empty list names no missing column"))
 }
