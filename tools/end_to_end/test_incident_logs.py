@@ -88,6 +88,13 @@ def test_expired_origin_credentials(tmp_path):
             assert node.text().count(phrases()["Expired origin credentials"]) == 1
 
 
+def test_a_wrong_origin_secret(origin, tmp_path):
+    with running(Endpoint(origin.port, origin.access_key, SECRET), tmp_path) as node:
+        assert [read(node).code for _ in range(3)] == ["SignatureDoesNotMatch"] * 3
+        until_logged(node, "Expired origin credentials")
+        assert node.text().count("check the node's own access key") == 1
+
+
 def test_origin_credentials_cannot_be_renewed(origin, tmp_path):
     key = {"AccessKeyId": "temporary", "SecretAccessKey": SECRET, "Token": SECRET, "Expiration": "2020-01-01T00:00:00Z"}
     with HttpService(lambda _: (200, {}, json.dumps(key).encode())) as source:

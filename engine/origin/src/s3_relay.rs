@@ -64,8 +64,8 @@ pub struct S3Relay {
     /// Counts bytes.
     replay_memory: Arc<Semaphore>,
     credentials: Credentials,
-    /// The monotonic time before which a rejected session token is not logged again.
-    next_token_warning: AtomicU64,
+    /// The monotonic time before which a rejected key is not logged again.
+    next_key_warning: AtomicU64,
     lent: VendedKeys,
     /// The control runtime's connections.
     pool: Arc<Pool>,
@@ -95,7 +95,7 @@ impl S3Relay {
             encryption: Encryption::default(),
             replay_memory: Arc::new(Semaphore::new(redirect::REPLAY_BYTES_MAX)),
             credentials,
-            next_token_warning: AtomicU64::new(0),
+            next_key_warning: AtomicU64::new(0),
             lent: VendedKeys::default(),
             pool: Arc::new(Pool::new(connector, clock.clone())),
             patience: Patience { write_first_byte: settings.write_timeout, ..Patience::default() },

@@ -1,5 +1,5 @@
-//! Requests that are signed with the node's own key, which the origin may reject as expired earlier
-//! than its source announced.
+//! Requests that are signed with the node's own key, which the origin may reject as wrong, or as
+//! expired earlier than its source announced.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,7 +12,7 @@ use super::exchange::Transport;
 use crate::answer::is_token_error;
 use crate::{Origin, OriginError, OriginRequest, OriginResult, RequestBody, SigningKey};
 
-/// How often a session token that stays rejected is logged.
+/// How often a key that stays rejected is logged.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl S3Relay {
@@ -25,6 +25,14 @@ impl S3Relay {
     ) -> OriginResult {
         let has_body = matches!(request.body, RequestBody::Stream(_));
         let mut response = self.send(via, request, key.as_deref()).await?;
+        if response.status == 403 && key.is_some() {
+            response.read_any_error_code().await;
+            if let Some(code @ ("InvalidAccessKeyId" | "SignatureDoesNotMatch")) =
+                response.error_code()
+            {
+                self.warn_of_rejection(code, "check the node's own access key and secret key");
+            }
+        }
         let Some(key) = key.filter(|key| response.status == 400 && key.session_token.is_some())
         else {
             return Ok(response);
@@ -37,7 +45,10 @@ impl S3Relay {
         let Some(renewed) = self.credentials.replace(&key).await else {
             // Without an error code, the 400 may have another cause.
             if let Some(code) = response.error_code().filter(|code| is_token_error(code)) {
-                self.warn_of_rejected_token(code);
+                self.warn_of_rejection(
+                    code,
+                    "no newer key is available, so renew the session token",
+                );
             }
             return Ok(response);
         };
@@ -50,13 +61,13 @@ impl S3Relay {
         self.send(via, request, Some(&renewed)).await
     }
 
-    fn warn_of_rejected_token(&self, code: &str) {
+    /// Clients get the origin's error, and would take it for one about their own key.
+    fn warn_of_rejection(&self, code: &str, remedy: &str) {
         let now = self.clock.now();
         let postpone = |next| (now.0 >= next).then(|| now.after(WARNING_INTERVAL).0);
-        if self.next_token_warning.fetch_update(Relaxed, Relaxed, postpone).is_ok() {
+        if self.next_key_warning.fetch_update(Relaxed, Relaxed, postpone).is_ok() {
             tracing::warn!(
-                "origin credentials are expired or invalid: {} responded {code}, and no newer key is \
-                 available; requests that need the origin fail until the session token is renewed",
+                "origin credentials are expired or invalid: {} responded {code}; {remedy}",
                 self.describe()
             );
         }
