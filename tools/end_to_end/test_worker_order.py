@@ -7,7 +7,7 @@ import uuid
 
 import pytest
 
-from lakehouse import cli, runs, sdk
+from lakehouse import cli, marks, runs, sdk
 from lakehouse.compatibility.history import binaries_of
 from lakehouse.pipeline import Pipelines, on_commit, pipelines
 from lakehouse.postgres import Site
@@ -345,15 +345,21 @@ def leave_unfinished_work(lake, *flows):
 
 
 @pytest.mark.long
-def test_a_source_that_returns_without_a_snapshot_stops_its_subscriber(lake, flow):
+@pytest.mark.parametrize("stays_empty", [False, True])
+def test_a_source_that_returns_without_a_snapshot_stops_its_subscriber(lake, flow, stays_empty):
     flow.deploy()
     flow.insert(1)
     flow.settled()
     lake.sql(f"DROP TABLE {flow.source}")
     lake.sql(f"CREATE TABLE {flow.source} (id bigint)")
-    flow.deploy("attempts = 2")
-    lake.until(lambda: lake.postgres("SELECT count(*) FROM catch_ups") == "0")
-    assert "created again" in flow.stopped()
+    if stays_empty:
+        lake.until(lambda: "nilas ingest" in (flow.stopped() or ""))
+        marks.repair(lake, flow.stopped(), "")
+        assert flow.settled() == [] and not lake.stopped(flow.name)
+    else:
+        flow.deploy("attempts = 2")
+        lake.until(lambda: lake.postgres("SELECT count(*) FROM catch_ups") == "0")
+        assert "created again" in flow.stopped()
     flow.insert(2)
     assert flow.settled() == [2] and not lake.stopped(flow.name)
 

@@ -47,6 +47,11 @@ def totals(ctx, rows):
 def total(ctx, id, rows):
     return {"id": id, "placed": ctx.interval_start, "n": sum(row["n"] for row in rows)}
 
+def latest(ctx, rows):
+    # Every day writes the key 0, so its row shows which day ran last. The other keys come and go with the day's groups.
+    keys = [10 * ctx.interval_start.day + row["id"] for row in rows] + [1 for row in rows if row["id"]]
+    return [total(ctx, id, rows) for id in (0, *keys)]
+
 def worker(ctx):
     ctx.outputs["rows"].append(ROWS)
 """
@@ -70,8 +75,7 @@ WORKERS = {
     "stock": (QUEUE, MERGE, '[row | {"id": row["id"] % 2} for row in ctx.messages]'),
     "direct": (scheduled("orders"), REPLACE_INTERVAL, 'totals(ctx, interval(ctx, "orders"))'),
     "daily": (scheduled("mirror", "events"), REPLACE_INTERVAL, 'totals(ctx, interval(ctx, "mirror", "events"))'),
-    # Every day writes the key 0, so its row shows which day ran last.
-    "latest": (scheduled("daily"), MERGE, '[total(ctx, id, interval(ctx, "daily")) for id in (0, ctx.interval_start.day)]'),
+    "latest": (scheduled("daily"), MERGE, 'latest(ctx, interval(ctx, "daily"))'),
     "archive": (scheduled("daily"), APPEND, 'interval(ctx, "daily")'),
     "ledger": (
         on_commit("shop.daily", "existing = true"),
@@ -79,7 +83,7 @@ WORKERS = {
         '[{"id": it["id"], "placed": it["placed"], "n": (it["n"] or 0) * (-1 if it.get("_change_type") == "delete" else 1)} for it in changes(ctx)]',
     ),
 }
-FAULTS = ["outage", "rename", "rebuild", "replace_column", "write_with_every_engine", "rewrite_source", "damage_outputs"]
+FAULTS = ["outage", "rename", "rebuild", "replace_column", "write_with_every_engine", "rewrite_source", "damage_outputs", "empty_group"]
 
 
 def day_of(placed):
@@ -99,14 +103,18 @@ def totals(rows):
 
 
 def fresh_outputs(tables, messages):
-    by_day = {day: sum(n for _, placed, n in tables["daily"] if placed == day) for day in DAYS}
+    latest = {}
+    for day in DAYS:
+        groups = [(id, n) for id, placed, n in tables["daily"] if placed == day]
+        keys = [0, *(10 * day.day + id for id, _ in groups), *(1 for id, _ in groups if id)]
+        latest |= {key: (key, day, sum(n for _, n in groups)) for key in keys}
     return {
         "mirror": tables["orders"],
         "events": messages,
         "stock": list({id % 2: (id % 2, placed, n) for id, placed, n in messages}.values()),
         "direct": totals(tables["orders"]),
         "daily": totals(tables["mirror"] + tables["events"]),
-        "latest": [(day.day, day, n) for day, n in by_day.items()] + [(0, DAYS[-1], by_day[DAYS[-1]])],
+        "latest": list(latest.values()),
         "archive": tables["daily"],
         "ledger": tables["daily"],
     }
@@ -264,6 +272,16 @@ class Scenario:
         self.lake.sql(f"ALTER TABLE shop.{emptied} ADD COLUMN fresh bigint")
         self.lake.sql(f"ALTER TABLE shop.{emptied} RENAME COLUMN n TO former_{next(self.numbers)}")
         self.lake.sql(f"ALTER TABLE shop.{emptied} RENAME COLUMN fresh TO n")
+
+    def empty_group(self):
+        """One day loses all its orders of one group, so that the scheduled merge may lose a key."""
+        self.check()
+        taken = {(id % 2, day_of(placed)) for id, placed, _ in self.sources.messages}
+        groups = {(id % 2, day_of(placed)) for id, placed, _ in self.rows("orders")}
+        group, day = self.random.choice(sorted(groups - taken or groups))
+        self.lake.sql(f"DELETE FROM shop.orders WHERE id % 2 = {group} AND date_trunc('day', placed) = TIMESTAMPTZ '{day}'")
+        self.check()
+        self.lake.sql(f"INSERT INTO shop.orders (id, placed, n) VALUES {self.sources.values(2)}")
 
     def write_with_every_engine(self):
         for writer in self.random.sample(["nilas", "duckdb", "pyiceberg"], 3):

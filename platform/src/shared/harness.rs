@@ -4,6 +4,7 @@
 
 mod commit;
 mod files;
+mod keys;
 mod output;
 mod program;
 
@@ -15,6 +16,7 @@ use std::process::ExitCode;
 use rustix::process::{Signal, getpid, kill_process_group};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::keys::CLEARED;
 use self::output::Reporter;
 use crate::shared::logs::Kind;
 use crate::shared::pods::Bundle;
@@ -58,7 +60,13 @@ pub struct Destination {
     pub options: WriteOptions,
     pub idempotency_key: Option<String>,
     pub position: Option<Position>,
+    /// Whether the harness reports the keys of the merge.
+    #[serde(default)]
+    pub reports_keys: bool,
 }
+
+/// The hashes of the keys that a run has merged, for each output whose keys are known.
+pub(crate) type MergedKeys = BTreeMap<String, Vec<i64>>;
 
 /// The fields of a write to `/v1/transaction` that the record and the event decide.
 #[derive(Clone, Serialize, Deserialize)]
@@ -102,6 +110,8 @@ pub struct Position {
 #[derive(Serialize, Deserialize)]
 pub enum Report {
     Entry(Kind, String),
+    /// An output, and a part of its [`MergedKeys`].
+    Keys(String, Vec<i64>),
     Finished(Result<(), Failure>),
 }
 

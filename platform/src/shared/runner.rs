@@ -30,7 +30,7 @@ use self::machine::Machine;
 pub use self::machine::routes;
 use self::runtimes::Runtimes;
 use crate::shared::error::{ApiError, ErrorKind};
-use crate::shared::harness::{self, Assignment, Failure, Report};
+use crate::shared::harness::{self, Assignment, Failure, MergedKeys, Report};
 use crate::shared::logs::Log;
 use crate::shared::platform::Platform;
 use crate::shared::record::Placement;
@@ -130,7 +130,7 @@ impl Program<'_> {
         mut spec: Spec,
         assignment: &Assignment,
         timeout: Duration,
-    ) -> Result<(), Failure> {
+    ) -> Result<MergedKeys, Failure> {
         let launcher = self.launcher().await.map_err(Failure::before_start)?;
         let is_pod = matches!(launcher, Launcher::Kubernetes(_));
         spec.pod.lifetime = Some(timeout + kubernetes::START_TIME_MAX);
@@ -147,11 +147,15 @@ impl Program<'_> {
         // Whatever is not a report comes from runc, the parent or the cluster.
         let mut diagnostic = String::new();
         let reports = async {
+            let mut merged = MergedKeys::new();
             loop {
                 let line = sandbox.next_line().await?;
                 match serde_json::from_str(&line) {
                     Ok(Report::Entry(kind, message)) => self.log.write(kind, message).await,
-                    Ok(Report::Finished(result)) => return Some(result),
+                    Ok(Report::Keys(name, hashes)) => {
+                        merged.entry(name).or_default().extend(hashes)
+                    }
+                    Ok(Report::Finished(result)) => return Some(result.map(|()| merged)),
                     Err(_) => diagnostic = line,
                 }
             }

@@ -15,7 +15,7 @@ use nilas_launcher::Spec;
 use tokio_util::sync::CancellationToken;
 
 use self::keys::DirectWrites;
-use crate::shared::harness::{CoveredIntervals, Failure, Position};
+use crate::shared::harness::{CoveredIntervals, Failure, MergedKeys, Position};
 use crate::shared::logs::{self, Kind, Log};
 use crate::shared::pods;
 use crate::shared::record::Placement;
@@ -133,7 +133,7 @@ impl Attempt<'_> {
     }
 
     /// Executes a job's attempt, unless that could repeat a write or undo a later one.
-    pub(super) async fn execute_checked(&self) -> Result<(), Failure> {
+    pub(super) async fn execute_checked(&self) -> Result<MergedKeys, Failure> {
         let writes = keys::check(self).await?;
         late::check(self).await?;
         let mut result = self.execute_with(writes).await;
@@ -147,10 +147,10 @@ impl Attempt<'_> {
 
     /// Runs the program and commits its outputs.
     pub async fn execute(&self) -> Result<(), Failure> {
-        self.execute_with(DirectWrites::Allowed).await
+        self.execute_with(DirectWrites::Allowed).await.map(drop)
     }
 
-    async fn execute_with(&self, writes: DirectWrites) -> Result<(), Failure> {
+    async fn execute_with(&self, writes: DirectWrites) -> Result<MergedKeys, Failure> {
         let Attempt { workers, deployed, log, stop, .. } = *self;
         let program = Program { context: workers, deployed, log, stop };
         let mut spec = Spec::default();

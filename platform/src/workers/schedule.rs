@@ -8,6 +8,7 @@
 //!    each commit and each job.
 //! 4. **A position changes only under the lock of its row, and no table is read under that lock** (`store`).
 //!
+//! `merges` notices the rows that a merge leaves behind when an interval runs again.
 //! `ticker` advances the schedule, and `backfill` runs past intervals. `intervals`, `position`, `scheduled` and `findings` do no I/O.
 
 mod backfill;
@@ -17,6 +18,7 @@ mod findings;
 pub(super) mod holes;
 pub(super) mod intervals;
 mod listing;
+mod merges;
 mod position;
 mod predecessor;
 mod queue;

@@ -1,5 +1,6 @@
 """The files in `$NILAS_OUTPUT`, which the platform commits after the worker has succeeded."""
 
+import contextlib
 import json
 import os
 import threading
@@ -7,6 +8,9 @@ from typing import Any
 
 from ._json import each_row, lines
 from ._values import Convert, RowsToWrite, arrow, as_arrow, missing_to_null
+
+# The platform remembers no more keys of a run.
+_KEYS_MAX = 100_000
 
 
 class Output:
@@ -16,6 +20,8 @@ class Output:
         self.name = name
         self._path = os.path.join(os.environ["NILAS_OUTPUT"], name)
         self._is_merge = json.loads(os.environ.get("NILAS_OUTPUT_MODES", "{}")).get(name) == "merge"
+        self._key = {it.lower() for it in json.loads(os.environ.get("NILAS_OUTPUT_KEYS", "{}")).get(name, [])}
+        self._listed_keys = 0
         self._files: list[str] = []
         self._lines_path: str | None = None
         self._writers: list[Any] = []
@@ -50,6 +56,8 @@ class Output:
         with self._lock:
             self.close()
             while self._files:
+                with contextlib.suppress(FileNotFoundError):
+                    os.remove(self._keys_path())
                 os.remove(self._files.pop())
             with open(f"{self._path}.clear", "wb"):
                 pass
@@ -70,7 +78,26 @@ class Output:
         if writer is None:
             writer = arrow().parquet.ParquetWriter(self._next_file("parquet"), table.schema)
             self._writers.append(writer)
+            if self._key:
+                open(self._keys_path(), "wb").close()
         writer.write_table(table)
+        if self._key:
+            self._list_keys(table)
+
+    def _keys_path(self) -> str:
+        directory, name = os.path.split(self._files[-1])
+        return os.path.join(directory, f".{name}.keys")
+
+    def _list_keys(self, table: Any) -> None:
+        """The platform compares the keys of an interval's runs, and cannot read Parquet. Without this list, they count as unknown."""
+        self._listed_keys += table.num_rows
+        if self._listed_keys <= _KEYS_MAX:
+            with contextlib.suppress(TypeError, ValueError, OverflowError), open(self._keys_path(), "ab") as file:
+                keys = table.select([name for name in table.column_names if name.lower() in self._key])
+                file.writelines(lines(keys.to_pylist(), dict))
+                return
+        os.remove(self._keys_path())
+        self._key = set()
 
     def _next_file(self, ending: str) -> str:
         # The order of the rows decides a merge, so earlier files get no more.

@@ -1,5 +1,6 @@
 """Checks the workers' promise: once they are idle, each output equals a fresh computation, or is marked with a command that makes it so."""
 
+import itertools
 import re
 import shlex
 import time
@@ -41,7 +42,14 @@ def repair(lake: Workers, mark: str, time_column: str) -> None:
     if found := re.search(DELETE_FIRST, mark.partition("`")[0]):
         for table in found["tables"].split(", "):
             lake.sql(f"DELETE FROM {table} WHERE {time_column} >= '{found['start']}' AND {time_column} < '{found['end']}'")
-    lake.nilas(*repair_command(mark))
+    if piped := re.search(r"`echo (.*?) \| nilas ([^`]*)`", mark):
+        lake.nilas(*shlex.split(piped[2]), input=shlex.split(piped[1])[0] + "\n")
+    elif repair_command(mark)[0] == "undeploy":
+        # The steps of a rebuild. The next mark has its backfill.
+        for command in itertools.takewhile(lambda it: it[0] != "skip", commands(mark)):
+            lake.nilas(*command)
+    else:
+        lake.nilas(*repair_command(mark))
 
 
 def wait_until_right_or_marked(lake: Workers, differences: Differences) -> dict[str, str]:
@@ -71,7 +79,7 @@ def require_right(lake: Workers, differences: Differences, time_column: str = "p
     """Runs the marks' commands until every output is right and no mark is left. Returns the marks that it has followed."""
     followed: list[str] = []
     while marked := wait_until_right_or_marked(lake, differences):
-        # The reader of a table that was created again waits for the command that fills it. Its mark fails if it is left alone.
+        # The reader of a table that was created again first waits for the command that fills it.
         ready = {name: mark for name, mark in marked.items() if "its first commit sends a reset" not in mark}
         for name, mark in (ready or marked).items():
             repair(lake, mark, time_column)

@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::files::{self, Left, OutputFile};
 use super::output::Reporter;
-use super::{Assignment, Failure, Position, WriteOptions};
+use super::{Assignment, Failure, Position, WriteOptions, keys};
 use crate::shared::logs::Kind;
 
 /// They span six seconds, so that a restart of `nilas-query` does not cost a whole attempt.
@@ -66,7 +66,13 @@ pub(super) async fn all(
     directory: &Path,
     reporter: &mut Reporter,
 ) -> Result<(), Failure> {
-    let writes = by_table(assignment, &files::find(assignment, directory)?);
+    let left = files::find(assignment, directory)?;
+    for (name, destination) in assignment.outputs.iter().filter(|it| it.1.reports_keys) {
+        if let Some(hashes) = keys::hashes(&left[name], &destination.options.merge_key) {
+            reporter.keys(name, &hashes);
+        }
+    }
+    let writes = by_table(assignment, &left);
     // Of several outputs, an earlier attempt may have committed only some.
     if assignment.outputs.len() <= 1 && writes.iter().all(Write::changes_nothing) {
         return Ok(());

@@ -9,6 +9,8 @@ use crate::shared::logs::{Kind, LINE_BYTES_MAX, Mask, QUOTED_BYTES_MAX};
 const LOG_BYTES_MAX: usize = 10 << 20;
 /// Each line is a row in Postgres, however short it is.
 const LINES_MAX: usize = 100_000;
+/// In one report, which has to fit into a line.
+const REPORTED_KEYS_MAX: usize = 500;
 
 /// Writes all reports, so that none can miss the masking.
 pub(super) struct Reporter<W = Stdout> {
@@ -52,6 +54,13 @@ impl<W: Write> Reporter<W> {
 
     pub(super) fn entry(&mut self, kind: Kind, message: &str) {
         self.send(&Report::Entry(kind, self.mask.apply(message, LINE_BYTES_MAX)));
+    }
+
+    pub(super) fn keys(&mut self, output: &str, hashes: &[i64]) {
+        // An output without keys needs a report too.
+        for part in hashes.chunks(REPORTED_KEYS_MAX).chain([&[][..]]) {
+            self.send(&Report::Keys(output.to_owned(), part.to_vec()));
+        }
     }
 
     pub(super) fn finish(mut self, mut result: Result<(), Failure>) {

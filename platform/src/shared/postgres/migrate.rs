@@ -26,6 +26,7 @@ const MIGRATIONS: &[&str] = &[
     include_str!("../../../migrations/15_intervals.sql"),
     include_str!("../../../migrations/16_adoption.sql"),
     include_str!("../../../migrations/17_remedies.sql"),
+    include_str!("../../../migrations/18_merged_keys.sql"),
 ];
 
 /// `IF NOT EXISTS` would demand the right to create schemas from a user who already owns this one.

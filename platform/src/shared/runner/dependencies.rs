@@ -100,7 +100,7 @@ impl Installer {
             environment,
             ..assignment
         };
-        let result = program.supervise(spec, &assignment, time_max(record)).await;
+        let result = program.supervise(spec, &assignment, time_max(record)).await.map(drop);
         result.map_err(|it| Failure::retryable(format!("installing {file} failed: {}", it.message)))
     }
 }

@@ -61,6 +61,11 @@ impl TableName {
     }
 }
 
+/// Quotes an argument of a command that a message shows.
+pub(crate) fn shell_word(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
 impl fmt::Display for TableName {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let namespace = self.namespace.join(".");

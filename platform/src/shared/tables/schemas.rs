@@ -54,6 +54,10 @@ impl Schemas {
         schema.or(self.schema.as_ref()).map_or(&[], |it| &it.fields)
     }
 
+    pub fn first_column(&self) -> Option<&Column> {
+        self.columns_of(self.current_schema_id).first()
+    }
+
     /// The date or timestamp column of this name, in any letter case.
     pub fn time_column(&self, name: &str) -> Option<&Column> {
         let all = || self.columns_of(self.current_schema_id).iter().filter(|it| it.is_time());

@@ -50,6 +50,10 @@ pub(super) async fn build(
     access.set("NILAS_OUTPUTS", json!(outputs).to_string());
     let modes: BTreeMap<_, _> = record.outputs.iter().map(|(name, it)| (name, it.mode)).collect();
     access.set("NILAS_OUTPUT_MODES", json!(modes).to_string());
+    let outputs = outputs::destinations(attempt)?;
+    let reported = outputs.iter().filter(|it| it.1.reports_keys);
+    let keys = BTreeMap::from_iter(reported.map(|(name, it)| (name, &it.options.merge_key)));
+    access.set("NILAS_OUTPUT_KEYS", json!(keys).to_string());
     access.set("NILAS_KEY_PREFIX", attempt.key_prefix());
     access.set("PYTHONPATH", &code.python_path);
     // With a fixed seed, Python's sets have the same order in each attempt.
@@ -64,7 +68,7 @@ pub(super) async fn build(
         environment: access.variables,
         secrets: access.secrets,
         event: attempt.event.to_owned(),
-        outputs: outputs::destinations(attempt)?,
+        outputs,
         transaction_url: format!("{}/v1/transaction", access.sql_url),
         transaction_key: outputs::transaction_key(attempt),
         token,

@@ -53,6 +53,7 @@ pub(super) fn destinations(
             },
             idempotency_key: has_keys().then(|| attempt.output_key(name)),
             position: attempt.positions.and_then(|all| all.get(&output.table)).cloned(),
+            reports_keys: output.mode == OutputMode::Merge && attempt.intervals.is_some(),
         };
         destinations.insert(name.clone(), destination);
     }

@@ -14,7 +14,7 @@ use crate::shared::tables::{Schemas, Table};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Seen {
     pub uuid: String,
-    snapshot_id: Option<i64>,
+    pub snapshot_id: Option<i64>,
     timestamp_ms: i64,
     pub schema_id: Option<i64>,
     /// The time of the last entry in the log of snapshots.

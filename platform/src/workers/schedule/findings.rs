@@ -48,7 +48,9 @@ impl Findings {
             let (known, position) = (worker.position.table_uuids(), &mut worker.position);
             for (name, output) in outputs {
                 if known.get(name) == Some(&output.seen.uuid) {
-                    position.cover(&output.covered.minus(&position.covered));
+                    let added = output.covered.minus(&position.covered);
+                    position.merges.add_unreported(&added);
+                    position.cover(&added);
                 }
             }
             if is_current {

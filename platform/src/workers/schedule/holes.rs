@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 
 use deadpool_postgres::GenericClient;
 
-use super::checks;
 use super::queue::{self, Flags, Unfinished};
 use super::scheduled::{Holes, INTERVALS_MAX, Scheduled};
-use super::store;
+use super::{checks, merges, store};
 use crate::shared::error::{ErrorKind, Result};
 use crate::workers::jobs::TOPIC;
 
@@ -27,7 +26,13 @@ async fn find(client: &impl GenericClient, worker: &Scheduled, jobs: &Unfinished
     let follows = record.can_follow()
         && !position.outdated().is_empty()
         && !client.query_one(IS_IN_CYCLE, &[&record.name]).await?.get::<_, bool>(0);
-    Ok(worker.holes(&jobs.times(&HAS_JOB), &jobs.times(&["cancelled"]), follows))
+    let busy = jobs.times(&HAS_JOB);
+    let mut holes = worker.holes(&busy, &jobs.times(&["cancelled"]), follows);
+    // The intervals that are about to run again may yet write the abandoned keys.
+    if position.outdated().intersection(&busy.union(&holes.automatic)).is_empty() {
+        holes.outdated_merge = merges::mark(client, worker).await?;
+    }
+    Ok(holes)
 }
 
 /// Queues what runs by itself, and stores the position with a mark for the rest.
@@ -58,7 +63,11 @@ pub(super) async fn resolve(
 pub(crate) async fn dismiss(transaction: &impl GenericClient, name: &str) -> Result<bool> {
     let Some(mut worker) = store::lock(transaction, name).await? else { return Ok(false) };
     let jobs = Unfinished::load(transaction, name).await?;
-    let Holes { missing, stale, inherited, .. } = find(transaction, &worker, &jobs).await?;
+    let Holes { missing, stale, inherited, outdated_merge, .. } =
+        find(transaction, &worker, &jobs).await?;
+    if outdated_merge.is_some() {
+        merges::dismiss(transaction, &worker.record).await?;
+    }
     let marked = missing.union(&stale).union(&inherited);
     worker.position.give_up(&marked);
     let cancelled = Vec::from_iter(jobs.rows(&["cancelled"]).map(|job| job.get::<_, i64>("id")));
@@ -67,7 +76,7 @@ pub(crate) async fn dismiss(transaction: &impl GenericClient, name: &str) -> Res
         .execute("UPDATE jobs SET is_settled = true WHERE id = ANY ($1)", &[&cancelled])
         .await?;
     resolve(transaction, &mut worker).await?;
-    Ok(!marked.is_empty())
+    Ok(!marked.is_empty() || outdated_merge.is_some())
 }
 
 /// Gives up those of the jobs that have failed, with their intervals. Returns their number.

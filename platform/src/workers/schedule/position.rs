@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::changes::Seen;
+use super::merges::Merges;
 use super::ranges::Ranges;
 use crate::shared::schedule::{Catchup, Schedule};
 use crate::shared::tables::TableName;
@@ -45,6 +46,7 @@ pub(crate) struct Position {
     pub trouble: Option<String>,
     /// Earlier cron expressions, each with its time zone and the first tick after its change.
     pub earlier: Vec<(String, String, Timestamp)>,
+    pub merges: Merges,
 }
 
 impl Position {

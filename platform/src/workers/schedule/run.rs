@@ -10,9 +10,9 @@ use super::queue::{REDO, REFILL};
 use super::ranges::Ranges;
 use super::scheduled::Scheduled;
 use super::store;
-use super::{checks, tables};
+use super::{checks, merges, tables};
 use crate::shared::error::{ApiError, Result};
-use crate::shared::harness::{CoveredIntervals, Failure};
+use crate::shared::harness::{CoveredIntervals, Failure, MergedKeys};
 use crate::shared::logs::Kind;
 use crate::shared::runner::stopped;
 use crate::shared::tables::TableName;
@@ -33,27 +33,45 @@ struct Run<'a> {
     is_forced: bool,
 }
 
+#[derive(Default)]
+struct Begun {
+    /// What the commit adds to each table's property.
+    intervals: BTreeMap<TableName, CoveredIntervals>,
+    /// Whether the tables have the interval already.
+    is_done: bool,
+    /// Whether an earlier attempt may have committed.
+    has_written: bool,
+}
+
 /// Executes an attempt that belongs to no subscription.
 pub(crate) async fn execute(attempt: &Attempt<'_>) -> Result<(), Failure> {
     let Some(run) = Run::of(attempt).await.map_err(Failure::before_start)? else {
-        return attempt.execute_checked().await;
+        return attempt.execute_checked().await.map(drop);
     };
     let begun = attempt.stop.run_until_cancelled(Box::pin(run.begin())).await;
-    let (intervals, is_done) = begun.ok_or_else(stopped)?.map_err(Failure::before_start)?;
-    if is_done {
+    let Begun { intervals, is_done, has_written } =
+        begun.ok_or_else(stopped)?.map_err(Failure::before_start)?;
+    let merged = if is_done {
         attempt
             .log
             .write(Kind::Commit, "nothing is left to do: the tables have this interval")
             .await;
-    } else if let Err(mut failure) =
-        (Attempt { intervals: Some(&intervals), ..*attempt }).execute_checked().await
-    {
-        // The program is not at fault if a table was created again meanwhile.
-        failure.is_outage |=
-            failure.message.contains(&Scheduled::property(&attempt.deployed.record));
-        return Err(failure);
-    }
-    Box::pin(run.finish(&intervals)).await.map_err(|error| Failure::outage(error.message))
+        None
+    } else {
+        match (Attempt { intervals: Some(&intervals), ..*attempt }).execute_checked().await {
+            // The tables keep the rows of the earlier attempt, which may have other keys.
+            Ok(_) if has_written => Some(MergedKeys::new()),
+            Ok(merged) => Some(merged),
+            Err(mut failure) => {
+                // The program is not at fault if a table was created again meanwhile.
+                failure.is_outage |=
+                    failure.message.contains(&Scheduled::property(&attempt.deployed.record));
+                return Err(failure);
+            }
+        }
+    };
+    let finished = Box::pin(run.finish(&intervals, merged.as_ref())).await;
+    finished.map_err(|error| Failure::outage(error.message))
 }
 
 impl<'a> Run<'a> {
@@ -74,11 +92,10 @@ impl<'a> Run<'a> {
         }))
     }
 
-    /// Returns what the commit adds to each table's property, and whether the tables have the interval already.
-    async fn begin(&self) -> Result<(BTreeMap<TableName, CoveredIntervals>, bool), Failure> {
+    async fn begin(&self) -> Result<Begun, Failure> {
         let (workers, record) = (self.attempt.workers, &self.attempt.deployed.record);
         let Some(worker) = store::load(workers, &record.name).await? else {
-            return Ok(Default::default());
+            return Ok(Begun::default());
         };
         let findings = tables::find_all(workers, worker).await?;
         if findings.outputs.is_none() {
@@ -89,12 +106,14 @@ impl<'a> Run<'a> {
         // A retry skips the writes that are done, so those keep the age of the attempt that made them.
         let may_have_run = self.attempt.has_run || self.is_repeat;
         let has_written = may_have_run && keys::has_written(self.attempt).await?;
+        let has_lost_keys = merges::has_lost_keys(self.attempt, &findings.base.position).await?;
         let mut client = workers.database.client().await?;
         let transaction = client.transaction().await.map_err(ApiError::from)?;
         let worker =
             store::lock(&transaction, &record.name).await?.filter(|it| it.record == *record);
         let mut worker = worker.ok_or_else(|| Failure::outage("the worker was deployed again"))?;
         findings.apply(&mut worker);
+        merges::begin(&mut worker, self.attempt.identity, self.interval, has_lost_keys);
         let is_done = !self.is_repeat && worker.position.covered.contains(self.interval);
         if !is_done && self.start(&mut worker, has_written)? {
             checks::request(&transaction, &record.name).await?;
@@ -106,7 +125,7 @@ impl<'a> Run<'a> {
             let property = Scheduled::property(record);
             (name, CoveredIntervals { property, table_uuid, ranges: ranges.clone().into() })
         });
-        Ok((intervals.collect(), is_done))
+        Ok(Begun { intervals: intervals.collect(), is_done, has_written })
     }
 
     /// Returns whether later intervals have to get jobs, as after the retry of an old merge.
@@ -129,7 +148,11 @@ impl<'a> Run<'a> {
     }
 
     /// The worker may have been undeployed by now, and the position must still learn of the run.
-    async fn finish(&self, intervals: &BTreeMap<TableName, CoveredIntervals>) -> Result<()> {
+    async fn finish(
+        &self,
+        intervals: &BTreeMap<TableName, CoveredIntervals>,
+        merged: Option<&MergedKeys>,
+    ) -> Result<()> {
         let (workers, name) = (self.attempt.workers, &self.attempt.deployed.record.name);
         // Noting the commit lets a check see if it is rolled back. Without that, a later check notes it.
         let findings = match store::load(workers, name).await? {
@@ -144,6 +167,8 @@ impl<'a> Run<'a> {
             return Ok(());
         };
         let (mut position, own) = (store::position(&row)?, Ranges::from(self.interval));
+        let record = &self.attempt.deployed.record;
+        merges::finish(&transaction, record, &mut position, self.interval, merged).await?;
         let uuids = position.table_uuids();
         if intervals.is_empty() || uuids.values().eq(intervals.values().map(|it| &it.table_uuid)) {
             position.cover(&own);

@@ -42,6 +42,8 @@ pub(crate) struct Holes {
     pub missing: Ranges,
     pub stale: Ranges,
     pub inherited: Ranges,
+    /// Why a merge may have left outdated rows.
+    pub outdated_merge: Option<String>,
 }
 
 impl Scheduled {
@@ -113,7 +115,8 @@ impl Scheduled {
         }
         let missing = missing.intersection(&open).minus(&automatic);
         let inherited = position.inherited.intersection(&open).minus(&automatic);
-        Holes { missing, inherited, stale: outdated.minus(&automatic), automatic }
+        let stale = outdated.minus(&automatic);
+        Holes { missing, inherited, stale, automatic, outdated_merge: None }
     }
 
     /// Why the worker is incomplete, if it is. The first command of each cause repairs it.
@@ -130,8 +133,8 @@ impl Scheduled {
         if let Some(range) = self.first_range(&holes.stale) {
             let first = self.preparation(range).map(|it| it + ", and then ").unwrap_or_default();
             causes.push(format!(
-                "intervals are stale, because a table has changed since they ran; {first}run \
-                 `{}{force}`, or keep their rows with `nilas skip {name}`",
+                "intervals are stale, because a table that it reads or writes has changed since \
+                 they ran; {first}run `{}{force}`, or keep their rows with `nilas skip {name}`",
                 self.redo(range)
             ));
         }
@@ -146,6 +149,7 @@ impl Scheduled {
                 self.redo(range)
             ));
         }
+        causes.extend(holes.outdated_merge.clone());
         (!causes.is_empty()).then(|| causes.join(". Also, "))
     }
 

@@ -9,7 +9,7 @@ use deadpool_postgres::GenericClient;
 use tokio_postgres::types::Json;
 
 use super::event::{self, Announced};
-use super::plan::{Branch, Mark, Step};
+use super::plan::{Branch, Mark, Source, Step};
 use super::positions::Positions;
 use super::subscriber::{Subscriber, metadata};
 use super::{store, unreadable};
@@ -17,7 +17,7 @@ use crate::shared::cloud_event::CloudEvent;
 use crate::shared::error::Result;
 use crate::shared::postgres::notify;
 use crate::shared::record::{Record, Trigger};
-use crate::shared::tables::TableName;
+use crate::shared::tables::{TableName, shell_word};
 use crate::workers::{Workers, jobs, queues, state};
 
 /// Notified when a request is added.
@@ -102,8 +102,10 @@ async fn serve(
     }
     let note = "UPDATE subscribers SET is_table_missing = NOT $3, has_started = has_started OR $3,
         notice = $4, notice_snapshot_id = $5 WHERE deployment = $1 AND stream = $2";
-    let (notice, snapshot_id) =
-        located.as_ref().and_then(|it| replacement_notice(&name, &it.1)).unzip();
+    let (notice, snapshot_id) = match &located {
+        Some((_, main)) => replacement_notice(&name, main).unzip(),
+        None => (table.as_ref().and_then(|it| empty_notice(&name, it)), None),
+    };
     transaction
         .execute(note, &[&deployment, &stream, &located.is_some(), &notice, &snapshot_id])
         .await?;
@@ -123,12 +125,24 @@ async fn serve(
 fn replacement_notice(name: &TableName, main: &Branch<'_>) -> Option<(String, i64)> {
     let column = &main.replaced_column()?.name;
     let quoted = format!("\"{}\"", column.replace('"', "\"\""));
-    let update = format!("UPDATE {} SET {quoted} = {quoted}", name.sql()).replace('\'', r"'\''");
+    let update = shell_word(&format!("UPDATE {} SET {quoted} = {quoted}", name.sql()));
     let notice = format!(
         "the column {column} of {name} was replaced, and the worker gets its values with the \
-         table's next commit; wait for that, or make one with `nilas sql '{update}'`"
+         table's next commit; wait for that, or make one with `nilas sql {update}`"
     );
     Some((notice, main.snapshots.last()?.id))
+}
+
+/// The mark of a worker whose table has no snapshot. A file without rows makes a commit if it has an idempotency key.
+fn empty_notice(name: &TableName, table: &Source) -> Option<String> {
+    let header = format!("\"{}\"", table.schemas.first_column()?.name.replace('"', "\"\""));
+    Some(format!(
+        "{name} was created again, and its first commit sends a reset; fill the table, or make an \
+         empty commit with `echo {} | nilas ingest {} - --format csv --header true \
+         --idempotency-key first-commit`",
+        shell_word(&header),
+        shell_word(&name.to_string())
+    ))
 }
 
 async fn check_outputs(workers: &Workers, record: &Record) -> Result<()> {
