@@ -16,7 +16,7 @@ use crate::sql::builtins::conversions::type_of;
 const AGGREGATES: [&str; 9] =
     ["count", "min", "max", "bool_and", "bool_or", "bit_and", "bit_or", "bit_xor", "grouping"];
 /// The window functions that give tied rows one value.
-const RANKS: [&str; 4] = ["rank", "dense_rank", "percent_rank", "cume_dist"];
+pub const RANKS: [&str; 4] = ["rank", "dense_rank", "percent_rank", "cume_dist"];
 
 /// `plan` need not have been analysed.
 pub fn is_proved(plan: &LogicalPlan) -> bool {

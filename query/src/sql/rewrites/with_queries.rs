@@ -5,11 +5,11 @@
 //!
 //! A stored result has no order. The rows of a sorted query are therefore numbered, and each use sorts by that number.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use datafusion::error::Result as PlanResult;
 use datafusion::logical_expr::planner::RelationPlannerContext;
-use datafusion::logical_expr::{Distinct, Limit, LogicalPlan, LogicalPlanBuilder, ident};
+use datafusion::logical_expr::{Distinct, LogicalPlan, LogicalPlanBuilder, ident};
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
     Cte, ObjectName, Query, SetExpr, SetQuantifier, TableFactor, VisitMut, With,
@@ -143,13 +143,15 @@ impl Results {
                 plan = materialized::inline(plan, id, &body)?;
                 continue;
             }
-            let sorted = numbered(&body)?;
-            let is_sorted = sorted.is_some();
-            let rows = sorted.map_or(Arc::clone(&body), Arc::new);
+            let mut rows = LogicalPlan::clone(&body);
+            if is_sorted(&body) {
+                // `decorrelate` gives this window the order of its input.
+                rows = build::number(rows, Vec::new(), Vec::new(), POSITION)?;
+            }
             let stored =
                 Materialized::new(name, LogicalPlanBuilder::from(rows).alias("stored")?.build()?);
             let mut rows = LogicalPlanBuilder::from(stored.scan());
-            if is_sorted {
+            if is_sorted(&body) {
                 rows = rows.sort_by([ident(POSITION)])?;
             }
             let mut columns = build::named(build::columns(rows.schema()), body.schema());
@@ -161,23 +163,10 @@ impl Results {
     }
 }
 
-/// `plan` with the column [`POSITION`], if it is sorted.
-fn numbered(plan: &LogicalPlan) -> PlanResult<Option<LogicalPlan>> {
-    let (input, order) = match plan {
-        LogicalPlan::Projection(projection) => {
-            let columns = projection.expr.iter().cloned().chain([ident(POSITION)]);
-            return numbered(&projection.input)?
-                .map(|rows| build::project(rows, columns))
-                .transpose();
-        }
-        LogicalPlan::Limit(limit) => {
-            let rows = numbered(&limit.input)?.map(Arc::new);
-            return Ok(rows.map(|input| LogicalPlan::Limit(Limit { input, ..limit.clone() })));
-        }
-        LogicalPlan::Sort(sort) => (&*sort.input, sort.expr.clone()),
-        LogicalPlan::Distinct(Distinct::On(on)) if on.sort_expr.is_some() => (plan, Vec::new()),
-        _ => return Ok(None),
-    };
-    let rows = build::number(input.clone(), Vec::new(), order, POSITION)?;
-    LogicalPlanBuilder::from(rows).sort_by([ident(POSITION)])?.build().map(Some)
+fn is_sorted(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Projection(_) | LogicalPlan::Limit(_) => is_sorted(plan.inputs()[0]),
+        LogicalPlan::Distinct(Distinct::On(on)) => on.sort_expr.is_some(),
+        other => matches!(other, LogicalPlan::Sort(_)),
+    }
 }

@@ -16,6 +16,7 @@ use super::domain::Domain;
 use super::storage::Storage;
 use super::{Rewriter, build, equivalents, scope};
 use crate::sql::passes::convert::rewrite_expressions;
+use crate::sql::passes::repeatable::RANKS;
 
 /// Common aggregates that are known to be null for an empty input.
 pub const NULL_WITHOUT_ROWS: [&str; 4] = ["min", "max", "sum", "avg"];
@@ -38,29 +39,43 @@ pub fn resolve_grouping(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(plan.data)
 }
 
-/// Gives the order of a sorted input to the aggregates that show it. The optimiser would drop the sort.
+/// Gives the order of a sorted input to the aggregates and windows that show it. The optimiser would drop the sort.
 pub fn keep_order(rewriter: &Rewriter, node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    let LogicalPlan::Aggregate(aggregate) = &node else { return Ok(Transformed::no(node)) };
-    let collects = |name: &str| {
-        matches!(name, "array_agg" | "string_agg" | "first_value" | "last_value" | "nth_value")
+    let input = match &node {
+        LogicalPlan::Aggregate(it) if it.aggr_expr.iter().map(name_of).any(collects) => &it.input,
+        LogicalPlan::Window(it) if it.window_expr.iter().all(can_take_order) => &it.input,
+        _ => return Ok(Transformed::no(node)),
     };
-    if !aggregate.aggr_expr.iter().map(name_of).any(collects) {
-        return Ok(Transformed::no(node));
-    }
-    let (input, order) = equivalents::with_order(rewriter, LogicalPlan::clone(&aggregate.input))?;
+    let (input, order) = equivalents::with_order(rewriter, LogicalPlan::clone(input))?;
     if order.is_empty() {
         return Ok(Transformed::no(node));
     }
-    rewrite_expressions(build::with_input(node, input)?, |mut expr, _| {
-        if let Expr::AggregateFunction(call) = &mut expr
-            && collects(call.func.name())
-            && call.params.order_by.is_empty()
-            && !call.params.distinct
-        {
-            call.params.order_by.clone_from(&order);
+    let columns = build::columns(node.schema());
+    let ordered = rewrite_expressions(build::with_input(node, input)?, |mut expr, _| {
+        match &mut expr {
+            Expr::WindowFunction(call) => call.params.order_by.clone_from(&order),
+            Expr::AggregateFunction(call)
+                if collects(call.func.name())
+                    && call.params.order_by.is_empty()
+                    && !call.params.distinct =>
+            {
+                call.params.order_by.clone_from(&order)
+            }
+            _ => {}
         }
         Ok(Transformed::yes(expr))
-    })
+    })?;
+    build::project(ordered.data.recompute_schema()?, columns).map(Transformed::yes)
+}
+
+fn collects(name: &str) -> bool {
+    matches!(name, "array_agg" | "string_agg" | "first_value" | "last_value" | "nth_value")
+}
+
+/// Without an order, all rows have the same rank.
+fn can_take_order(call: &Expr) -> bool {
+    matches!(call.clone().unalias(), Expr::WindowFunction(call) if call.params.order_by.is_empty()
+        && !RANKS.contains(&call.fun.name()))
 }
 
 /// An aggregate of only outer columns belongs to the outer query. This refuses those that `syntax` could not move there.
