@@ -119,6 +119,8 @@ fn settings(query_bytes_max: usize) -> Result<SessionConfig> {
     let options = config.options_mut();
     options.sql_parser.parse_float_as_decimal = true;
     options.sql_parser.collect_spans = true;
+    // This rule limits a grouping for a sort above it, also if a window or another reader between them needs all groups.
+    options.optimizer.enable_topk_aggregation = false;
     let execution = &mut options.execution;
     // The logical plan can prove that a `CASE` is never null where the physical one cannot, which this check rejects.
     execution.skip_physical_aggregate_schema_check = true;

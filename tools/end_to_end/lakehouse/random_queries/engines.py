@@ -41,7 +41,7 @@ OPTIONAL_RULES = """
     propagate_empty_relation filter_null_join_keys eliminate_outer_join push_down_limit push_down_filter
     eliminate_aggregate_distinct single_distinct_aggregation_to_group_by eliminate_group_by_constant
     common_sub_expression_eliminate extract_leaf_expressions push_down_leaf_projections aggregate_statistics
-    LimitedDistinctAggregation LimitAggregation FilterPushdown FilterPushdown(Post) PushdownSort LimitPushPastWindows WindowTopN
+    LimitedDistinctAggregation FilterPushdown FilterPushdown(Post) PushdownSort LimitPushPastWindows WindowTopN
     TopKRepartition EliminateConstantJoin mark_distinct
 """
 USUAL = "as usual"
