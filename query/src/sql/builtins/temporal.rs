@@ -132,7 +132,7 @@ pub fn rewrite(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         return Ok(Transformed::yes(expr));
     }
     if let Expr::WindowFunction(call) = &mut expr {
-        let is_changed = count_days(&mut call.params, schema)?;
+        let is_changed = check_range(&mut call.params, schema)?;
         return Ok(Transformed::new_transformed(expr, is_changed));
     }
     let Expr::ScalarFunction(call) = &mut expr else { return Ok(Transformed::no(expr)) };
@@ -155,16 +155,23 @@ pub fn rewrite(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
 }
 
 /// In a `RANGE` over dates, a number counts days. DataFusion would read it as months, also over timestamps.
-fn count_days(window: &mut WindowFunctionParams, schema: &DFSchema) -> Result<bool> {
+/// Over decimals, it would round the number to the key's scale.
+fn check_range(window: &mut WindowFunctionParams, schema: &DFSchema) -> Result<bool> {
     let key = window.order_by.first().map_or(DataType::Null, |key| type_of(&key.expr, schema));
     let (frame, mut is_changed) = (&mut window.window_frame, false);
     for bound in [&mut frame.start_bound, &mut frame.end_bound] {
         if let Preceding(ScalarValue::Utf8(Some(length)))
         | Following(ScalarValue::Utf8(Some(length))) = bound
-            && key.is_temporal()
             && length.parse::<f64>().is_ok()
         {
-            if key != DataType::Date32 || length.parse::<u32>().is_err() {
+            let digits = length.split_once('.').map_or(0, |it| it.1.trim_end_matches('0').len());
+            if matches!(key, DataType::Decimal128(_, scale) if digits > scale.max(0) as usize) {
+                return plan_err!(
+                    "this RANGE is finer than its key; cast the key to DECIMAL(38, {digits})"
+                );
+            } else if !key.is_temporal() {
+                continue;
+            } else if key != DataType::Date32 || length.parse::<u32>().is_err() {
                 return plan_err!("this RANGE needs a unit, as in INTERVAL '{length} days'");
             }
             length.push_str(" days");

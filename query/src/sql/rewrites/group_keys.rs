@@ -5,12 +5,13 @@
 //! be null. Beside grouping sets, the plain keys therefore become a set of their own.
 
 use datafusion::sql::sqlparser::ast::{
-    Expr, GroupByExpr, Select, SelectItem, Spanned, Value, ValueWithSpan,
+    BinaryOperator, Expr, GroupByExpr, Select, SelectItem, Spanned, Value, ValueWithSpan,
 };
 
+use super::restate::{binary, number};
 use super::select_items;
 use crate::error::{ErrorKind, Result};
-use crate::sql::syntax::function_calls::arguments;
+use crate::sql::syntax::function_calls::{arguments, call, take};
 use crate::sql::syntax::invalid_at;
 
 /// The items of a `CUBE` or `ROLLUP` whose sets are listed here. A cube of so many has DataFusion's limit of 4,096 sets.
@@ -31,6 +32,11 @@ pub fn needs_columns(select: &Select) -> bool {
 pub fn restate(select: &mut Select) -> Result<()> {
     let GroupByExpr::Expressions(keys, _) = &mut select.group_by else { return Ok(()) };
     if keys.is_empty() {
+        // `HAVING` makes all rows one group, but DataFusion groups only for an aggregate.
+        if let Some(having) = &mut select.having {
+            let always = binary(call("count", vec![number(1)]), BinaryOperator::GtEq, number(0));
+            *having = binary(take(having), BinaryOperator::And, always);
+        }
         return Ok(());
     }
     let (mut plain, mut groupings) = (Vec::new(), Vec::new());

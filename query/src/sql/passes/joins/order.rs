@@ -122,10 +122,13 @@ impl<'a> Tree<'a> {
                 false,
             )?;
             let later = keys.iter().flat_map(|(one, other)| [one, other]).chain(filters.clone());
-            let later: Vec<&Column> = later.flat_map(Expr::column_refs).collect();
-            let columns = join.schema.columns().into_iter();
-            let columns = columns.filter(|it| output.contains(it) || later.contains(&it));
-            let columns = columns.map(Expr::Column).collect();
+            // These can name a column without its table.
+            let later = later.flat_map(Expr::column_refs).chain(&output);
+            let later: Vec<_> =
+                later.flat_map(|it| join.schema.maybe_index_of_column(it)).collect();
+            let columns = join.schema.columns().into_iter().enumerate();
+            let columns = columns.filter(|(index, _)| later.contains(index));
+            let columns = columns.map(|(_, column)| Expr::Column(column)).collect();
             let needed = Projection::try_new(columns, Arc::new(LogicalPlan::Join(join)))?;
             plans.insert(joined, Arc::new(LogicalPlan::Projection(needed)));
         }
