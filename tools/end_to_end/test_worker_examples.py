@@ -59,6 +59,7 @@ def test_the_guide_works_as_pasted(tmp_path, language):
             query = f"SELECT epoch(hour), city, cups FROM lake.example.{table} ORDER BY ALL LIMIT 4"
             wait_until(lambda query=query: rows(query) == backfilled, lambda: up.nilas("logs").stdout)
         assert rows("SELECT epoch(hour), cups FROM lake.example.totals ORDER BY ALL LIMIT 2") == [(hours[0], 8), (hours[1], 12)]
+        assert "incomplete" not in up.nilas("deployments").stdout
         assert rows("FROM lake.example.signups") == [("first@example.com",)]
         revisions = rows(
             "SELECT action, record->>'attempts' FROM lake.nilas_sys.deployments WHERE name = 'orders' ORDER BY revision"
