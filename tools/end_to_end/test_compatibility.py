@@ -280,6 +280,9 @@ def test_interrupted_backfills_and_redos_continue_without_losing_or_repeating_a_
         up.sql("DELETE FROM shop.ledger")
         up.nilas(*redo)
         wait_for(load=[1, 2, 3, 4, 9], copy=[1, 2, 3, 4, 9], away=corrected, ledger=corrected)
+        # The release has not recorded the keys that it merged.
+        backfills.wait(up, lambda: "cannot tell" in backfills.mark(up, "latest"))
+        up.nilas("skip", "latest")
         backfills.wait(up, lambda: not any(backfills.mark(up, name) for name in backfills.WORKERS))
         check_positions(up)
         wait_for(consumer=[1, 2, 3, 4], copy=[1, 2, 3, 4, 8, 9], daily=[20, 30, 40, 50], load=[1, 2, 3, 4, 8, 9], years=years)
