@@ -14,7 +14,8 @@ use serde::Serialize;
 pub type Result<T, E = QueryError> = std::result::Result<T, E>;
 
 /// Parts of DataFusion's messages that do not say what to change, and the advice that they get.
-const ADVICE: [(&str, &str); 5] = [
+const ADVICE: [(&str, &str); 6] = [
+    ("Conflicting ordering requirements", "move one of the aggregates to a subquery"),
     ("No field named \"outer_ref(", "give the outer column an alias in the select list"),
     ("wildcard, column \"outer_ref(", "give the outer column an alias in the select list"),
     (

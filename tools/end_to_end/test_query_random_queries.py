@@ -95,17 +95,25 @@ def test_a_key_of_a_lateral_subquery_is_no_key_of_the_join(started, text, rest):
         "SELECT count(*), min('y') FILTER (WHERE c IS NULL) FROM (SELECT 1 AS c, min(a) AS a FROM small WHERE b = 0) x WHERE a IS NULL",
         "WITH w AS (SELECT DISTINCT ON (b) id FROM large ORDER BY b DESC, 1 LIMIT 3 OFFSET 2) SELECT x.id, y.id FROM w x, w y",
         "SELECT sum(id * n) FROM (SELECT id, row_number() OVER () AS n FROM (SELECT id FROM large ORDER BY b DESC, id) x) y",
-        "SELECT id, x, z FROM (SELECT id, lag(id) OVER () AS x, sum(id) OVER (ROWS 1 PRECEDING) AS z, count(*) OVER () AS n"
-        " FROM (SELECT id FROM large ORDER BY b DESC, id) x) y JOIN small USING (id) WHERE n > 0",
+        (
+            "SELECT id, x, z FROM (SELECT id, lag(id) OVER () AS x, sum(id) OVER (ROWS 1 PRECEDING) AS z, count(*) OVER () AS n"
+            " FROM (SELECT id FROM large ORDER BY b DESC, id) x) y JOIN small USING (id) WHERE n > 0"
+        ),
         "SELECT id, rank() OVER (), count(*) OVER () FROM (SELECT id FROM large ORDER BY b DESC, id) x",
         "SELECT sum(id) OVER (RANGE UNBOUNDED PRECEDING) FROM (SELECT id FROM large ORDER BY b DESC, id) x",
         "SELECT b, array_agg(id) FROM (SELECT b, id FROM large ORDER BY id DESC) x GROUP BY ROLLUP (b) HAVING grouping(b) = 0",
         "SELECT b, count(*) OVER () FROM (SELECT b FROM large GROUP BY b) x ORDER BY b LIMIT 1",
         "WITH w AS MATERIALIZED (SELECT b FROM large GROUP BY b) SELECT b FROM w WHERE b > 1 ORDER BY b LIMIT 1",
+        (
+            "SELECT x.p, (x.p).x, count(y.s) FROM (SELECT p FROM small) x JOIN (SELECT id, s FROM small WHERE id IS NULL) y ON x.p IS NULL"
+            " WHERE (x.p).x = y.id GROUP BY x.p, (x.p).x HAVING x.p = (SELECT p FROM small WHERE id = 1)"
+        ),
         "SELECT 1 FROM large HAVING 1 IN (SELECT id FROM small)",
         "SELECT 1 FROM large HAVING false OR NOT EXISTS (SELECT id FROM small)",
-        "WITH w (n, p) AS (SELECT id - id, p FROM dense) SELECT x.n FROM w x LEFT JOIN w y ON x.n = y.n AND y.n IS NULL"
-        " JOIN w z ON y.p = z.p WHERE (z.p IS NULL, (z.p).x) = (true, 0) OR z.p = x.p GROUP BY x.n, (z.p).x",
+        (
+            "WITH w (n, p) AS (SELECT id - id, p FROM dense) SELECT x.n FROM w x LEFT JOIN w y ON x.n = y.n AND y.n IS NULL"
+            " JOIN w z ON y.p = z.p WHERE (z.p IS NULL, (z.p).x) = (true, 0) OR z.p = x.p GROUP BY x.n, (z.p).x"
+        ),
         "SELECT id, ((SELECT s.id) EXCEPT (SELECT 2)) FROM small s",
         "SELECT (p).x, (a + 1) * 2, count(*) FROM large GROUP BY ROLLUP ((p).x, (a + 1) * 2)",
         "SELECT (p).x, a, count(*) FROM large GROUP BY GROUPING SETS ((p).x, ((p).x, a), (a), (), CUBE ((p).x, a))",
@@ -135,6 +143,14 @@ def test_a_selected_row_fills_a_struct_by_position(started):
         (
             "SELECT sum(b) OVER (ORDER BY id ROWS BETWEEN 1 PRECEDING AND 2 PRECEDING) FROM small",
             "SELECT sum(b) OVER (ORDER BY id ROWS BETWEEN 2 PRECEDING AND 1 PRECEDING) FROM small",
+        ),
+        (
+            "SELECT string_agg(DISTINCT s, ',' ORDER BY s), string_agg(DISTINCT s, ',' ORDER BY s DESC) FROM small",
+            "SELECT string_agg(DISTINCT s, ',' ORDER BY s), (SELECT string_agg(DISTINCT s, ',' ORDER BY s DESC) FROM small) FROM small",
+        ),
+        (
+            "SELECT id FROM small WHERE (id, a) IN (SELECT DISTINCT 1, min(d) - min(d) FROM small WHERE b = 4 ORDER BY 1, 2)",
+            "SELECT id FROM small WHERE (id, a) IN (SELECT 1, min(d) - min(d) FROM small WHERE b = 4)",
         ),
         (
             "SELECT id, count(*) OVER (ORDER BY round(m) RANGE 0.5 PRECEDING) FROM large",

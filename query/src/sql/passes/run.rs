@@ -69,15 +69,27 @@ pub(crate) async fn start(
     plan: LogicalPlan,
 ) -> Result<SendableRecordBatchStream> {
     optimize::select_rules(&mut state, &plan);
+    // The rule that moves the access to a struct's member towards its scan can lose columns.
+    if state.config_options().optimizer.enable_leaf_expression_pushdown {
+        match run(state.clone(), &plan).boxed().await {
+            Err(error) if error.kind == ErrorKind::Unsupported => {}
+            outcome => return outcome,
+        }
+        state.config_mut().options_mut().optimizer.enable_leaf_expression_pushdown = false;
+    }
+    run(state, &plan).await
+}
+
+async fn run(mut state: SessionState, plan: &LogicalPlan) -> Result<SendableRecordBatchStream> {
     let reserved = state.runtime_env().memory_pool.reserved();
-    let mut optimized = prepare(&mut state, &plan, Reuse::Allowed).await?;
+    let mut optimized = prepare(&mut state, plan, Reuse::Allowed).await?;
     if optimized.reuses_results {
         let rows = execute_stream(physical_plan(&state, &optimized).await?, state.task_ctx())?;
         match hold_back(rows, None).await {
             Err(error) if may_come_from_reuse(&error) => await_release(&state, reserved).await,
             outcome => return Ok(outcome?),
         }
-        optimized = prepare(&mut state, &plan, Reuse::Never).await?;
+        optimized = prepare(&mut state, plan, Reuse::Never).await?;
     }
     let physical = physical_plan(&state, &optimized).await?;
     let has_hash_join = physical.exists(|node| Ok(node.is::<HashJoinExec>()))?;
@@ -100,7 +112,7 @@ pub(crate) async fn start(
 }
 
 async fn prepare(state: &mut SessionState, plan: &LogicalPlan, reuse: Reuse) -> Result<Optimized> {
-    let optimized = optimize::statement(state, plan, reuse).boxed().await.map_err(plan_error)?;
+    let optimized = optimize::statement(state, plan, reuse).boxed().await.map_err(unplanned)?;
     limit_batches(state.config_mut(), large_values::batch_rows_max(&optimized.plan)?);
     if optimize::has_nested_keys(&optimized.plan) {
         let rules = &mut state.config_mut().options_mut().optimizer;
@@ -132,19 +144,27 @@ async fn physical_plan(
     let with_sides = optimized.sides.added_to(state);
     let (state, plan) = (with_sides.as_ref().unwrap_or(state), &optimized.plan);
     let physical = state.query_planner().create_physical_plan(plan, state).await;
-    physical.and_then(|physical| materialized::order_subqueries(plan, physical)).map_err(|error| {
-        match QueryError::from(error) {
-            // The optimiser has left a subquery that it could not turn into a join.
-            error
-                if error.kind == ErrorKind::Unsupported && error.message.contains("<subquery>") =>
-            {
-                let message = "a subquery of this form is not supported in this place; \
-                               rewrite it with a join or a window function";
-                ErrorKind::Unsupported.error(message)
-            }
-            error => error,
-        }
-    })
+    physical.and_then(|physical| materialized::order_subqueries(plan, physical)).map_err(unplanned)
+}
+
+/// The statement has been found valid by now, so a missing column or an internal error is the planner's own fault.
+fn unplanned(error: DataFusionError) -> QueryError {
+    use DataFusionError::{Internal, NotImplemented, SchemaError};
+    let is_own = QueryError::find(&error).is_none()
+        && matches!(error.find_root(), Internal(_) | NotImplemented(_) | SchemaError(..));
+    let error = plan_error(error);
+    let cause = error.message.lines().next().unwrap_or_default().trim_end_matches('.');
+    if !is_own || cause.contains("; ") {
+        error
+    } else if error.message.contains("<subquery>") {
+        let message = "a subquery of this form is not supported in this place; \
+                       rewrite it with a join or a window function";
+        ErrorKind::Unsupported.error(message)
+    } else {
+        ErrorKind::Unsupported.error(format!(
+            "this statement cannot be planned ({cause}); write its subqueries to tables first, or split it in another way"
+        ))
+    }
 }
 
 /// The same rows, once the first of them have been read without an error. `time_max` counts from the first batch.
