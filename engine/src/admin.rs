@@ -105,8 +105,6 @@ pub struct NodeView {
     pub wal: Option<nilas_wal::Wal>,
     /// Loads objects into its cache.
     pub reads: ReadPort,
-    /// Its clients' credentials.
-    pub access: AccessDoor,
 }
 
 impl NodeView {
@@ -128,7 +126,6 @@ impl NodeView {
             write_back: node.write_back().cloned(),
             wal: node.wal_handle().cloned(),
             reads: node.inner_reads().clone(),
-            access: node.live_settings().access.clone(),
         }
     }
 }
@@ -137,6 +134,8 @@ impl NodeView {
 pub struct AdminState {
     lifecycle: Lifecycle,
     node: OnceLock<NodeView>,
+    /// The credentials of the node's clients, who may sign in to the pages.
+    access: OnceLock<AccessDoor>,
     reachability: Reachability,
     watchdog: Watchdog,
     configured: RwLock<Configured>,
@@ -160,6 +159,7 @@ impl AdminState {
         Arc::new(AdminState {
             lifecycle,
             node: OnceLock::new(),
+            access: OnceLock::new(),
             configured: RwLock::new(Configured::new(config, Default::default())),
             start_time_s: clock.wall().0 / 1000,
             prices: config.prices.clone(),
@@ -207,6 +207,13 @@ impl AdminState {
     pub fn show(&self, node: NodeView) {
         self.pacer.watch(&node.metrics);
         assert!(self.node.set(node).is_ok(), "a node starts once");
+    }
+
+    /// Like [`AdminState::show`], and lets the node's clients sign in with their access keys.
+    #[doc(hidden)]
+    pub fn show_with_sign_in(&self, node: &Node) {
+        self.access.get_or_init(|| node.live_settings().access.clone());
+        self.show(NodeView::of(node));
     }
 }
 

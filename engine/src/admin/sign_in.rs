@@ -23,7 +23,7 @@ pub(super) fn around(state: &Arc<AdminState>, guarded: Router) -> Router {
 
 fn secret(state: &AdminState, holder: &Holder) -> Option<Secret> {
     let Holder::AccessKey(access_key) = holder else { return state.configured().token.clone() };
-    let roster = state.node.get()?.access.roster();
+    let roster = state.access.get()?.roster();
     roster.find(access_key).map(|credential| Secret::new(credential.secret))
 }
 

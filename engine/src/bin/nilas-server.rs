@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nilas_base::Clock;
-use nilas_engine::admin::{AdminPort, AdminState, Lifecycle, NodeView, Phase};
+use nilas_engine::admin::{AdminPort, AdminState, Lifecycle, Phase};
 use nilas_engine::cluster;
 use nilas_engine::config::{self, Config, Inputs, Order};
 use nilas_engine::node::Node;
@@ -110,7 +110,7 @@ async fn live(
     let (node, config) = start_with_admin(config, report, admin, Arc::clone(&state)).await?;
     // Only now: the shards, which are started from here, would inherit it.
     nilas_engine::node::give_way_to_shards();
-    state.show(NodeView::of(&node));
+    state.show_with_sign_in(&node);
     lifecycle.advance(Phase::Ready);
     print(&welcome(&config, &node, admin_address));
     let (catalogs, rules) = (config.catalogs.clone(), config.tables.rules.clone());

@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use nilas_base::Clock;
-use nilas_engine::admin::{self, AdminPort, AdminState, Lifecycle, NodeView, Phase};
+use nilas_engine::admin::{self, AdminPort, AdminState, Lifecycle, Phase};
 use nilas_engine::config::{self, Config, Inputs, Order};
 use nilas_engine::node::Node;
 use nilas_engine::startup::{self, connect};
@@ -71,7 +71,7 @@ pub(crate) fn serve_admin(config: &Config, node: &Node) -> std::io::Result<Strin
     let lifecycle = Lifecycle::default();
     lifecycle.advance(Phase::Ready);
     let state = AdminState::new(config, lifecycle, Clock::system());
-    state.show(NodeView::of(node));
+    state.show_with_sign_in(node);
     std::thread::spawn(move || runtime.block_on(port.serve(state)));
     Ok(url)
 }
