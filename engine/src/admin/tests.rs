@@ -85,7 +85,6 @@ impl Server {
         purges: PurgePort,
     ) -> NodeView {
         NodeView {
-            access: nilas_service::access::AccessDoor::new(Default::default()),
             metrics,
             origin: Arc::new(Somewhere(origin)),
             catalogs: Catalogs::default(),
