@@ -106,7 +106,11 @@ def until_held(node, tier, holds, name="dashboards"):
         row = page["pinned"] if name == "pinned" else next(it for it in page["shares"] if it["name"] == name)
         return row[tier] and holds(row[tier]["used_bytes"])
 
-    until(f"{name} holds as much as expected in {tier}", is_so, SECONDS_MAX)
+    try:
+        until(f"{name} holds as much as expected in {tier}", is_so, SECONDS_MAX)
+    except AssertionError as error:
+        error.add_note(f"{report(node)}\n{node.stats()['disk']}")
+        raise
 
 
 def all_of(paths):

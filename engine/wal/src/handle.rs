@@ -240,8 +240,12 @@ async fn watch_log(local: Rc<Local>, entry: Arc<Entry>) {
             local.shard.reactor.sleep(pause).await;
         }
         // Another member removes the log if it is asked to detach this location.
+        let mut had_problem = false;
         while local.view().layout.find(&entry.log).is_some() {
-            report(local.log_problem(&entry.log));
+            // The view lags behind the members that have just joined, so one look is not enough.
+            let problem = local.log_problem(&entry.log);
+            let is_lasting = std::mem::replace(&mut had_problem, problem.is_some());
+            report(problem.filter(|_| is_lasting));
             local.shard.reactor.sleep(RETRY_INTERVAL_MAX).await;
         }
     }
