@@ -175,6 +175,8 @@ def test_a_maximum_confines_a_neighbour_in_both_tiers(lake):
 def test_a_rule_that_is_new_at_a_restart_guards_a_table_on_the_device(lake, has_rule):
     catalogs = [lake.watched()]
     node = lake.node(DEVICE, catalogs=catalogs)
+    # The node forgets a file that it has read before a table listed it.
+    watch.wait_until_warm(node, {"dashboard": lake.table.metadata_location})
     device.until_written(node, lambda: lake.read(node, lake.dashboard), 3)
     node.stop()
     # The neighbour is there before the node has found out where the table lies.
