@@ -1,5 +1,5 @@
 # Prometheus alert rules for Nilas. The thresholds are starting points.
-# docs/TROUBLESHOOTING.md#alerts says what to do about each.
+# Each description says what to do, and docs/TROUBLESHOOTING.md#alerts has more on some.
 # NilasDown assumes that the scrape job has "nilas" in its name.
 groups:
   - name: nilas
