@@ -78,6 +78,15 @@ def test_a_disk_that_is_not_mounted_starts_no_new_catalog(lake):
         assert up.sql("SELECT n FROM shop.t") == [[1]]
 
 
+@pytest.mark.parametrize("folder", ["data", "data/lake"])
+def test_a_lost_folder_is_named_with_the_way_to_restore_it(stopped, tmp_path, folder):
+    lake = copy(stopped, tmp_path / "lake")
+    shutil.rmtree(lake / folder)
+    message = refusal(lake)
+    assert f"{lake}/data/lake," in message and "nilas lake copy" in message
+    assert not (lake / folder).exists()
+
+
 @pytest.fixture
 def prefix():
     return f"up-{secrets.token_hex(4)}"

@@ -115,6 +115,9 @@ impl UpArguments {
         }
         variables::restart_if_misleading(&config, &directory.started_in)?;
         bucket::check_access(&config).await?;
+        if !directory.is_new {
+            bucket::require_local_data(&config, &directory.path)?;
+        }
         if let Some(text) = draft
             && bucket::lacks_lake(&config).await?
         {

@@ -2,6 +2,7 @@
 //! the same tables. Credentials expire, so they are looked up at each start.
 
 use std::fmt;
+use std::path::Path;
 use std::time::Duration;
 
 use hyper::Method;
@@ -166,6 +167,21 @@ pub(super) async fn check_access(config: &Config) -> Result<(), Failure> {
     let cause = cause.replace("--ca-bundle", "AWS_CA_BUNDLE");
     let endpoint = &origin.endpoint;
     Err(failure.exit.because(format!("cannot list {location} at {endpoint}: {cause}{hint}")))
+}
+
+/// Refuses a start whose local bucket is gone. The node would only advise to create an empty one.
+pub(super) fn require_local_data(config: &Config, directory: &Path) -> Result<(), Failure> {
+    let OriginSettings::LocalDirectory(local) = &config.origin.settings else { return Ok(()) };
+    let folder = directory.join(&local.path).join(configured_location(config).bucket);
+    let needs_folder = config.platform().catalog && config.bucket_groups.is_empty();
+    if !needs_folder || !matches!(folder.try_exists(), Ok(false)) {
+        return Ok(());
+    }
+    Err(Exit::InvalidInput.because(format!(
+        "the folder of this lake's tables, {}, is missing; mount or restore it, or restore a backup \
+         into a new directory with `nilas lake copy BACKUP DIRECTORY`",
+        folder.display()
+    )))
 }
 
 /// Whether no release has started or copied a lake at the configured location.
