@@ -168,12 +168,17 @@ def test_nodes_that_start_and_stop_during_an_outage_wait_for_its_end(fleet, fold
     assert missing(objects, fleet.at_origin) == []
 
 
-def test_nodes_that_stop_during_an_outage_leave_their_logs_with_the_one_that_stays(fleet, folder):
+def test_nodes_that_leave_their_logs_with_only_one_member_ask_to_keep_their_stores(fleet, folder):
+    """Erasing the stores all the same loses nothing, as long as that member survives."""
     launch(fleet, NAMES, {"write_back.stop_timeout": "5s"})
     with fleet.faults(*refused_uploads(folder)):
         objects = write_dirty(fleet, folder, [SMALL] * 40)
         fleet.proxy.play({"fault": "status", "status": 503, "code": "ServiceUnavailable", "prefix": "/"})
-        stop_and_erase(fleet, "b", "c", "d")
+        concurrently(*(fleet[name].stop for name in "bcd"))
+        for name in "bcd":
+            node = fleet.members.pop(name)
+            fleet.store(name).unlink()
+            assert node.stop_for_status() == STORE_STILL_NEEDED and RELEASED not in node.text(), node.text()
         fleet["a"].kill()
     fleet.restart("a")
     launch(fleet, "e")

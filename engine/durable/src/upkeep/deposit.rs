@@ -16,6 +16,9 @@
 //! response, provided that a store which does respond has the term's records up to that copy's end.
 //!
 //! A recipient that stops passes on what it was given. Everything is dropped with the term, when a later one is active.
+//!
+//! With fewer than N + 1 recipients, the log would not survive N further losses, so the store is still needed. The deposit
+//! is made all the same, because the machine may erase the store whatever its node says.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -100,7 +103,7 @@ impl Local {
         results.is_ok_and(|all| all.iter().all(|it| *it == Some(true)))
     }
 
-    /// Returns whether all its copies have a recipient.
+    /// Returns whether all its copies have enough recipients.
     async fn deposit_lane(self: &Rc<Self>, lane: &Lane) -> bool {
         let Ok(copies) = lane.make_copies_final().await else { return false };
         let deposits = copies.into_iter().map(|(copy, start)| self.deposit(copy, start));
@@ -109,7 +112,7 @@ impl Local {
         !placed.contains(&false)
     }
 
-    /// Returns whether any recipient has the copy, which starts at `start`.
+    /// Returns whether the copy, which starts at `start`, has enough recipients for its log's tolerance.
     async fn deposit(self: &Rc<Self>, own: FinalCopy, start: u64) -> bool {
         if self.node.is_unverifiable(own.stream) {
             return false;
@@ -127,7 +130,7 @@ impl Local {
             let sends = chosen.map(|store| self.send_copy(store, &copies, start..own.end));
             placed += join_all(sends).await.into_iter().flatten().count();
         }
-        placed > 0
+        placed > usize::from(tolerance)
     }
 
     /// The stores of the members that are not stopping. A log's replicas come first, since they lack the fewest records.
