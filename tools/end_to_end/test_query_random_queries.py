@@ -156,6 +156,13 @@ def test_a_selected_row_fills_a_struct_by_position(started):
             "SELECT id, count(*) OVER (ORDER BY round(m) RANGE 0.5 PRECEDING) FROM large",
             "SELECT id, count(*) OVER (ORDER BY CAST(round(m) AS DECIMAL(38, 1)) RANGE 0.5 PRECEDING) FROM large",
         ),
+        *(
+            (
+                f"SELECT id, count(*) OVER (ORDER BY {key} RANGE {length} PRECEDING) FROM large",
+                f"SELECT id, count(*) OVER (ORDER BY CAST({key} AS DECIMAL(38, 2)) RANGE {length} PRECEDING) FROM large",
+            )
+            for key, length in [("m", "10000000000"), ("b", "3000000000"), ("b", "0.5")]
+        ),
         (
             "SELECT id FROM large x WHERE id IN (SELECT x.a FROM small GROUP BY b ORDER BY 1)",
             "SELECT id FROM large x WHERE id IN (SELECT x.a AS a FROM small GROUP BY b ORDER BY 1)",

@@ -155,7 +155,6 @@ pub fn rewrite(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
 }
 
 /// In a `RANGE` over dates, a number counts days. DataFusion would read it as months, also over timestamps.
-/// Over decimals, it would round the number to the key's scale.
 fn check_range(window: &mut WindowFunctionParams, schema: &DFSchema) -> Result<bool> {
     let key = window.order_by.first().map_or(DataType::Null, |key| type_of(&key.expr, schema));
     let (frame, mut is_changed) = (&mut window.window_frame, false);
@@ -164,12 +163,8 @@ fn check_range(window: &mut WindowFunctionParams, schema: &DFSchema) -> Result<b
         | Following(ScalarValue::Utf8(Some(length))) = bound
             && length.parse::<f64>().is_ok()
         {
-            let digits = length.split_once('.').map_or(0, |it| it.1.trim_end_matches('0').len());
-            if matches!(key, DataType::Decimal128(_, scale) if digits > scale.max(0) as usize) {
-                return plan_err!(
-                    "this RANGE is finer than its key; cast the key to DECIMAL(38, {digits})"
-                );
-            } else if !key.is_temporal() {
+            if !key.is_temporal() {
+                require_exact_range(length, &key)?;
                 continue;
             } else if key != DataType::Date32 || length.parse::<u32>().is_err() {
                 return plan_err!("this RANGE needs a unit, as in INTERVAL '{length} days'");
@@ -179,6 +174,23 @@ fn check_range(window: &mut WindowFunctionParams, schema: &DFSchema) -> Result<b
         }
     }
     Ok(is_changed)
+}
+
+/// DataFusion casts a `RANGE` to its key's type. That rounds a decimal, and an integer that is too large means no bound.
+fn require_exact_range(length: &str, key: &DataType) -> Result<()> {
+    let scale = match key {
+        DataType::Decimal128(_, scale) => usize::try_from(*scale).unwrap_or(0),
+        _ if key.is_integer() => 0,
+        _ => return Ok(()),
+    };
+    let digits = length.split_once('.').map_or(0, |it| it.1.trim_end_matches('0').len());
+    if digits > scale || ScalarValue::try_from_string(length.to_owned(), key).is_err() {
+        let scale = scale.max(digits);
+        return plan_err!(
+            "this RANGE does not fit its key's type; cast the key to DECIMAL(38, {scale})"
+        );
+    }
+    Ok(())
 }
 
 /// Gives microseconds to the columns of `VALUES` that DataFusion has cast to nanoseconds because they mix dates
