@@ -14,7 +14,7 @@ use serde::Serialize;
 pub type Result<T, E = QueryError> = std::result::Result<T, E>;
 
 /// Parts of DataFusion's messages that do not say what to change, and the advice that they get.
-const ADVICE: [(&str, &str); 6] = [
+const ADVICE: [(&str, &str); 8] = [
     ("Conflicting ordering requirements", "move one of the aggregates to a subquery"),
     ("No field named \"outer_ref(", "give the outer column an alias in the select list"),
     ("wildcard, column \"outer_ref(", "give the outer column an alias in the select list"),
@@ -27,6 +27,8 @@ const ADVICE: [(&str, &str); 6] = [
         "must match initial ORDER BY",
         "list the keys of DISTINCT ON first in ORDER BY, in the same order",
     ),
+    ("which would be ambiguous", "give the select item an alias that is not a column's name"),
+    ("single expression required", "use EXISTS instead of this IN, ANY or ALL"),
 ];
 
 /// What went wrong, as the `kind` of an error response.

@@ -2,6 +2,7 @@
 //! text or several keys, and `DISTINCT` in aggregates. DataFusion still plans each query, and runs what these do not support.
 
 mod distinct;
+mod filter_projection;
 mod grouping;
 mod keys;
 mod replacement;
@@ -41,6 +42,10 @@ pub fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let mark_distinct =
         Rule { name: "mark_distinct", rewrite: |plan| plan.transform_up(distinct::rewrite) };
     rules.insert(partitioning, Arc::new(mark_distinct));
+    let pushdown = rules.iter().rposition(|rule| rule.name() == "ProjectionPushdown");
+    let pushdown = pushdown.expect("DataFusion has a rule that moves projections down");
+    let rewrite = |plan: Plan| plan.transform_up(filter_projection::separate);
+    rules.insert(pushdown, Arc::new(Rule { name: "separate_projections", rewrite }));
     rules.push(Arc::new(Rule { name: "keep_result_order", rewrite: keep_order }));
     let rewrite = |plan: Plan| plan.transform_up(replace_operator);
     rules.push(Arc::new(Rule { name: "replace_operators", rewrite }));

@@ -108,6 +108,8 @@ def test_a_key_of_a_lateral_subquery_is_no_key_of_the_join(started, text, rest):
             "SELECT x.p, (x.p).x, count(y.s) FROM (SELECT p FROM small) x JOIN (SELECT id, s FROM small WHERE id IS NULL) y ON x.p IS NULL"
             " WHERE (x.p).x = y.id GROUP BY x.p, (x.p).x HAVING x.p = (SELECT p FROM small WHERE id = 1)"
         ),
+        "SELECT y.b, max(y.id), sum(x.b) + grouping(y.b) FROM medium x, large y GROUP BY GROUPING SETS ((x.b), (y.b)) HAVING x.b = 2",
+        "SELECT x.b, y.b * 10 + z.b FROM small w, small x, small y, small z GROUP BY ROLLUP (w.b, x.b, y.b, z.b) HAVING w.b = 3",
         "SELECT 1 FROM large HAVING 1 IN (SELECT id FROM small)",
         "SELECT 1 FROM large HAVING false OR NOT EXISTS (SELECT id FROM small)",
         (
@@ -156,6 +158,7 @@ def test_a_selected_row_fills_a_struct_by_position(started):
             "SELECT id, count(*) OVER (ORDER BY round(m) RANGE 0.5 PRECEDING) FROM large",
             "SELECT id, count(*) OVER (ORDER BY CAST(round(m) AS DECIMAL(38, 1)) RANGE 0.5 PRECEDING) FROM large",
         ),
+        ("SELECT s.a AS l FROM small s ORDER BY s.l[1], l", "SELECT s.a AS n FROM small s ORDER BY s.l[1], n"),
         *(
             (
                 f"SELECT id, count(*) OVER (ORDER BY {key} RANGE {length} PRECEDING) FROM large",
