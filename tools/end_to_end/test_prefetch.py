@@ -192,6 +192,8 @@ def test_duckdb_gets_the_same_rows_for_at_most_three_tenths_more_bytes(start_beh
     def run(prefetches):
         node, mark = start_behind(keys=KEYS | {"cache.prefetch": prefetches}), proxy.mark()
         with engine.connect_duckdb(node.endpoint) as connection:
+            # The order of its requests decides how much is read ahead even without prefetch, so both runs need the same.
+            connection.execute("SET threads = 1")
             query = f"SELECT count(*), sum(b) FROM 's3://{OBJECT_BUCKET}/{folder}/*.parquet' WHERE "
             results = [connection.execute(query + condition).fetchall() for condition in conditions]
         node.stop()

@@ -152,6 +152,9 @@ def test_concurrent_readers_without_any_share_fetch_each_byte_about_once(lake, l
     node = lake.node(MEMORY | {"share": [{"name": "extreme", "objects": [f"{BUCKET}/{table}/**"]} | limit]})
     lake.read(node, lake.files("dashboard", 24))
     jobs = [lake.files("neighbour", 8) for _ in range(8)]
+    # The first GET of an unknown object asks for all of it. Without room, the node hangs up after one block and asks again.
+    with contextlib.closing(Client(node.endpoint)) as client:
+        assert all(client.ask("HEAD", path).status == 200 for paths in jobs for path in paths)
     with concurrent.futures.ThreadPoolExecutor(len(jobs)) as pool:
         fetched_bytes = sum(pool.map(lambda paths: lake.read(node, paths), jobs))
     assert fetched_bytes <= 1.5 * 64 * OBJECT_BYTES
