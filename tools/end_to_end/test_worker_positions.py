@@ -13,6 +13,7 @@ These schedules run past days and never tick. Workers that tick every other seco
 """
 
 import collections
+import contextlib
 import datetime
 import itertools
 import random
@@ -22,7 +23,8 @@ import pyarrow
 import pytest
 
 from lakehouse import engine, marks, sdk
-from lakehouse.pipeline import on_commit, pipelines
+from lakehouse.mount import tmpfs
+from lakehouse.pipeline import Pipelines, on_commit, pipelines
 from lakehouse.platform import ADMIN
 
 DAYS = [datetime.datetime(2025, 3, day, tzinfo=datetime.UTC) for day in (1, 2, 3)]
@@ -332,6 +334,8 @@ class Scenario:
         if mark := marks.listed(self.lake).get(table):
             self.note(mark)
             marks.repair(self.lake, mark, "placed")
+            # A backfill gives way to the ticks, and on a busy machine those leave it no time.
+            self.lake.postgres(f"UPDATE jobs SET is_backfill = false WHERE deployment = '{table}' AND is_backfill")
         assert mark or starts[-1] < end + 3 * marks.IDLE_SECONDS_MAX, f"wrong and not marked: {table} has {starts}"
         return False
 
@@ -344,6 +348,36 @@ DEFAULT = pytest.param(0, 1, marks=pytest.mark.timeout(900))
 def test_each_output_equals_a_fresh_computation_or_is_marked(tmp_path, seed, rounds):
     with pipelines(tmp_path) as lake:
         Scenario(lake, seed).play(rounds)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("folder", ["data", "platform"], ids=["tables", "postgres"])
+def test_a_full_disk_leaves_each_output_right_or_marked(tmp_path, folder):
+    with tmpfs(tmp_path / "disk", 256 << 20) as disk:
+        (disk / folder).mkdir()
+        (tmp_path / folder).symlink_to(disk / folder)
+        with Pipelines(tmp_path, {"platform.sandbox": "off"}, runs_initdb=True) as lake:
+            lake.sql("CREATE SCHEMA shop")
+            scenario = Scenario(lake, 0)
+            for free_kib in (0, 16, 64):
+                for name in WORKERS:
+                    lake.change(name, "pause")
+                scenario.write_with_every_engine()
+                scenario.sources.send()
+                for name in WORKERS:
+                    lake.change(name, "resume")
+                with (disk / "other").open("wb", 0) as file:
+                    with contextlib.suppress(OSError):
+                        while True:
+                            file.write(bytes(1 << 20))
+                    file.truncate(file.tell() - (free_kib << 10))
+                # This only chooses how many attempts meet the full disk.
+                time.sleep(15)
+                (disk / "other").unlink()
+                lake.wait_until_ready()
+                lake.skip_waits()
+                scenario.check()
 
 
 @pytest.mark.long

@@ -24,10 +24,11 @@ def worker(ctx):
     elif ctx.env["TYPE"] == "timestamp":
         bounds = [it.replace(tzinfo=None) for it in bounds]
     [row] = ctx.client.sql(f"SELECT sum(n) AS n FROM {ctx.env['SOURCE']} WHERE placed >= $1 AND placed < $2", bounds)
-    if os.path.exists(ctx.env["GATE"]):
+    for gate in filter(os.path.exists, [ctx.env["GATE"], ctx.env["GATE"] + "." + os.environ["NILAS_ATTEMPT"]]):
         ctx.log("has read")
-    while os.path.exists(ctx.env["GATE"]):
-        time.sleep(0.05)
+        while os.path.exists(gate):
+            time.sleep(0.05)
+    assert row["n"] != 13
     if row["n"]:
         ctx.outputs["sums"].append({"placed": ctx.interval_start, "n": row["n"]})
 """
@@ -98,6 +99,10 @@ class Reader:
         found, fresh = self.rows(self.table), [it for it in sums if it[1]]
         return found != fresh and f"has {found}, not {fresh}"
 
+    def wait_for_reads(self, count):
+        """Counts the attempts that have reached a gate."""
+        self.lake.until(lambda: str(self.lake.call("GET", f"/v1/logs?deployment={self.name}")).count("has read") >= count)
+
     def repeated(self):
         """The starts of the intervals that have run again."""
         return moments(*(run["interval_start"] for run in self.lake.runs(self.name)[len(self.ticks) - 1 :]))
@@ -147,12 +152,43 @@ def test_a_commit_during_a_run_repeats_that_run(lake):
     reader.gate.touch()
     reader.ticks = MARCH[:3]
     reader.backfill(*MARCH[1:3])
-    lake.until(lambda: "has read" in str(lake.call("GET", f"/v1/logs?deployment={reader.name}")))
+    reader.wait_for_reads(1)
     lake.sql(f"UPDATE {source} SET n = 8 WHERE n = 2")
     lake.until(lambda: lake.postgres("SELECT count(*) FROM schedule_checks") != "0" or reader.repeated())
     lake.postgres(marks.END_COLLECTION)
     reader.gate.unlink()
     assert check(reader) == []
+
+
+def test_old_rows_that_a_lost_attempt_commits_during_its_retry_are_replaced(lake):
+    source = new_table(lake, ORDERS)
+    reader = Reader(lake, source, MARCH[:2])
+    first, second = (reader.gate.with_suffix(f".{attempt}") for attempt in (1, 2))
+    first.touch()
+    second.touch()
+    reader.ticks = MARCH[:3]
+    reader.backfill(*MARCH[1:3])
+    reader.wait_for_reads(1)
+    lake.sql(f"UPDATE {source} SET n = 8 WHERE n = 2")
+    run = lake.runs(reader.name)[-1]["id"]
+    lake.skip_waits()
+    reader.wait_for_reads(2)
+    first.unlink()
+    lake.until(lambda: f"the result of run {run} is ignored" in lake.platform.child.text())
+    second.unlink()
+    assert check(reader) == []
+
+
+def test_a_run_that_fails_until_its_source_is_corrected_is_not_repeated(lake):
+    source = new_table(lake, "('2025-03-01T10:00:00Z', 1), ('2025-03-02T10:00:00Z', 13)")
+    reader = Reader(lake, source, MARCH[:2])
+    reader.gate.touch()
+    reader.ticks = MARCH[:3]
+    reader.backfill(*MARCH[1:3])
+    reader.wait_for_reads(1)
+    lake.sql(f"UPDATE {source} SET n = 2 WHERE n = 13")
+    reader.gate.unlink()
+    assert check(reader) == [] and reader.repeated() == []
 
 
 @pytest.mark.sample("TRUNCATE*")

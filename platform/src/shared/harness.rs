@@ -127,11 +127,20 @@ pub struct Failure {
     /// The program never started, so its event is not at fault.
     #[serde(default)]
     pub is_before_start: bool,
+    /// The program has failed or its outputs were refused, so no commit of them is on its way.
+    #[serde(default)]
+    pub is_before_commit: bool,
 }
 
 impl Failure {
     pub fn retryable(message: impl Into<String>) -> Self {
-        Self { message: message.into(), is_fatal: false, is_outage: false, is_before_start: false }
+        Self {
+            message: message.into(),
+            is_fatal: false,
+            is_outage: false,
+            is_before_start: false,
+            is_before_commit: false,
+        }
     }
 
     pub fn fatal(message: impl Into<String>) -> Self {
@@ -186,7 +195,8 @@ fn run(assignment: &Assignment, reporter: &mut Reporter) -> Result<(), Failure> 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let outputs = std::path::absolute(Path::new("output"))?;
     std::fs::create_dir(&outputs)?;
-    runtime.block_on(program::run(assignment, &outputs, reporter))?;
+    let ended = runtime.block_on(program::run(assignment, &outputs, reporter));
+    ended.map_err(|failure| Failure { is_before_commit: true, ..failure })?;
     if let Some(bundle) = &assignment.upload {
         let stored = runtime.block_on(bundle.upload());
         stored

@@ -112,7 +112,7 @@ impl Attempt<'_> {
     /// Decides whose fault a failure is: Nilas's, a message's or the program's.
     async fn judge(&self, job: &Job, failure: Failure) -> Outcome {
         let (workers, record) = (self.workers, &self.deployed.record);
-        let Failure { mut message, is_fatal, is_outage, is_before_start } = failure;
+        let Failure { mut message, is_fatal, is_outage, is_before_start, .. } = failure;
         if is_outage {
             return Outcome::Interrupted(message);
         }

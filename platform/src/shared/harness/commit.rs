@@ -67,26 +67,33 @@ pub(super) async fn all(
     reporter: &mut Reporter,
 ) -> Result<(), Failure> {
     let left = files::find(assignment, directory)?;
+    let writes = by_table(assignment, &left);
+    // Of several outputs, an earlier attempt may have committed only some.
+    let is_empty = assignment.outputs.len() <= 1 && writes.iter().all(Write::changes_nothing);
+    let results = if is_empty { Vec::new() } else { send(assignment, &writes).await? };
+    for (write, written) in writes.iter().zip(&results) {
+        write.report(written, reporter);
+    }
+    // The keys of another attempt's rows are unknown.
+    if results.iter().any(|it| it.discarded) {
+        return Ok(());
+    }
     for (name, destination) in assignment.outputs.iter().filter(|it| it.1.reports_keys) {
         if let Some(hashes) = keys::hashes(&left[name], &destination.options.merge_key) {
             reporter.keys(name, &hashes);
         }
     }
-    let writes = by_table(assignment, &left);
-    // Of several outputs, an earlier attempt may have committed only some.
-    if assignment.outputs.len() <= 1 && writes.iter().all(Write::changes_nothing) {
-        return Ok(());
-    }
-    let (status, reply) = upload_with_retries(assignment, &writes).await;
+    Ok(())
+}
+
+async fn send(assignment: &Assignment, writes: &[Write<'_>]) -> Result<Vec<Written>, Failure> {
+    let (status, reply) = upload_with_retries(assignment, writes).await;
     if status.is_success() {
-        for (write, written) in writes.iter().zip(&reply.writes) {
-            write.report(written, reporter);
-        }
-        return Ok(());
+        return Ok(reply.writes);
     }
     let message = format!("the outputs could not be committed: {}", reply.message);
     Err(if reply.kind == "invalid_input" || reply.snapshot_id.is_some() {
-        Failure::fatal(message)
+        Failure { is_before_commit: true, ..Failure::fatal(message) }
     } else if matches!(status.as_u16(), 429 | 502 | 503) {
         Failure::outage(message)
     } else {

@@ -56,10 +56,9 @@ pub(super) async fn run(
     match status.exit_status() {
         Some(0) => Ok(()),
         Some(code) => Err(Failure {
-            message: format!("the program exited with code {code}{last_line}"),
             is_fatal: code == EXIT_WITHOUT_RETRY,
-            is_outage: false,
             is_before_start: EXITS_BEFORE_START.contains(&code),
+            ..Failure::retryable(format!("the program exited with code {code}{last_line}"))
         }),
         None => Err(Failure::killed(status.terminating_signal().unwrap_or_default())),
     }

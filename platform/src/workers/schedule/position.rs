@@ -33,6 +33,8 @@ pub(crate) struct Position {
     pub touched: Ranges,
     /// A run has been ordered for them, and has not succeeded yet.
     pub owed: Ranges,
+    /// An attempt has begun for them, and its commit may still arrive.
+    pub pending: Ranges,
     /// The worker's name when the position was last compared with its tables.
     pub worker: Option<String>,
     /// They were covered by `predecessor`, whose program may have loaded other rows than this worker's.
@@ -81,7 +83,8 @@ impl Position {
     pub fn cover(&mut self, times: &Ranges) {
         self.wanted.add(times);
         self.covered.add(times);
-        for other in [&mut self.owed, &mut self.presumed, &mut self.lost, &mut self.inherited] {
+        let Position { owed, presumed, lost, inherited, pending, .. } = self;
+        for other in [owed, presumed, lost, inherited, pending] {
             other.remove(times);
         }
     }

@@ -41,6 +41,8 @@ struct Begun {
     is_done: bool,
     /// Whether an earlier attempt may have committed.
     has_written: bool,
+    /// Whether the commit of an earlier attempt may still arrive, and take the place of this one's.
+    is_pending: bool,
 }
 
 /// Executes an attempt that belongs to no subscription.
@@ -49,7 +51,7 @@ pub(crate) async fn execute(attempt: &Attempt<'_>) -> Result<(), Failure> {
         return attempt.execute_checked().await.map(drop);
     };
     let begun = attempt.stop.run_until_cancelled(Box::pin(run.begin())).await;
-    let Begun { intervals, is_done, has_written } =
+    let Begun { intervals, is_done, has_written, is_pending } =
         begun.ok_or_else(stopped)?.map_err(Failure::before_start)?;
     let merged = if is_done {
         attempt
@@ -66,6 +68,10 @@ pub(crate) async fn execute(attempt: &Attempt<'_>) -> Result<(), Failure> {
                 // The program is not at fault if a table was created again meanwhile.
                 failure.is_outage |=
                     failure.message.contains(&Scheduled::property(&attempt.deployed.record));
+                if !is_pending && run.cannot_commit_later(&failure) {
+                    // If this fails, the interval may only run once more than it needs to.
+                    let _ = Box::pin(run.end_pending()).await;
+                }
                 return Err(failure);
             }
         }
@@ -115,7 +121,8 @@ impl<'a> Run<'a> {
         findings.apply(&mut worker);
         merges::begin(&mut worker, self.attempt.identity, self.interval, has_lost_keys);
         let is_done = !self.is_repeat && worker.position.covered.contains(self.interval);
-        if !is_done && self.start(&mut worker, has_written)? {
+        let is_pending = self.attempt.has_run && worker.position.pending.overlaps(self.interval);
+        if !is_done && self.start(&mut worker, has_written || is_pending)? {
             checks::request(&transaction, &record.name).await?;
         }
         store::save(&transaction, &record.name, &worker.position).await?;
@@ -125,11 +132,11 @@ impl<'a> Run<'a> {
             let property = Scheduled::property(record);
             (name, CoveredIntervals { property, table_uuid, ranges: ranges.clone().into() })
         });
-        Ok(Begun { intervals: intervals.collect(), is_done, has_written })
+        Ok(Begun { intervals: intervals.collect(), is_done, has_written, is_pending })
     }
 
     /// Returns whether later intervals have to get jobs, as after the retry of an old merge.
-    fn start(&self, worker: &mut Scheduled, has_written: bool) -> Result<bool, Failure> {
+    fn start(&self, worker: &mut Scheduled, may_keep_old_rows: bool) -> Result<bool, Failure> {
         let is_doubled = !self.is_repeat && worker.position.covered.overlaps(self.interval);
         if is_doubled && worker.record.adds_rows() && !self.is_forced {
             return Err(Failure::fatal(
@@ -141,10 +148,32 @@ impl<'a> Run<'a> {
         let later = worker.later(&own, &worker.position.past(), self.is_forced);
         let added = later.minus(&own).minus(&worker.position.owed);
         worker.position.order(&own.union(&later));
-        if !has_written {
+        worker.position.pending.add(&own);
+        if !may_keep_old_rows {
             worker.position.stale.remove(&worker.replaced_by(self.interval));
         }
         Ok(!added.is_empty())
+    }
+
+    /// A program that writes by itself may have failed because a write got no response.
+    fn cannot_commit_later(&self, failure: &Failure) -> bool {
+        let writes_itself = !self.attempt.deployed.record.grants.write.is_empty();
+        failure.is_before_start || (failure.is_before_commit && !writes_itself)
+    }
+
+    /// Lets the retry clear the interval's staleness, unless it has begun already.
+    async fn end_pending(&self) -> Result<()> {
+        let Attempt { workers, deployed, run_id, number, .. } = self.attempt;
+        let mut client = workers.database.client().await?;
+        let transaction = client.transaction().await?;
+        let worker = store::lock(&transaction, &deployed.record.name).await?;
+        let select = "SELECT FROM jobs WHERE id = $1 AND generation = $2";
+        let is_latest = transaction.query_opt(select, &[run_id, number]).await?.is_some();
+        if let Some(mut worker) = worker.filter(|_| is_latest) {
+            worker.position.pending.remove(&self.interval.into());
+            store::save(&transaction, &deployed.record.name, &worker.position).await?;
+        }
+        Ok(transaction.commit().await?)
     }
 
     /// The worker may have been undeployed by now, and the position must still learn of the run.
