@@ -161,11 +161,10 @@ impl Bars<'_> {
     fn cold(&mut self) -> Result<()> {
         let machine = machine_facts(&Clock::system());
         let mut record = Record { facts: Vec::new(), rows: Vec::new() };
-        // A direct read at 90 MB/s takes 12 s. Without warm-up rounds the node only looks worse.
         for (link, flags) in [
             ("0ms", "--links 0"),
             ("30ms", "--links 1"),
-            ("30ms-90MBps", "--links 2 --object-alone --warm-up-rounds 0"),
+            ("30ms-90MBps", "--links 2 --object-alone"),
         ] {
             let options = ColdReadOptions {
                 mebibytes: self.options.mebibytes,
