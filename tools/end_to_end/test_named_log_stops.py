@@ -198,8 +198,8 @@ def test_a_drain_of_all_members_outlasts_the_stop_timeout_and_closes_the_log_of_
                 primary.wait_for_commits(20)
                 for node in nodes:
                     nilas("cluster", "drain", admin(node))
-                # If the second node takes the stream over before its own drain, the first is free to go.
-                wait_until(lambda: WAITING in nodes[-1].text(), cluster.describe)
+                # Either node may end up with the stream, and then the other is free to go.
+                wait_until(lambda: {WAITING in node.text() for node in nodes if node.is_running()} == {True}, cluster.describe)
                 primary.destroy()
             wait_until(lambda: not cluster.running(), cluster.describe)
             assert all(node.stop_for_status() == 0 and RELEASED in node.text() for node in nodes), cluster.describe()
