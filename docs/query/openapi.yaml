@@ -272,7 +272,7 @@ paths:
           application/json: {schema: {type: object}}
       responses:
         "200":
-          description: Up to 1,000 `ranges` of seconds that contain the values of a column
+          description: Up to 1,000 `ranges` of seconds that contain the values of a column, and `has_nulls`
           content:
             application/json: {schema: {type: object}}
         default: {$ref: "#/components/responses/Error"}

@@ -1086,6 +1086,7 @@ components:
         concurrency: {type: integer}
         position_name: {type: string, description: "The name in the worker's positions and idempotency keys, if that is not its own"}
         follow_redo: {type: boolean, description: Present if it is true}
+        lookback_ms: {type: integer, description: Present if `lookback` is set}
         time_columns: {type: object, additionalProperties: {type: [string, "null"]}, description: "By table, if any is set. Null stands for `false`."}
         triggers: {type: array, items: {$ref: "#/components/schemas/Trigger"}}
         outputs: {type: object, additionalProperties: {$ref: "#/components/schemas/Output"}}

@@ -4,6 +4,7 @@
 mod activate;
 mod attempt;
 mod check;
+mod edits;
 mod events;
 mod feed;
 mod jobs;

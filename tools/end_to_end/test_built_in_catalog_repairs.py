@@ -1,7 +1,6 @@
 """The ways out of a lost state, a lost table and a full disk."""
 
 import concurrent.futures
-import contextlib
 import json
 import random
 import shutil
@@ -10,7 +9,7 @@ import pytest
 
 from lakehouse.cli import NILAS, environment, nilas, nilas_json
 from lakehouse.client import until
-from lakehouse.mount import tmpfs
+from lakehouse.mount import fill, tmpfs
 from lakehouse.platform import Lake
 from lakehouse.process import Child
 from lakehouse.rest import STATE_KEY, Namespace, set_properties, succeeded
@@ -99,11 +98,6 @@ def test_a_directory_that_waits_for_its_catalog_is_restored(tmp_path):
 
 
 def test_a_lake_on_a_full_disk_starts_and_purges_a_table(tmp_path):
-    def fill():
-        with (disk / "other").open("ab", 0) as file, contextlib.suppress(OSError):
-            while True:
-                file.write(bytes(1 << 20))
-
     variables = NO_POSTGRES | {"NILAS_WRITE_BACK_PATH": str(tmp_path / "nilas.store")}
     with tmpfs(tmp_path / "disk", 16 << 20) as disk:
         with Up(disk / "lake", variables=variables) as up:
@@ -112,7 +106,7 @@ def test_a_lake_on_a_full_disk_starts_and_purges_a_table(tmp_path):
                 up.sql(f"CREATE TABLE shop.{name} AS SELECT 1 AS n")
         [data] = up.directory.glob("data/lake/nilas/tables/shop/large-*/data")
         (data / "unused.parquet").write_bytes(random.randbytes(6 << 20))
-        fill()
+        fill(disk / "other")
         with Up(up.directory, variables=variables) as up:
             assert "is full" in up.nilas("doctor", "--json", up.directory, status=1).stdout
             up.catalog().purge_table("shop.large")

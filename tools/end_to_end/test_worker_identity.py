@@ -343,6 +343,51 @@ def test_a_replaced_column_of_an_output_resets_an_idle_subscriber_and_stops_a_qu
     assert (shop.ids(), shop.mark("a"), shop.mark("b")) == ([1], "", "")
 
 
+@pytest.mark.parametrize("source", ["queue", "commits"])
+def test_an_output_that_is_edited_by_hand_marks_its_subscriber(lake, shop, source):
+    table, ids = shop.table(), []
+    if source == "commits":
+        lake.sql(f"CREATE TABLE {shop.table('source')} (id bigint)")
+    settings = (shop.queues() + shop.outputs(), CONSUMER) if source == "queue" else (on_commit(shop.table("source")) + shop.outputs(), COPY)
+
+    def add():
+        ids.append(len(ids) + 1)
+        shop.send(ids[-1]) if source == "queue" else lake.sql(f"INSERT INTO {shop.table('source')} VALUES ({ids[-1]})")
+        lake.until(lambda: ids[-1] in shop.ids())
+
+    def checked_mark(worker):
+        lake.postgres(f"INSERT INTO schedule_checks (deployment) VALUES ('{shop.name(worker)}')")
+        lake.until(lambda: lake.postgres(marks.END_COLLECTION + "; SELECT count(*) FROM schedule_checks").endswith("0"))
+        return shop.mark(worker)
+
+    shop.deploy("a", *settings)
+    add()
+    add()
+    lake.sql(f"OPTIMIZE TABLE {table}")
+    assert not checked_mark("a")
+    snapshot = lake.metadata(table)["current-snapshot-id"]
+    lake.sql(f"UPDATE {table} SET id = 7 WHERE id = 1")
+    lake.until(lambda: lake.postgres(marks.END_COLLECTION) is None or "changed by hand" in shop.mark("a"))
+    lake.sql(f"ALTER TABLE {table} ROLLBACK TO VERSION {snapshot}")
+    assert not checked_mark("a")
+
+    lake.sql(f"DELETE FROM {table} WHERE id = 1")
+    assert checked_mark("a") and lake.change(shop.name("a"), "skip")["dismissed"] == 1
+    add()
+    assert not checked_mark("a") and shop.ids() == [2, 3]
+
+    shop.undeploy("a")
+    lake.sql(f"CREATE OR REPLACE TABLE {table} AS SELECT * FROM {table} WHERE id = 2")
+    shop.deploy("b", *settings)
+    lake.until(lambda: shop.mark("b"))
+    marks.repair(lake, shop.mark("b"), "")
+    lake.until(lambda: shop.ids() == ids and not shop.mark("b"))
+
+    shop.deploy("b", f'time_columns = {{"{table}" = false}}\n{settings[0]}', settings[1])
+    lake.sql(f"DELETE FROM {table} WHERE id = 1")
+    assert not checked_mark("b")
+
+
 def test_a_table_that_is_created_again_by_hand_stops_its_idle_queue_until_a_retry_fills_it(lake, shop):
     shop.deploy("a")
     shop.send(1, 2)

@@ -227,6 +227,18 @@ def test_rows_of_an_output_that_are_changed_by_hand_or_lose_a_column_are_stale(l
         assert lake.sql(f"SELECT id, since FROM shop.{name} ORDER BY since") == rows and not incomplete(lake, name)
 
 
+@pytest.mark.sample("no_column")
+@pytest.mark.parametrize("since", [None, "null", '"1999-01-01T00:00:00Z"'], ids=["no_column", "null", "outside"])
+def test_deleting_an_appended_row_whose_interval_is_unknown_makes_all_stale(lake, since, request):
+    name = f"unplaced_{request.node.callspec.id}"
+    columns, row = (["id bigint", "since timestamptz"], f'{{"id": 1, "since": {since}}}') if since else (["id bigint"], '{"id": 1}')
+    lake.deploy_script(name, f"echo '{row}' > $NILAS_OUTPUT/rows.jsonl", f'{DAILY}[output.rows]\ntable = "shop.{name}"\ncolumns = {columns}\n')
+    backfill(lake, name, 1, 2)
+    await_grid(lake, name, ["done"] * 2)
+    lake.sql(f"DELETE FROM shop.{name} WHERE id = 1")
+    await_grid(lake, name, ["stale"] * 2)
+
+
 def test_rows_can_be_deleted_from_an_output_for_good_by_a_worker_or_with_time_columns(lake):
     deploy(lake, "pruned", "replace_interval")
     backfill(lake, "pruned", 1, 3)

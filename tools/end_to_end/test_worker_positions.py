@@ -6,14 +6,13 @@ then compared with a computation in Python from the rows of its sources. All tab
     orders -+- mirror (commits, merge) -+- daily (schedule, replace_interval) -+- latest (schedule, merge)
             |                           |                                      +- archive (schedule, append)
     queue --|- events (append) ---------+                                      +- ledger (commits, append)
-            +- direct (schedule, replace_interval)
+            +- direct, rolling (schedule, replace_interval; the second also reads the day before)
     queue ---- stock (merge)
 
 These schedules run past days and never tick. Workers that tick every other second exist only around an outage.
 """
 
 import collections
-import contextlib
 import datetime
 import itertools
 import random
@@ -23,7 +22,7 @@ import pyarrow
 import pytest
 
 from lakehouse import engine, marks, sdk
-from lakehouse.mount import tmpfs
+from lakehouse.mount import fill, tmpfs
 from lakehouse.pipeline import Pipelines, on_commit, pipelines
 from lakehouse.platform import ADMIN
 
@@ -31,6 +30,8 @@ DAYS = [datetime.datetime(2025, 3, day, tzinfo=datetime.UTC) for day in (1, 2, 3
 BACKFILL = {"from": "2025-03-01", "to": "2025-03-04"}
 TICK_SECONDS = 2
 PROGRAM = """
+import datetime
+
 def changes(ctx):
     if not ctx.data["reset"]:
         return ctx.changes()
@@ -38,9 +39,9 @@ def changes(ctx):
     snapshot = ctx.data["snapshot_id"]
     return ctx.client.sql(f"SELECT * FROM {ctx.data['table']} VERSION AS OF {snapshot}") if snapshot else []
 
-def interval(ctx, *tables):
+def interval(ctx, *tables, days=0):
     parts = [f"SELECT id, placed, coalesce(n, 0) AS n FROM shop.{table} WHERE placed >= $1 AND placed < $2" for table in tables]
-    return ctx.client.sql(" UNION ALL ".join(parts), [ctx.interval_start, ctx.interval_end])
+    return ctx.client.sql(" UNION ALL ".join(parts), [ctx.interval_start - datetime.timedelta(days=days), ctx.interval_end])
 
 def totals(ctx, rows):
     groups = {row["id"] % 2 for row in rows}
@@ -76,6 +77,7 @@ WORKERS = {
     "events": (QUEUE, APPEND, "ctx.messages"),
     "stock": (QUEUE, MERGE, '[row | {"id": row["id"] % 2} for row in ctx.messages]'),
     "direct": (scheduled("orders"), REPLACE_INTERVAL, 'totals(ctx, interval(ctx, "orders"))'),
+    "rolling": ('lookback = "1d"\n' + scheduled("orders"), REPLACE_INTERVAL, 'totals(ctx, interval(ctx, "orders", days=1))'),
     "daily": (scheduled("mirror", "events"), REPLACE_INTERVAL, 'totals(ctx, interval(ctx, "mirror", "events"))'),
     "latest": (scheduled("daily"), MERGE, 'latest(ctx, interval(ctx, "daily"))'),
     "archive": (scheduled("daily"), APPEND, 'interval(ctx, "daily")'),
@@ -115,6 +117,7 @@ def fresh_outputs(tables, messages):
         "events": messages,
         "stock": list({id % 2: (id % 2, placed, n) for id, placed, n in messages}.values()),
         "direct": totals(tables["orders"]),
+        "rolling": totals((id, day, n) for id, placed, n in tables["orders"] for day in DAYS if (day - day_of(placed)).days in (0, 1)),
         "daily": totals(tables["mirror"] + tables["events"]),
         "latest": list(latest.values()),
         "archive": tables["daily"],
@@ -265,12 +268,14 @@ class Scenario:
         self.lake.sql("ALTER TABLE shop.orders RENAME COLUMN exact TO n")
 
     def damage_outputs(self):
-        """One output loses a column's values, and a scheduled one some rows. Nothing can repeat the messages of a queue."""
+        """One output loses a column's values, and two have rows deleted or changed. A queue's worker stops if it loses a column."""
         self.check()
         emptied = self.random.choice([table for table, (trigger, _, _) in WORKERS.items() if trigger != QUEUE])
-        edited = self.random.choice(["direct", "daily", "latest", "archive"])
+        edited = [self.random.choice(tables) for tables in (["direct", "daily", "rolling", "latest", "archive"], ["mirror", "events", "stock", "ledger"])]
         self.note("damaging", emptied, edited)
-        self.lake.sql(self.random.choice(["DELETE FROM shop.{} WHERE id = 0", "UPDATE shop.{} SET n = 1 WHERE id = 1"]).format(edited))
+        for table in edited:
+            first = min((id for id, _, _ in self.rows(table)), default=0)
+            self.lake.sql(self.random.choice(["DELETE FROM shop.{} WHERE id = {}", "UPDATE shop.{} SET n = 1 WHERE id = {}"]).format(table, first))
         self.lake.sql(f"ALTER TABLE shop.{emptied} ADD COLUMN fresh bigint")
         self.lake.sql(f"ALTER TABLE shop.{emptied} RENAME COLUMN n TO former_{next(self.numbers)}")
         self.lake.sql(f"ALTER TABLE shop.{emptied} RENAME COLUMN fresh TO n")
@@ -367,11 +372,7 @@ def test_a_full_disk_leaves_each_output_right_or_marked(tmp_path, folder):
                 scenario.sources.send()
                 for name in WORKERS:
                     lake.change(name, "resume")
-                with (disk / "other").open("wb", 0) as file:
-                    with contextlib.suppress(OSError):
-                        while True:
-                            file.write(bytes(1 << 20))
-                    file.truncate(file.tell() - (free_kib << 10))
+                fill(disk / "other", free_kib << 10)
                 # This only chooses how many attempts meet the full disk.
                 time.sleep(15)
                 (disk / "other").unlink()

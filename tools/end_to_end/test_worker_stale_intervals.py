@@ -15,10 +15,11 @@ from lakehouse.pipeline import pipelines
 
 UTC = datetime.UTC
 PROGRAM = """
-import os, time, zoneinfo
+import datetime, os, time, zoneinfo
 
 def worker(ctx):
-    bounds = [ctx.interval_start, ctx.interval_end]
+    start = ctx.interval_start.astimezone(zoneinfo.ZoneInfo(ctx.env["ZONE"])) - datetime.timedelta(days=days) if (days := int(ctx.env["DAYS"])) else ctx.interval_start
+    bounds = [start.astimezone(datetime.UTC), ctx.interval_end]
     if ctx.env["TYPE"] == "date":
         bounds = [it.astimezone(zoneinfo.ZoneInfo(ctx.env["ZONE"])).date() for it in bounds]
     elif ctx.env["TYPE"] == "timestamp":
@@ -70,7 +71,7 @@ class Reader:
     def __init__(self, lake, source, ticks=MARCH, **options):
         self.lake, self.source, self.ticks, self.name = lake, source, ticks, f"w{secrets.token_hex(4)}"
         self.table, self.gate = f"shop.{self.name}", lake.folder / self.name
-        self.options = {"cron": "@daily", "zone": "UTC", "type": "timestamptz", "mode": REPLACE_INTERVAL, "read": [source]}
+        self.options = {"cron": "@daily", "zone": "UTC", "type": "timestamptz", "mode": REPLACE_INTERVAL, "read": [source], "days": 0, "more": ""}
         self.deploy(**options)
         self.backfill(ticks[0], ticks[-1])
         check(self)
@@ -79,7 +80,8 @@ class Reader:
         self.options |= options
         settings = """follow_redo = true
             trigger = [{{cron = "{cron}", timezone = "{zone}", start = 2100-01-01}}]
-            env = {{SOURCE = "{0.source}", GATE = "{0.gate}", ZONE = "{zone}", TYPE = "{type}"}}
+            env = {{SOURCE = "{0.source}", GATE = "{0.gate}", ZONE = "{zone}", TYPE = "{type}", DAYS = "{days}"}}
+            {more}
             grants.read = {read}
             [output.sums]
             table = "{0.table}"
@@ -95,7 +97,9 @@ class Reader:
 
     def difference(self):
         rows = self.rows(self.source, self.options["zone"] if self.options["type"] == "date" else "UTC")
-        sums = [(start, sum(n for placed, n in rows if start <= placed < end)) for start, end in itertools.pairwise(self.ticks)]
+        zone, days = zoneinfo.ZoneInfo(self.options["zone"]), datetime.timedelta(days=self.options["days"])
+        reads = [(start, start.astimezone(zone) - days if days else start, end) for start, end in itertools.pairwise(self.ticks)]
+        sums = [(start, sum(n for placed, n in rows if first <= placed < end)) for start, first, end in reads]
         found, fresh = self.rows(self.table), [it for it in sums if it[1]]
         return found != fresh and f"has {found}, not {fresh}"
 
@@ -124,6 +128,21 @@ def test_a_late_row_repeats_its_local_day_and_no_other(lake, type, zone, change)
     reader = Reader(lake, source, ticks, zone=zone, type=type)
     lake.sql(f"INSERT INTO {source} VALUES ('{late}', 8)" if change == "insert" else f"UPDATE {source} SET n = 8 WHERE n = 2")
     assert check(reader) == [] and reader.repeated() == [ticks[1]]
+
+
+@pytest.mark.sample("2d-2-*")
+@pytest.mark.parametrize(
+    ("lookback", "days", "late", "repeated"),
+    [("2d", 2, "2025-11-01T23:30-07:00", [0, 1, 2]), ("2d", 2, "2025-10-30T00:00-07:00", [0]), ("all", 40000, "1960-01-01T00:00Z", [0, 1, 2, 3])],
+)
+def test_a_late_row_repeats_the_later_days_that_look_back_to_it(lake, lookback, days, late, repeated):
+    """The second day has 25 hours."""
+    zone = "America/Los_Angeles"
+    ticks = moments(*(f"2025-11-0{day}" for day in range(1, 6)), zone=zone)
+    source = new_table(lake, "('2025-11-01T12:00:00Z', 1), ('2025-11-04T12:00:00Z', 2)")
+    reader = Reader(lake, source, ticks, zone=zone, days=days, more=f'lookback = "{lookback}"')
+    lake.sql(f"INSERT INTO {source} VALUES ('{moments(late)[0].isoformat()}', 8), (NULL, 16)")
+    assert check(reader) == [] and reader.repeated() == [ticks[it] for it in repeated]
 
 
 def test_the_repeated_hour_of_a_clock_change_reaches_a_monthly_reader(lake):

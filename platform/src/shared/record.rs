@@ -65,6 +65,9 @@ pub struct Record {
     /// Its author's word that an interval can run twice, so that a stale one runs again by itself.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub follow_redo: bool,
+    /// How far before its interval a scheduled run reads.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lookback_ms: Option<u64>,
     /// The time column of tables that it reads. With `None`, the table's commits make no interval stale.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub time_columns: BTreeMap<TableName, Option<String>>,
@@ -214,6 +217,7 @@ impl Record {
             attempts: ATTEMPTS_DEFAULT,
             concurrency: 1,
             follow_redo: false,
+            lookback_ms: None,
             time_columns: BTreeMap::new(),
             triggers: Vec::new(),
             outputs: BTreeMap::new(),

@@ -113,8 +113,8 @@ async fn times(Admitted { query, name }: Admitted, body: Body) -> Result<Json<Va
         ErrorKind::InvalidInput
             .error(format!("the body must be JSON with since, until and column: {error}"))
     })?;
-    let ranges = query.read(&|| rows::times(&query, &name, &wanted).boxed()).await?;
-    Ok(Json(json!({ "ranges": ranges })))
+    let (ranges, has_nulls) = query.read(&|| rows::times(&query, &name, &wanted).boxed()).await?;
+    Ok(Json(json!({ "ranges": ranges, "has_nulls": has_nulls })))
 }
 
 pub(super) fn parameters<T: DeserializeOwned>(uri: &Uri) -> Result<T> {

@@ -141,6 +141,15 @@ def tmpfs(path, length):
     return mounted(path, "-t", "tmpfs", "-o", f"size={length}", "tmpfs")
 
 
+def fill(path, free_bytes=0):
+    """Grows a file until its filesystem has only `free_bytes` left."""
+    with path.open("ab", 0) as file:
+        with contextlib.suppress(OSError):
+            while True:
+                file.write(bytes(MIB))
+        file.truncate(file.tell() - free_bytes)
+
+
 def overlay(folder):
     """An overlay of two empty directories."""
     for name in ("lower", "upper", "work"):

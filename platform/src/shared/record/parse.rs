@@ -20,12 +20,22 @@ const FILE_BYTES_MAX: u64 = 64 * KIB;
 /// The top-level keys of both workers and containers.
 const COMMON_KEYS: [&str; 10] =
     ["name", "kind", "main", "placement", "network", "secrets", "env", "memory", "cpu", "grants"];
-const WORKER_KEYS: [&str; 7] =
-    ["timeout", "attempts", "concurrency", "follow_redo", "time_columns", "trigger", "output"];
+const WORKER_KEYS: [&str; 8] = [
+    "timeout",
+    "attempts",
+    "concurrency",
+    "follow_redo",
+    "lookback",
+    "time_columns",
+    "trigger",
+    "output",
+];
 const PLACEMENTS: [(&str, Placement); 2] =
     [("local", Placement::Local), ("kubernetes", Placement::Kubernetes)];
 const NETWORKS: [(&str, Network); 2] = [("isolated", Network::Isolated), ("host", Network::Host)];
 const TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(24 * 3600);
+/// It reaches from 1970 to every interval.
+const LOOKBACK_MAX: Duration = Duration::from_secs(500 * 365 * 24 * 3600);
 const MEMORY_BYTES: RangeInclusive<u64> = 32 * MIB..=1024 * GIB;
 const CORES: RangeInclusive<f64> = 0.01..=1024.0;
 const ATTEMPTS: RangeInclusive<u32> = 1..=100;
@@ -82,6 +92,7 @@ fn record(top: Entry<'_>) -> Result<Record> {
             .optional("concurrency", |it| it.count(CONCURRENCY))?
             .unwrap_or(default.concurrency),
         follow_redo: top.optional("follow_redo", Entry::boolean)?.unwrap_or_default(),
+        lookback_ms: top.optional("lookback", lookback_ms)?,
         time_columns: top.optional("time_columns", time_columns)?.unwrap_or_default(),
         ..default
     })
@@ -203,6 +214,15 @@ fn timeout_ms(entry: Entry<'_>) -> Result<u64> {
         Some(timeout) if TIMEOUTS.contains(&timeout) => Ok(timeout.as_millis() as u64),
         _ => Err(entry.expected("a duration from \"1s\" to \"24h\", such as \"15m\"")),
     }
+}
+
+fn lookback_ms(entry: Entry<'_>) -> Result<u64> {
+    let text = entry.value.as_str();
+    let lookback =
+        if text == Some("all") { Some(LOOKBACK_MAX) } else { text.and_then(parse_duration) };
+    let lookback =
+        lookback.ok_or_else(|| entry.expected("a duration such as \"6d\", or \"all\""))?;
+    Ok(lookback.min(LOOKBACK_MAX).as_millis() as u64)
 }
 
 fn memory_bytes(entry: Entry<'_>) -> Result<u64> {

@@ -3,11 +3,33 @@
 use std::collections::BTreeSet;
 
 use super::{OutputMode, Record, Trigger};
+use crate::shared::cloud_event::COMMIT_TYPE;
 use crate::shared::tables::TableName;
 
 impl Record {
     pub(crate) fn is_scheduled(&self) -> bool {
         self.triggers.iter().any(|it| matches!(it, Trigger::Cron(_)))
+    }
+
+    pub(crate) fn has_queue_trigger(&self) -> bool {
+        self.triggers.iter().any(|it| matches!(it, Trigger::Queue { .. }))
+    }
+
+    /// Whether it has a trigger on commits or on a queue.
+    pub(crate) fn is_subscriber(&self) -> bool {
+        let is_commit = |it: &Trigger| matches!(it, Trigger::Event { event_type, .. } if event_type == COMMIT_TYPE);
+        self.has_queue_trigger() || self.triggers.iter().any(is_commit)
+    }
+
+    pub(crate) fn writes_only_outputs(&self) -> bool {
+        let grants = &self.grants;
+        grants.write.is_empty() && grants.queues.is_empty() && grants.databases.is_empty()
+    }
+
+    /// The outputs' tables in which an edit by hand marks the worker.
+    pub(crate) fn guarded_outputs(&self) -> impl Iterator<Item = &TableName> {
+        let tables = self.outputs.values().map(|it| &it.table);
+        tables.filter(|it| self.time_columns.get(*it) != Some(&None))
     }
 
     pub(crate) fn has_mode(&self, mode: OutputMode) -> bool {

@@ -110,6 +110,15 @@ impl History {
         Some((last.snapshot_id, last.timestamp_ms))
     }
 
+    /// The ID, time and key of each snapshot that may have deleted or changed rows, newest first.
+    pub fn removals(&self) -> impl Iterator<Item = (i64, i64, Option<&str>)> {
+        let removals = self.snapshots.iter().filter(|it| {
+            !matches!(it.property("operation"), Some("append" | "replace"))
+                || it.property(REPLACED_SNAPSHOT).is_some()
+        });
+        removals.map(|it| (it.snapshot_id, it.timestamp_ms, it.property(KEY)))
+    }
+
     /// Whether a snapshot is missing although it cannot have expired.
     pub fn has_undone(&self, snapshot_id: i64, timestamp_ms: i64) -> bool {
         self.snapshots.iter().all(|it| it.snapshot_id != snapshot_id)

@@ -43,6 +43,7 @@ pub(crate) async fn put(transaction: &impl GenericClient, deployment: &Deploymen
     }
     subscribers::store::put(transaction, name, deployment.is_restored).await?;
     schedule::store::put(transaction, deployment).await?;
+    schedule::checks::request(transaction, name).await?;
     announce(transaction).await
 }
 

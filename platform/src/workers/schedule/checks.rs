@@ -1,4 +1,5 @@
-//! The task that compares positions with their tables and jobs. Commits and the ends of jobs request such a check.
+//! The task that compares positions with their tables and jobs, and looks for `edits`.
+//! Commits and the ends of jobs request such a check.
 //! A check waits until the requests have stopped, or for a minute, so that a writer's backfill causes few reruns.
 
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use super::{holes, tables};
 use crate::shared::error::Result;
 use crate::shared::postgres::pause;
 use crate::shared::tables::TableName;
-use crate::workers::Workers;
+use crate::workers::{Workers, edits, subscribers};
 
 const TOPIC: &str = "schedule checks";
 const REQUESTS: &str = "
@@ -19,23 +20,24 @@ const REQUESTS: &str = "
         date_part('epoch', least(min(deadline), max(created_at) + interval '5 seconds') - now()) AS seconds_left
     FROM schedule_checks GROUP BY deployment ORDER BY seconds_left LIMIT 100";
 const REQUEST_LATER: &str = "INSERT INTO schedule_checks (deployment, deadline)
-    SELECT name, now() + interval '1 minute' FROM deployments JOIN schedules ON deployment = name";
+    SELECT name, now() + interval '1 minute' FROM deployments";
+const READERS_AND_WRITERS: &str = "
+    inputs_of(record) @> ARRAY[$1::text] AND name IN (SELECT deployment FROM schedules)
+    OR outputs_of(record) @> ARRAY[$1::text]";
 
-pub(super) async fn request(client: &impl GenericClient, name: &str) -> Result<()> {
+pub(crate) async fn request(client: &impl GenericClient, name: &str) -> Result<()> {
     client.execute("INSERT INTO schedule_checks (deployment) VALUES ($1)", &[&name]).await?;
     Ok(())
 }
 
-pub(super) async fn request_later(client: &impl GenericClient, name: &str) -> Result<()> {
+pub(crate) async fn request_later(client: &impl GenericClient, name: &str) -> Result<()> {
     client.execute(&format!("{REQUEST_LATER} WHERE name = $1"), &[&name]).await?;
     Ok(())
 }
 
-/// Requests a check of the scheduled workers that read or write a table whose metadata has changed.
+/// Requests a check of the writers and the scheduled readers of a table whose metadata has changed.
 pub(crate) async fn request_for_table(workers: &Workers, table: &TableName) -> Result<()> {
-    let insert = format!(
-        "{REQUEST_LATER} WHERE inputs_of(record) @> ARRAY[$1::text] OR outputs_of(record) @> ARRAY[$1::text]"
-    );
+    let insert = format!("{REQUEST_LATER} WHERE {READERS_AND_WRITERS}");
     let table = workers.tables.normalise(table.clone()).to_string();
     workers.database.client().await?.execute(&insert, &[&table]).await?;
     Ok(())
@@ -67,7 +69,7 @@ async fn check_due(workers: &Workers) -> Result<Option<Duration>> {
         }
         let (name, ids): (&str, Vec<i64>) = (row.get(0), row.get(1));
         let is_complete = check(workers, name).await.unwrap_or_else(|error| {
-            tracing::warn!("cannot check the intervals of {name}, and trying again: {error}");
+            tracing::warn!("cannot check the tables of {name}, and trying again: {error}");
             false
         });
         let client = workers.database.client().await?;
@@ -81,6 +83,9 @@ async fn check_due(workers: &Workers) -> Result<Option<Duration>> {
 
 /// Returns whether the position has caught up with all tables.
 async fn check(workers: &Workers, name: &str) -> Result<bool> {
+    if let Some(record) = subscribers::store::record(workers, name).await? {
+        edits::check(workers, &record).await?;
+    }
     let Some(worker) = store::load(workers, name).await? else { return Ok(true) };
     let findings = tables::find_all(workers, worker).await?;
     let mut client = workers.database.client().await?;

@@ -6,6 +6,8 @@
 #[cfg(test)]
 mod tests;
 
+use std::time::Duration;
+
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
@@ -14,12 +16,13 @@ use serde_json::json;
 use super::ranges::Ranges;
 use crate::shared::cloud_event::CloudEvent;
 use crate::shared::error::{ErrorKind, Result};
-use crate::shared::schedule::{Catchup, Schedule};
+use crate::shared::schedule::{Catchup, NEVER, Schedule};
 
 /// Without catchup, an interval still runs this long after its end, so that a restart skips nothing.
 const LATENESS_MAX: SignedDuration = SignedDuration::from_mins(5);
 /// The intervals of one schedule that get their jobs in one transaction.
 const INTERVALS_AT_ONCE_MAX: usize = 100;
+const MICROSECOND: SignedDuration = SignedDuration::from_micros(1);
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 /// A clock change takes up to two hours from a day.
 const SHORTEST_DAY: SignedDuration = SignedDuration::from_hours(22);
@@ -74,7 +77,7 @@ impl Schedule {
     pub fn widen(&self, times: &Ranges) -> Ranges {
         let whole = |Interval { start, end }| Interval {
             start: self.containing(start).start,
-            end: self.containing(end - SignedDuration::from_micros(1)).end,
+            end: self.containing(end - MICROSECOND).end,
         };
         times.iter().map(whole).collect()
     }
@@ -110,6 +113,19 @@ impl Schedule {
             Interval { start, end: local(days.end) }
         };
         days.iter().map(times).collect()
+    }
+
+    /// Lets each range end later, by the local clock or in elapsed time, whichever reaches further.
+    pub fn prolong(&self, times: &Ranges, by: Duration) -> Ranges {
+        let later = |Interval { start, end }| {
+            let elapsed = end.checked_add(by).unwrap_or(NEVER);
+            // The end itself can be the moment of a clock change.
+            let last = self.zone.to_datetime(end - MICROSECOND).saturating_add(by);
+            let by_clock = self.zone.to_ambiguous_timestamp(last).compatible();
+            let by_clock = by_clock.map_or(NEVER, |it| it.min(NEVER) + MICROSECOND);
+            Interval { start, end: elapsed.max(by_clock) }
+        };
+        times.iter().map(later).collect()
     }
 
     /// The first interval of a new schedule.

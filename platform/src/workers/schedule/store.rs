@@ -11,7 +11,7 @@ use super::intervals::Interval;
 use super::position::Position;
 use super::ranges::Ranges;
 use super::scheduled::Scheduled;
-use super::{TOPIC, checks, holes};
+use super::{TOPIC, holes};
 use crate::shared::cloud_event::CloudEvent;
 use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::postgres::notify;
@@ -130,7 +130,6 @@ pub(crate) async fn put(transaction: &impl GenericClient, deployment: &Deploymen
     }
     // The runs that an undeploy has cancelled come before the next tick.
     holes::resolve(transaction, &mut worker).await?;
-    checks::request(transaction, name).await?;
     notify(transaction, TOPIC).await
 }
 

@@ -18,7 +18,7 @@ use crate::shared::record::{OutputMode, Record};
 use crate::shared::registry::adoption::{INTERVALS_PREFIX, SCHEDULE, find_abandoned};
 use crate::shared::registry::{RowTime, row_time};
 use crate::shared::tables::{Column, TableName};
-use crate::workers::Workers;
+use crate::workers::{Workers, edits};
 
 const READ_TIME_MAX: Duration = Duration::from_secs(300);
 
@@ -26,6 +26,7 @@ const READ_TIME_MAX: Duration = Duration::from_secs(300);
 struct Times {
     /// In seconds, with both ends included.
     ranges: Vec<[i64; 2]>,
+    has_nulls: bool,
 }
 
 /// A source that cannot be read keeps its place in the position, so a later check still finds its commits.
@@ -111,25 +112,25 @@ async fn edited(
     }
     let (record, mut times) = (&base.record, Ranges::default());
     let output = record.outputs.values().find(|it| it.table == *name);
-    let Some(output) = output.filter(|_| record.time_columns.get(name) != Some(&None)) else {
+    let Some(output) = output.filter(|_| record.guarded_outputs().any(|it| it == name)) else {
         return Ok(times);
     };
-    for (parent, id, key) in table.removals(earlier) {
-        let author = key.and_then(|it| it.split_once('/')).map(|it| it.0);
-        let select = "SELECT FROM revisions WHERE position_name = $1 LIMIT 1";
-        if author == Some(record.position_name())
-            || workers.database.client().await?.query_opt(select, &[&author]).await?.is_some()
-        {
-            continue;
-        }
+    let removals = table.removals(earlier);
+    let is_edit = edits::by_hand(workers, removals.iter().map(|it| it.2)).await?;
+    for &(parent, id, _) in removals.iter().filter(|it| is_edit(it.2)) {
         // The time in a merged row need not be that of its run.
-        if matches!(output.mode, OutputMode::Merge | OutputMode::Replace) {
+        let (OutputMode::Append | OutputMode::ReplaceInterval, RowTime::Column(column)) =
+            (output.mode, row_time(workers, record, name, &table.schemas).await?)
+        else {
+            return Ok(Ranges::all());
+        };
+        let (changed, has_nulls) = read_times(workers, base, name, &column, (parent, id)).await?;
+        // Any run may have appended a row whose time lies in no interval.
+        let is_outside = has_nulls || !changed.minus(&base.position.known()).is_empty();
+        if is_outside && output.mode == OutputMode::Append {
             return Ok(Ranges::all());
         }
-        // Without a time column, the deletion that precedes the redo of one interval would make all stale.
-        if let RowTime::Column(column) = row_time(workers, record, name, &table.schemas).await? {
-            times.add(&read_times(workers, base, name, &column, (parent, id)).await?);
-        }
+        times.add(&changed);
     }
     Ok(times)
 }
@@ -171,7 +172,7 @@ async fn load_source(
             (RowTime::Column(column), Some(difference)) => {
                 let mut changed = Ranges::default();
                 for delta in difference.deltas {
-                    changed.add(&read_times(workers, base, name, &column, delta).await?);
+                    changed.add(&read_times(workers, base, name, &column, delta).await?.0);
                 }
                 changed
             }
@@ -179,29 +180,35 @@ async fn load_source(
                 intervals_of(workers, &[it.undone_keys, it.added_keys].concat()).await?.0
             }
         };
-    Ok(Some((seen, changed)))
+    let lookback = Duration::from_millis(base.record.lookback_ms.unwrap_or_default());
+    Ok(Some((seen, base.schedule.prolong(&changed, lookback))))
 }
 
-/// Changes that cannot be read may have touched any time.
+/// Also returns whether a row had no time. Changes that cannot be read may have touched any time.
 async fn read_times(
     workers: &Workers,
     base: &Scheduled,
     name: &TableName,
     column: &Column,
     (since, until): (Option<i64>, i64),
-) -> Result<Ranges> {
+) -> Result<(Ranges, bool)> {
     let route = format!("/v1/tables/{}/delta/times", workers.tables.path_segment(name));
     let body = json!({ "since": since, "until": until, "column": column.name });
     let found = match workers.tables.call::<Times>(&route, &body, READ_TIME_MAX).await {
         Err(error) if matches!(error.kind, ErrorKind::Gone | ErrorKind::InvalidInput) => {
             tracing::warn!("all intervals of {} are stale: {error}", base.record.name);
-            return Ok(Ranges::all());
+            return Ok((Ranges::all(), true));
         }
-        found => found?.ranges,
+        found => found?,
     };
     let step = if column.is_date() { 86_400 } else { 1 };
-    let micros =
-        |[first, last]: [i64; 2]| [first, last + step].map(|it| it.saturating_mul(1_000_000));
-    let times = Ranges::from(Vec::from_iter(found.into_iter().map(micros)));
-    Ok(if column.is_date() { base.schedule.times_of_dates(&times) } else { times })
+    // Ranges begin in 1970, and a lookback can reach the rows before that.
+    let micros = |[first, last]: [i64; 2]| {
+        [first, last.max(0) + step].map(|it| it.saturating_mul(1_000_000))
+    };
+    let times = Ranges::from(Vec::from_iter(found.ranges.into_iter().map(micros)));
+    Ok((
+        if column.is_date() { base.schedule.times_of_dates(&times) } else { times },
+        found.has_nulls,
+    ))
 }

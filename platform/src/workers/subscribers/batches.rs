@@ -178,9 +178,7 @@ async fn after_loss(
 ) -> Result<Option<Work>> {
     let Some(table) = positions.undone_output(queue) else { return Ok(None) };
     let (workers, record) = (attempt.workers, &attempt.deployed.record);
-    let grants = &record.grants;
-    let can_repeat =
-        grants.write.is_empty() && grants.queues.is_empty() && grants.databases.is_empty();
+    let can_repeat = record.writes_only_outputs();
     let are_new = positions.are_outputs_new(queue);
     let is_rebuild = can_repeat && are_new && positions.are_outputs_empty();
     let remedy = match (can_repeat, are_new) {

@@ -19,6 +19,7 @@ use crate::shared::record::Record;
 use crate::shared::registry::adoption::{self, POSITION_PREFIX, SCHEDULE, find_abandoned};
 use crate::shared::tables::{CREATED_BY, History, TableName};
 use crate::workers::Workers;
+use crate::workers::schedule::checks;
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -255,6 +256,12 @@ impl Advance {
         // Storing would hide the loss. The next attempt gets a reset, or stops the queue.
         if let Some(table) = self.from.undone_output(&self.stream) {
             return Err(ErrorKind::Unavailable.error(format!("{table} lost rows during the run")));
+        }
+        // The feed requests this too, but it may be set to leave the outputs out.
+        let prefix = format!("{}/", record.position_name());
+        let is_foreign = |key: Option<&str>| key.is_none_or(|it| !it.starts_with(&prefix));
+        if self.from.outputs.iter().any(|it| it.history.removals().any(|it| is_foreign(it.2))) {
+            checks::request_later(&workers.database.client().await?, &record.name).await?;
         }
         self.from.store(workers, &self.stream, self.to).await
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray};
+use datafusion::arrow::array::{Array, ArrayRef, AsArray};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Int64Type, TimeUnit};
 use futures::TryStreamExt;
@@ -33,15 +33,16 @@ struct Seconds {
     /// A bucket is two to the power of this many seconds wide.
     shift: u32,
     buckets: BTreeMap<i64, [i64; 2]>,
+    has_nulls: bool,
 }
 
 /// Returns ranges of seconds since 1970, with both ends included, that contain all the times. A date counts as its
-/// midnight in UTC.
+/// midnight in UTC. Also returns whether a row had no time.
 pub(crate) async fn times(
     query: &Arc<Query>,
     name: &TableName,
     request: &TimesRequest,
-) -> Result<Vec<[i64; 2]>> {
+) -> Result<(Vec<[i64; 2]>, bool)> {
     let (table, mut history) = crate::rows::load(query, name, |table| {
         let metadata = &table.metadata;
         let until = metadata.snapshot_by_id(request.until).ok_or_else(|| {
@@ -62,7 +63,9 @@ pub(crate) async fn times(
         while let Some(batch) = rows.try_next().await? {
             seconds.add_column(batch.column(0))?;
         }
-        let Some((index, place)) = stop else { return Ok(seconds.buckets.into_values().collect()) };
+        let Some((index, place)) = stop else {
+            return Ok((seconds.buckets.into_values().collect(), seconds.has_nulls));
+        };
         history.base = history.before(index).cloned();
         history.commits.drain(..index);
         start = place;
@@ -77,6 +80,7 @@ impl Seconds {
             DataType::Timestamp(TimeUnit::Nanosecond, _) => |it| it.div_euclid(1_000_000_000),
             _ => return Err(ErrorKind::InvalidInput.error("name a date or timestamp column")),
         };
+        self.has_nulls |= column.logical_null_count() > 0;
         let numbers = cast(column, &DataType::Int64)?;
         for value in numbers.as_primitive::<Int64Type>().iter().flatten().map(second) {
             self.add([value, value]);
