@@ -30,13 +30,6 @@ use crate::workers::Workers;
 use crate::workers::attempt::forgotten;
 use crate::workers::jobs::{self, Enqueued, Trigger};
 
-/// An event trigger. What it names must match exactly.
-pub(crate) struct Subscription {
-    pub kind: String,
-    pub source: Option<String>,
-    pub subject: Option<String>,
-}
-
 pub(crate) fn routes() -> Router<Arc<Workers>> {
     Router::new().route("/v1/events", post(receive)).route("/v1/hooks/{name}", post(hooks::receive))
 }

@@ -5,6 +5,7 @@
 //! repeated or false, an outage loses no commit, and any number of processes may watch the same catalog.
 
 mod catalog;
+mod entry;
 mod follow;
 mod history;
 mod store;
@@ -18,6 +19,7 @@ use tokio::sync::{Mutex, Semaphore};
 
 use crate::shared::tables::{TableName, Tables};
 use crate::workers::Workers;
+pub(crate) use entry::{Entry, source_and_subject};
 pub(crate) use follow::routes;
 pub(crate) use history::{ancestors, index_with_rows_of};
 use watcher::Watcher;

@@ -2,13 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use super::{OutputMode, Record, Trigger};
+use super::{Cron, OutputMode, Record, Trigger};
 use crate::shared::cloud_event::COMMIT_TYPE;
 use crate::shared::tables::TableName;
 
 impl Record {
+    pub(crate) fn cron(&self) -> Option<&Cron> {
+        self.triggers.iter().find_map(|trigger| match trigger {
+            Trigger::Cron(cron) => Some(cron),
+            _ => None,
+        })
+    }
+
     pub(crate) fn is_scheduled(&self) -> bool {
-        self.triggers.iter().any(|it| matches!(it, Trigger::Cron(_)))
+        self.cron().is_some()
     }
 
     pub(crate) fn has_queue_trigger(&self) -> bool {

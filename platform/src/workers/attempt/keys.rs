@@ -46,14 +46,7 @@ pub async fn are_kept_since(workers: &Workers, record: &Record, since: Timestamp
     if !record.grants.queues.is_empty() && since + retention < Timestamp::now() + record.timeout() {
         return Ok(false);
     }
-    for name in record.written_tables() {
-        if let Some(table) = workers.tables.load(name).await?
-            && !History::of(&table)?.honours_keys_since(since)
-        {
-            return Ok(false);
-        }
-    }
-    Ok(true)
+    Ok(written_histories(workers, record).await?.iter().all(|it| it.honours_keys_since(since)))
 }
 
 /// Whether the subscriber's position shows all that a job has written from `since` on, so that its retry needs no keys.
@@ -128,16 +121,16 @@ pub async fn has_written(attempt: &Attempt<'_>) -> Result<bool> {
 
 pub async fn has_written_since(attempt: &Attempt<'_>, since: Timestamp) -> Result<bool> {
     let prefix = attempt.key_prefix();
-    let histories = written_histories(attempt).await?;
+    let histories = written_histories(attempt.workers, &attempt.deployed.record).await?;
     Ok(histories.iter().any(|history| {
         !history.is_complete_since(since) || history.keys().any(|key| key.starts_with(&prefix))
     }))
 }
 
-async fn written_histories(attempt: &Attempt<'_>) -> Result<Vec<History>> {
+async fn written_histories(workers: &Workers, record: &Record) -> Result<Vec<History>> {
     let mut histories = Vec::new();
-    for name in attempt.deployed.record.written_tables() {
-        if let Some(table) = attempt.workers.tables.load(name).await? {
+    for name in record.written_tables() {
+        if let Some(table) = workers.tables.load(name).await? {
             histories.push(History::of(&table)?);
         }
     }
@@ -151,7 +144,7 @@ async fn check_not_overtaken(attempt: &Attempt<'_>, since: Timestamp) -> Result<
         return Ok(());
     }
     let (own, others) = (attempt.key_prefix(), format!("{}/", record.position_name()));
-    let histories = written_histories(attempt).await?;
+    let histories = written_histories(attempt.workers, record).await?;
     if !histories.iter().any(|it| it.is_removal_overtaken(&own, &others, since)) {
         return Ok(());
     }
@@ -165,7 +158,8 @@ async fn check_not_overtaken(attempt: &Attempt<'_>, since: Timestamp) -> Result<
 /// Keys that have outlived their snapshots cannot be searched by prefix. That matters only if an output may have been
 /// renamed, or a `DELETE` overtaken.
 async fn needs_expired_snapshots(attempt: &Attempt<'_>, since: Timestamp) -> Result<bool> {
-    let (record, mut histories) = (&attempt.deployed.record, written_histories(attempt).await?);
+    let record = &attempt.deployed.record;
+    let mut histories = written_histories(attempt.workers, record).await?;
     histories.retain(|it| !it.is_complete_since(since));
     if histories.is_empty() {
         return Ok(false);

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::Attempt;
 use crate::shared::harness::{Destination, Failure, ReplacedInterval, WriteOptions};
 use crate::shared::mutation::{self, Mutation};
-use crate::shared::record::{OutputMode, Trigger};
+use crate::shared::record::OutputMode;
 
 #[derive(Deserialize)]
 struct Event {
@@ -67,10 +67,7 @@ fn interval(attempt: &Attempt<'_>, column: &str) -> Result<ReplacedInterval, Fai
              interval_start and interval_end; use `nilas backfill`, or give them with --data",
         ));
     };
-    let scheduled = attempt.deployed.record.triggers.iter().find_map(|trigger| match trigger {
-        Trigger::Cron(cron) => Some(cron.timezone.as_str()),
-        _ => None,
-    });
+    let scheduled = attempt.deployed.record.cron().map(|it| it.timezone.as_str());
     let zone = data.timezone.as_deref().or(scheduled).map_or(Ok(TimeZone::UTC), TimeZone::get);
     let zone = zone.map_err(|error| Failure::fatal(format!("the event's timezone: {error}")))?;
     let local = |time: Timestamp| time.display_with_offset(zone.to_offset(time)).to_string();

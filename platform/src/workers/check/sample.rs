@@ -1,6 +1,7 @@
 //! The event that a check runs: the one given, or one such as the record's first trigger would make.
 
 use jiff::Timestamp;
+use nilas_iceberg::metadata::{Operation, TableMetadata};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
@@ -11,6 +12,7 @@ use crate::shared::record::{Record, Trigger};
 use crate::shared::request;
 use crate::shared::tables::TableName;
 use crate::workers::Workers;
+use crate::workers::feed::{Entry, ancestors};
 use crate::workers::queues::BATCH_TYPE;
 
 /// The parameters of the request. Both are JSON.
@@ -84,23 +86,8 @@ async fn last_commit(workers: &Workers, event: &CloudEvent) -> Result<Value> {
         event.subject.as_ref().and_then(|it| it.parse().ok()).ok_or_else(missing)?;
     name.catalog = event.source.strip_prefix(CATALOG_SOURCE).map(str::to_owned);
     let table = workers.tables.load(&name).await?.ok_or_else(missing)?;
-    let metadata: Value = request::parse(&table.metadata)?;
-    let snapshots = metadata["snapshots"].as_array().ok_or_else(missing)?;
-    let find = |id: &Value| snapshots.iter().find(|snapshot| snapshot["snapshot-id"] == *id);
-    let history = std::iter::successors(find(&metadata["current-snapshot-id"]), |it| {
-        find(&it["parent-snapshot-id"])
-    });
-    let snapshot = history.take(snapshots.len()).find(|it| it["summary"]["operation"] != "replace");
-    let snapshot = snapshot.ok_or_else(missing)?;
-    let id = |field: &str| snapshot[field].as_i64().map(|id| id.to_string());
-    Ok(json!({
-        "seq": 0,
-        "table": name,
-        "table_uuid": metadata["table-uuid"],
-        "snapshot_id": id("snapshot-id"),
-        "parent_snapshot_id": id("parent-snapshot-id"),
-        "operation": snapshot["summary"]["operation"],
-        "committed_at": snapshot["timestamp-ms"].as_i64().and_then(|it| Timestamp::from_millisecond(it).ok()),
-        "reset": false,
-    }))
+    let metadata = TableMetadata::parse("", &table.metadata).map_err(|_| missing())?;
+    let mut main = ancestors(&metadata).into_iter();
+    let snapshot = main.rfind(|it| it.summary.operation != Some(Operation::Replace));
+    Ok(json!(Entry::of(0, &name, metadata.identity(), snapshot.ok_or_else(missing)?)))
 }

@@ -4,12 +4,11 @@
 use deadpool_postgres::{Client, GenericClient, Transaction};
 use jiff::Timestamp;
 use nilas_iceberg::metadata::{Operation, Snapshot, TableMetadata};
-use serde::Serialize;
 use tokio_postgres::Row;
 
+use super::entry::Entry;
 use super::history::{self, Known, News, Recorded};
 use super::{RETENTION_DAYS, TOPIC};
-use crate::shared::cloud_event::{CATALOG_SOURCE, COMMIT_TYPE, CloudEvent};
 use crate::shared::error::Result;
 use crate::shared::postgres::notify;
 use crate::shared::tables::TableName;
@@ -46,19 +45,6 @@ impl From<Row> for Position {
             is_dropped: row.get::<_, Option<Timestamp>>("dropped_at").is_some(),
         }
     }
-}
-
-/// Snapshot IDs are strings, because JavaScript would round them.
-#[derive(Serialize)]
-struct Entry<'a> {
-    seq: i64,
-    table: &'a TableName,
-    table_uuid: &'a str,
-    snapshot_id: Option<String>,
-    parent_snapshot_id: Option<String>,
-    operation: Option<&'a str>,
-    committed_at: Timestamp,
-    reset: bool,
 }
 
 /// The position of the table that had this name last. Names in this module have a catalog.
@@ -158,21 +144,12 @@ impl Writer<'_> {
             subscribers::catch_up::request_for_writers(&self.transaction, self.name).await?;
         }
         for (index, snapshot) in snapshots.iter().enumerate() {
-            let operation = snapshot.summary.operation.as_ref();
-            let entry = Entry {
-                seq: self.last_seq + 1,
-                table: self.name,
-                table_uuid: uuid,
-                snapshot_id: Some(snapshot.id.to_string()),
-                parent_snapshot_id: snapshot.parent_id.map(|id| id.to_string()),
-                operation: operation.map(Operation::text),
-                committed_at: Timestamp::from_millisecond(snapshot.timestamp_ms)
-                    .unwrap_or(self.now),
-                reset: is_reset && index == 0,
-            };
+            let entry = Entry::of(self.last_seq + 1, self.name, uuid, snapshot);
+            let entry = Entry { reset: is_reset && index == 0, ..entry };
             self.add(&entry, &table.location).await?;
-            if entry.reset || operation != Some(&Operation::Replace) {
-                self.trigger(&entry, &format!("{uuid}/{}/{epoch}", snapshot.id)).await?;
+            if entry.reset || snapshot.summary.operation != Some(Operation::Replace) {
+                subscribers::store::publish(&self.transaction, self.name, &entry.event(epoch))
+                    .await?;
             }
         }
         if let Some(replaced) = replaced {
@@ -221,16 +198,6 @@ impl Writer<'_> {
         Ok(())
     }
 
-    async fn trigger(&self, entry: &Entry<'_>, id: &str) -> Result<()> {
-        let mut subject = self.name.clone();
-        let source = source(&subject.catalog.take().unwrap_or_default());
-        let mut event = CloudEvent::new(COMMIT_TYPE, &source, id)
-            .with_subject(&subject.to_string())
-            .with_data(entry);
-        event.time = Some(entry.committed_at);
-        subscribers::store::publish(&self.transaction, self.name, &event).await
-    }
-
     async fn mark_dropped(&self, position: &Position) -> Result<()> {
         let update = "UPDATE feed_positions SET dropped_at = now() WHERE revision = $1";
         self.transaction.execute(update, &[&position.revision]).await?;
@@ -274,9 +241,4 @@ impl Writer<'_> {
         notify(&self.transaction, TOPIC).await?;
         Ok(self.transaction.commit().await?)
     }
-}
-
-/// The `source` of a catalog's events.
-pub(super) fn source(catalog: &str) -> String {
-    format!("{CATALOG_SOURCE}{catalog}")
 }

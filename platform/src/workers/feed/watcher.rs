@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::catalog::{self, Version};
 use super::store;
-use crate::shared::cloud_event::COMMIT_TYPE;
+use crate::shared::cloud_event::{CATALOG_SOURCE, COMMIT_TYPE};
 use crate::shared::error::Result;
 use crate::shared::postgres::in_time;
 use crate::shared::registry;
@@ -173,7 +173,7 @@ impl Watcher {
 
     async fn read_subjects(&self, workers: &Workers) -> Result<Option<Duration>> {
         let select = "SELECT DISTINCT subject FROM subscriptions WHERE type = $1 AND source = $2 AND subject IS NOT NULL";
-        let source = store::source(&self.settings().name);
+        let source = format!("{CATALOG_SOURCE}{}", self.settings().name);
         let rows = workers.database.client().await?.query(select, &[&COMMIT_TYPE, &source]).await?;
         let followed = checks::followed_tables(workers, &self.settings().name).await?;
         let all = || names(&rows).chain(followed.iter().map(TableName::in_catalog));

@@ -1,48 +1,48 @@
 //! The scheduler's copy of each deployment, which the registry keeps up to date.
 
 use deadpool_postgres::GenericClient;
+use serde_json::json;
 
 use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::postgres::notify;
-use crate::shared::schedule::Schedule;
-use crate::workers::events::Subscription;
+use crate::shared::record::Trigger;
+use crate::shared::registry::{Deployed, Revision, State};
 use crate::workers::{schedule, subscribers};
 
-/// What the scheduler needs of a revision.
-pub(crate) struct Deployment {
-    pub name: String,
-    pub revision: i64,
-    /// Events still make jobs, but none starts.
-    pub is_paused: bool,
-    /// Whether it returns after Postgres was lost, so that nobody knows which intervals have run.
-    pub is_restored: bool,
-    pub concurrency: i32,
-    pub attempts: i32,
-    pub schedule: Option<Schedule>,
-    pub subscriptions: Vec<Subscription>,
-    /// The name of the secret.
-    pub webhook_secret: Option<String>,
-    /// Handed to the runner with each job.
-    pub record: serde_json::Value,
-}
-
 /// Adds or replaces a deployment. Running jobs keep their revision, and waiting ones get the new one.
-pub(crate) async fn put(transaction: &impl GenericClient, deployment: &Deployment) -> Result<()> {
-    let Deployment { name, revision, is_paused, concurrency, attempts, .. } = deployment;
-    let (secret, record) = (&deployment.webhook_secret, &deployment.record);
+/// `is_restored` says that it returns after Postgres was lost, so that nobody knows which intervals have run.
+pub(crate) async fn put(
+    transaction: &impl GenericClient,
+    revision: &Revision,
+    is_restored: bool,
+) -> Result<()> {
+    let Revision { name, record, code, .. } = revision;
+    let is_paused = revision.state == State::Paused;
+    let concurrency = if record.overwrites_rows() { 1 } else { record.concurrency.cast_signed() };
+    let attempts = record.attempts.cast_signed();
+    let secret = record.triggers.iter().find_map(|trigger| match trigger {
+        Trigger::Webhook { secret } => Some(secret),
+        _ => None,
+    });
+    let deployed = json!(Deployed { record: record.clone(), code: code.clone() });
     let upsert = "INSERT INTO deployments VALUES ($1, $2, $3, $4, $5, $6, $7)
         ON CONFLICT (name) DO UPDATE SET
             revision = $2, paused = $3, concurrency = $4, attempts = $5, webhook_secret = $6, record = $7";
     transaction
-        .execute(upsert, &[name, revision, is_paused, concurrency, attempts, secret, record])
+        .execute(
+            upsert,
+            &[name, &revision.revision, &is_paused, &concurrency, &attempts, &secret, &deployed],
+        )
         .await?;
     transaction.execute("DELETE FROM subscriptions WHERE deployment = $1", &[name]).await?;
-    for Subscription { kind, source, subject } in &deployment.subscriptions {
-        let insert = "INSERT INTO subscriptions VALUES ($1, $2, $3, $4)";
-        transaction.execute(insert, &[name, kind, source, subject]).await?;
+    for trigger in &record.triggers {
+        if let Trigger::Event { event_type, source, subject, .. } = trigger {
+            let insert = "INSERT INTO subscriptions VALUES ($1, $2, $3, $4)";
+            transaction.execute(insert, &[name, event_type, source, subject]).await?;
+        }
     }
-    subscribers::store::put(transaction, name, deployment.is_restored).await?;
-    schedule::store::put(transaction, deployment).await?;
+    subscribers::store::put(transaction, name, is_restored).await?;
+    schedule::store::put(transaction, revision, is_restored).await?;
     schedule::checks::request(transaction, name).await?;
     announce(transaction).await
 }

@@ -23,7 +23,6 @@ use crate::shared::cloud_event::CloudEvent;
 use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::postgres::notify;
 use crate::shared::request;
-use crate::workers::attempt::keys;
 use crate::workers::{Workers, events};
 
 const LISTED_DEFAULT: i64 = 100;
@@ -243,23 +242,6 @@ async fn retry(
     }
     transaction.commit().await?;
     Ok(Json(queued))
-}
-
-/// Refuses to repeat work from `since` on if the keys that make its writes take effect once may have expired.
-pub(crate) async fn require_keys(
-    workers: &Workers,
-    deployment: &str,
-    since: Timestamp,
-) -> Result<()> {
-    let current =
-        crate::shared::registry::live(&workers.database.client().await?, deployment).await?;
-    if keys::are_kept_since(workers, &current.record, since).await? {
-        return Ok(());
-    }
-    Err(ErrorKind::Conflict.error(format!(
-        "{}; check the tables of {deployment}, and then use --force",
-        keys::expired_since(since)
-    )))
 }
 
 /// Gives those of the jobs that failed or were cancelled all their attempts again. Returns their number.

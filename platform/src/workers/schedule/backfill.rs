@@ -17,10 +17,10 @@ use super::scheduled::Scheduled;
 use super::store::{self, SELECT, not_scheduled};
 use super::{holes, tables};
 use crate::shared::caller::Admin;
-use crate::shared::error::Result;
+use crate::shared::error::{ErrorKind, Result};
 use crate::shared::request;
 use crate::workers::Workers;
-use crate::workers::jobs::runs;
+use crate::workers::attempt::keys;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -91,10 +91,15 @@ async fn require_keys(workers: &Workers, worker: &Scheduled, times: &Ranges) -> 
     let retried = retried.filter(|job| times.overlaps(store::interval(job)));
     let forgotten = worker.schedule.cut(&times.minus(&position.wanted)).next().map(|it| it.end);
     let forgotten = forgotten.filter(|end| Some(*end) <= worker.forgotten_until);
-    match retried.filter_map(|job| job.get("first_started_at")).chain(forgotten).min() {
-        Some(since) => runs::require_keys(workers, name, since).await,
-        None => Ok(()),
+    if let Some(since) =
+        retried.filter_map(|job| job.get("first_started_at")).chain(forgotten).min()
+        && !keys::are_kept_since(workers, &worker.record, since).await?
+    {
+        let cause = keys::expired_since(since);
+        return Err(ErrorKind::Conflict
+            .error(format!("{cause}; check the tables of {name}, and then use --force")));
     }
+    Ok(())
 }
 
 /// Lists the scheduled workers that read the tables of a redo: those that follow, and the commands for the others.

@@ -15,10 +15,9 @@ use super::{TOPIC, holes};
 use crate::shared::cloud_event::CloudEvent;
 use crate::shared::error::{ApiError, ErrorKind, Result};
 use crate::shared::postgres::notify;
-use crate::shared::registry::Deployed;
+use crate::shared::registry::{Deployed, Revision, State};
 use crate::shared::schedule::{Catchup, Schedule};
 use crate::workers::Workers;
-use crate::workers::jobs::deployment::Deployment;
 
 pub(super) const SELECT: &str = "
     SELECT schedules.*, record, now(), EXISTS (SELECT FROM state_values WHERE deployment = name) AS has_state
@@ -95,19 +94,25 @@ pub(crate) async fn last_event(workers: &Workers, name: &str) -> Result<Option<C
 }
 
 /// Applies a revision.
-pub(crate) async fn put(transaction: &impl GenericClient, deployment: &Deployment) -> Result<()> {
-    let name = &deployment.name;
-    let Some(new) = &deployment.schedule else { return remove(transaction, name).await };
+pub(crate) async fn put(
+    transaction: &impl GenericClient,
+    revision: &Revision,
+    is_restored: bool,
+) -> Result<()> {
+    let name = &revision.name;
+    let Some(cron) = revision.record.cron() else { return remove(transaction, name).await };
+    let new =
+        &cron.schedule().map_err(|cause| ErrorKind::Internal.error(format!("{name}: {cause}")))?;
     let select = "SELECT * FROM schedules WHERE deployment = $1 FOR UPDATE";
     let old = transaction.query_opt(select, &[name]).await?;
     let now: Timestamp = transaction.query_one("SELECT clock_timestamp()", &[]).await?.get(0);
     let next = match &old {
         Some(old) if schedule(old).is_ok_and(|old| old == *new) => interval(old),
         Some(old) if old.get("has_run") => new.continued(interval(old), now),
-        None if deployment.is_restored => new.skipped_to(new.first(now), now),
+        None if is_restored => new.skipped_to(new.first(now), now),
         _ => new.first(now),
     };
-    store_next(transaction, deployment, new, old.as_ref(), next).await?;
+    store_next(transaction, revision, is_restored, new, old.as_ref(), next).await?;
     let mut worker = lock(transaction, name).await?.ok_or_else(|| not_scheduled(name))?;
     if let Some(old) = &old {
         let (cron, zone): (String, String) = (old.get("cron"), old.get("timezone"));
@@ -125,7 +130,7 @@ pub(crate) async fn put(transaction: &impl GenericClient, deployment: &Deploymen
         if old.get::<_, &str>("state") != "active" {
             let resumed = worker.catching_up().resumed(next, now);
             worker.position.wanted.add(&Ranges::between(next.start, resumed.start));
-            store_next(transaction, deployment, new, Some(old), resumed).await?;
+            store_next(transaction, revision, is_restored, new, Some(old), resumed).await?;
         }
     }
     // The runs that an undeploy has cancelled come before the next tick.
@@ -135,16 +140,17 @@ pub(crate) async fn put(transaction: &impl GenericClient, deployment: &Deploymen
 
 async fn store_next(
     transaction: &impl GenericClient,
-    deployment: &Deployment,
+    revision: &Revision,
+    is_restored: bool,
     new: &Schedule,
     old: Option<&Row>,
     next: Interval,
 ) -> Result<()> {
-    let name = &deployment.name;
+    let name = &revision.name;
     // A start after the interval that failed is the way to give that interval up.
     let keeps_waiting = new.catchup == Catchup::Sequential
         && old.is_some_and(|old| new.start.is_none_or(|start| start < interval(old).start));
-    let state = if deployment.is_paused { "paused" } else { "active" };
+    let state = if revision.state == State::Paused { "paused" } else { "active" };
     let catchup = json!(new.catchup);
     let upsert = "INSERT INTO schedules
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $8, $9, NULL, CASE WHEN $9 THEN now() END)
@@ -164,7 +170,7 @@ async fn store_next(
                 &catchup.as_str(),
                 &next.start,
                 &next.end,
-                &deployment.is_restored,
+                &is_restored,
                 &keeps_waiting,
             ],
         )

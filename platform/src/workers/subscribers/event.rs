@@ -1,15 +1,14 @@
 //! The event of a commit job: reading the feed's, and making one for a step that the feed did not announce.
-//! Both have the same ID for the same commit, and so the same idempotency keys.
 
 use jiff::Timestamp;
-use nilas_iceberg::metadata::Operation;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::plan::{Mark, Step, StepKind};
 use super::unreadable;
-use crate::shared::cloud_event::{CATALOG_SOURCE, COMMIT_TYPE, CloudEvent};
+use crate::shared::cloud_event::CloudEvent;
 use crate::shared::error::Result;
 use crate::shared::tables::TableName;
+use crate::workers::feed::Entry;
 
 /// What a job's event says.
 pub(super) struct Announced {
@@ -57,30 +56,10 @@ impl Announced {
 
 /// The event of the step that leads to `mark`.
 pub(super) fn of_step(table: &TableName, step: Step<'_>, mark: &Mark, seq: i64) -> CloudEvent {
-    let Step { snapshot, kind, .. } = step;
-    let time = Timestamp::from_millisecond(snapshot.timestamp_ms).unwrap_or_default();
-    let (parent, operation) = match kind {
-        StepKind::First if snapshot.parent_id.is_some() => (None, Some("append")),
-        _ => (snapshot.parent_id, snapshot.summary.operation.as_ref().map(Operation::text)),
-    };
-    let data = json!({
-        "seq": seq,
-        "table": table,
-        "table_uuid": mark.table_uuid,
-        "snapshot_id": snapshot.id.to_string(),
-        "parent_snapshot_id": parent.map(|id| id.to_string()),
-        "operation": operation,
-        "committed_at": time,
-        "reset": kind == StepKind::Reset,
-    });
-    let id = format!("{}/{}/{}", mark.table_uuid, snapshot.id, mark.epoch);
-    let (source, subject) = source_and_subject(table);
-    let event = CloudEvent::new(COMMIT_TYPE, &source, &id).with_subject(&subject).with_data(&data);
-    CloudEvent { time: Some(time), ..event }
-}
-
-pub(super) fn source_and_subject(table: &TableName) -> (String, String) {
-    let mut subject = table.clone();
-    let catalog = subject.catalog.take().unwrap_or_default();
-    (format!("{CATALOG_SOURCE}{catalog}"), subject.to_string())
+    let mut entry = Entry::of(seq, table, &mark.table_uuid, step.snapshot);
+    entry.reset = step.kind == StepKind::Reset;
+    if step.kind == StepKind::First && entry.parent_snapshot_id.take().is_some() {
+        entry.operation = Some("append");
+    }
+    entry.event(mark.epoch)
 }

@@ -6,7 +6,7 @@ use nilas_iceberg::metadata::TableMetadata;
 use tokio_postgres::Row;
 use tokio_postgres::types::Json;
 
-use super::event::{Announced, source_and_subject};
+use super::event::Announced;
 use super::plan::{Branch, Mark, Source};
 use super::positions::{Place, Position, Positions};
 use crate::shared::cloud_event::COMMIT_TYPE;
@@ -14,6 +14,7 @@ use crate::shared::error::{ErrorKind, Result};
 use crate::shared::record::{Record, Trigger};
 use crate::shared::tables::{History, Table, TableName};
 use crate::workers::Workers;
+use crate::workers::feed::source_and_subject;
 
 const START: &str = "
     SELECT stream, start, since, has_started, head.event, head.state, head.created_at, now() FROM subscribers LEFT JOIN (
