@@ -237,6 +237,10 @@ def test_deleting_an_appended_row_whose_interval_is_unknown_makes_all_stale(lake
     await_grid(lake, name, ["done"] * 2)
     lake.sql(f"DELETE FROM shop.{name} WHERE id = 1")
     await_grid(lake, name, ["stale"] * 2)
+    lake.sql(f"INSERT INTO shop.{name} (id) VALUES (2)")
+    lake.sql(f"DELETE FROM shop.{name} WHERE id = 2")
+    lake.change(name, "skip")
+    await_grid(lake, name, ["done"] * 2)
 
 
 def test_rows_can_be_deleted_from_an_output_for_good_by_a_worker_or_with_time_columns(lake):

@@ -67,7 +67,7 @@ pub(crate) enum WorkerCommand {
     /// Cancel waiting or running runs
     #[command(after_help = examples(&["cancel 42", "cancel orders --backfill"]))]
     Cancel(CancelArguments),
-    /// Give up the commits that stop a worker, its lost events, and a redo that it cannot follow
+    /// Accept a worker's tables as they are: give up the commits that stop it, and end its marks
     #[command(after_help = examples(&["skip totals"]))]
     Skip(NameArguments),
     /// Run the past intervals of a schedule that have not succeeded

@@ -24,7 +24,7 @@ const MARK: &str = "
         INSERT INTO output_edits VALUES ($1, $2, $3, $4, $5) ON CONFLICT (deployment, table_name)
         DO UPDATE SET table_uuid = $3, snapshot_id = $4, timestamp_ms = $5 WHERE output_edits.snapshot_id <> $4
         RETURNING deployment
-    ) INSERT INTO losses SELECT deployment, $6, $7 FROM stored ON CONFLICT DO NOTHING";
+    ) INSERT INTO losses SELECT deployment, $6, $7 FROM stored ON CONFLICT (deployment, cause) DO UPDATE SET remedy = $7";
 
 /// The mark ends when the edit is rolled back, or the table is created again.
 pub(super) async fn check(workers: &Workers, record: &Record) -> Result<()> {
@@ -43,7 +43,9 @@ pub(super) async fn check(workers: &Workers, record: &Record) -> Result<()> {
             transaction.execute(FORGET, &[worker, &table, &cause]).await?;
         }
         if let Some((id, time_ms)) = edit {
-            let remedy = remedy(record);
+            let time = Timestamp::from_millisecond(time_ms).unwrap_or_default();
+            let remedy =
+                format!("the last edit is the snapshot {id} of {time:.0}; {}", remedy(record));
             transaction
                 .execute(MARK, &[worker, &table, uuid, &id, &time_ms, &cause, &remedy])
                 .await?;

@@ -55,7 +55,13 @@ pub fn parse(bytes: &[u8]) -> Result<(Record, Lines)> {
     }
     let text = nilas_base::decode_text(bytes).map_err(|error| unreadable(error.to_string()))?;
     let document = Document::parse(&text)?;
-    Ok((record(document.root())?, document.lines()))
+    let (record, lines) = (record(document.root())?, document.lines());
+    if record.lookback_ms.is_some() && !record.is_scheduled() {
+        return Err(
+            lines.error("lookback", "lookback needs a cron trigger; add one, or remove the key")
+        );
+    }
+    Ok((record, lines))
 }
 
 fn record(top: Entry<'_>) -> Result<Record> {
@@ -220,8 +226,9 @@ fn lookback_ms(entry: Entry<'_>) -> Result<u64> {
     let text = entry.value.as_str();
     let lookback =
         if text == Some("all") { Some(LOOKBACK_MAX) } else { text.and_then(parse_duration) };
-    let lookback =
-        lookback.ok_or_else(|| entry.expected("a duration such as \"6d\", or \"all\""))?;
+    let lookback = lookback.ok_or_else(|| {
+        entry.expected("days (d), hours (h) or minutes (m), as in \"6d\", or \"all\"")
+    })?;
     Ok(lookback.min(LOOKBACK_MAX).as_millis() as u64)
 }
 

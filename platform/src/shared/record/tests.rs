@@ -70,7 +70,8 @@ fn a_record_has_its_stored_form_however_the_file_was_saved() {
 fn each_mistake_is_reported_with_its_line_and_what_to_change() {
     for (body, line, advice) in [
         ("timeot = '1m'", 3, "did you mean timeout?"),
-        ("lookback = 6", 3, "such as \"6d\", or \"all\""),
+        ("lookback = '1w'", 3, "as in \"6d\", or \"all\""),
+        ("lookback = '6d'", 3, "needs a cron trigger"),
         ("timeout = 15", 3, "such as \"15m\""),
         ("memory = '512'", 3, "such as \"512MiB\""),
         ("cpu = nan", 3, "number of cores"),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use deadpool_postgres::GenericClient;
 
+use super::findings::Findings;
 use super::store::{self, SELECT};
 use super::{holes, tables};
 use crate::shared::error::Result;
@@ -68,7 +69,7 @@ async fn check_due(workers: &Workers) -> Result<Option<Duration>> {
             return Ok(Some(wait));
         }
         let (name, ids): (&str, Vec<i64>) = (row.get(0), row.get(1));
-        let is_complete = check(workers, name).await.unwrap_or_else(|error| {
+        let is_complete = check(workers, name, true).await.unwrap_or_else(|error| {
             tracing::warn!("cannot check the tables of {name}, and trying again: {error}");
             false
         });
@@ -81,13 +82,18 @@ async fn check_due(workers: &Workers) -> Result<Option<Duration>> {
     Ok((!requests.is_empty()).then_some(Duration::ZERO))
 }
 
-/// Returns whether the position has caught up with all tables.
-async fn check(workers: &Workers, name: &str) -> Result<bool> {
+/// Returns whether the position has caught up with the outputs, and with the sources if it was to.
+pub(crate) async fn check(workers: &Workers, name: &str, with_sources: bool) -> Result<bool> {
     if let Some(record) = subscribers::store::record(workers, name).await? {
         edits::check(workers, &record).await?;
     }
     let Some(worker) = store::load(workers, name).await? else { return Ok(true) };
-    let findings = tables::find_all(workers, worker).await?;
+    let findings = if with_sources {
+        tables::find_all(workers, worker).await?
+    } else {
+        let trouble = worker.position.trouble.clone();
+        Findings { trouble, ..tables::find_outputs(workers, worker).await? }
+    };
     let mut client = workers.database.client().await?;
     let transaction = client.transaction().await?;
     let Some(mut worker) = store::lock(&transaction, name).await? else { return Ok(true) };

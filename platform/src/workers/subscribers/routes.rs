@@ -1,7 +1,8 @@
 //! The routes that show how far behind each subscription is, and that give up the commits which stop one.
-//! Both use only Postgres, so they also work while a catalog is down.
+//! Both also work while a catalog is down.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
@@ -13,7 +14,9 @@ use crate::shared::error::Result;
 use crate::shared::registry;
 use crate::workers::Workers;
 use crate::workers::jobs::runs;
-use crate::workers::schedule::holes;
+use crate::workers::schedule::{checks, holes};
+
+const CHECK_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) fn routes() -> Router<Arc<Workers>> {
     Router::new()
@@ -28,12 +31,14 @@ async fn list(_: Admin, State(workers): State<Arc<Workers>>) -> Result<Json<Valu
 }
 
 /// The jobs take their turn once more, so that the position passes their commits in order.
-/// It also dismisses the notices of lost events, and of missing and stale intervals.
+/// It also dismisses the notices of lost events, of edited outputs, and of missing and stale intervals.
 async fn skip(
     _: Admin,
     State(workers): State<Arc<Workers>>,
     Path(name): Path<String>,
 ) -> Result<Json<Value>> {
+    // This accepts the edits that have yet to be found. If it fails, they mark the worker later.
+    let _ = tokio::time::timeout(CHECK_TIME_MAX, checks::check(&workers, &name, false)).await;
     let mut client = workers.database.client().await?;
     let transaction = client.transaction().await?;
     registry::live(&transaction, &name).await?;
