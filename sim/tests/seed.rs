@@ -26,6 +26,12 @@ fn nothing_is_wrong_in_a_hundred_seeds() {
     (1..=100).for_each(|seed| assert_right(seed, DeviceShare::Half));
 }
 
+/// In this seed, the device stalls while another write waits for it, and a lane has few slots.
+#[test]
+fn the_end_of_a_write_does_not_wait_for_the_device() {
+    assert_right(3319, DeviceShare::Half);
+}
+
 #[test]
 fn nothing_is_wrong_with_three_disks_of_which_one_fails() {
     for seed in 1..=6 {

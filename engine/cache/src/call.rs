@@ -156,7 +156,7 @@ impl Call {
                 }
             }
             Call::InvalidateKeys(..)
-            | Call::InvalidateBucket(..)
+            | Call::InvalidateBucket(_, Stage::Begins)
             | Call::Purge(_)
             | Call::Forget(_)
             | Call::Refuse(..) => Lane::Journal,
@@ -169,6 +169,7 @@ impl Call {
             | Call::Replicate(_)
             | Call::Copy(_)
             | Call::Written(_)
+            | Call::InvalidateBucket(..)
             | Call::Relieve(_)
             | Call::Vouch(_)
             | Call::Peek(..)

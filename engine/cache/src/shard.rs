@@ -231,11 +231,15 @@ impl Shard {
     }
 
     /// Sends a call to a shard and waits until it comes back, answered.
-    pub async fn call(&self, to: ShardId, call: Box<Call>) -> Box<Call> {
+    pub fn call(&self, to: ShardId, call: Box<Call>) -> impl Future<Output = Box<Call>> {
+        self.call_on(call.lane(), to, call)
+    }
+
+    /// The same, for a caller that knows better than [`Call::lane`] what the handler may wait for.
+    pub(crate) async fn call_on(&self, lane: Lane, to: ShardId, call: Box<Call>) -> Box<Call> {
         self.counters.exchange_call();
         let _counted = CallInFlight::new(self);
-        let lane =
-            if Mutation::ListingHoldsCalls.is_planted() { Lane::Client } else { call.lane() };
+        let lane = if Mutation::ListingHoldsCalls.is_planted() { Lane::Client } else { lane };
         self.exchange.call_on(lane, to, call).await
     }
 

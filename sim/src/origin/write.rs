@@ -115,6 +115,10 @@ impl SimulatedOrigin {
             return;
         }
         self.note(write, |write, now| write.replied = Some(now));
+        self.history.borrow_mut().note(|| {
+            let status = answer.as_ref().map(|it| it.status);
+            format!("  origin > write {}: {status:?}, abandoned: {}", write.0, replier.is_gone())
+        });
         self.disturb(key);
         // Of the 5xx responses, only SlowDown has a body. It does not hold the key.
         if answer.as_ref().map_or(true, |it| it.status >= 500 && it.length == Some(0)) {

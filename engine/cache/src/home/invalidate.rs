@@ -7,7 +7,7 @@
 use std::rc::Rc;
 
 use nilas_origin::IdentityId;
-use nilas_shards::Delivered;
+use nilas_shards::{Delivered, Lane};
 
 use crate::call::{BucketCall, Call, KeysCall, NameCall, Stage, WriteId};
 use crate::home::broadcast;
@@ -67,35 +67,49 @@ impl Write<'_> {
 /// # Errors
 /// Where a home cannot have it on its disk: the write must not be relayed.
 pub async fn begin(shard: &Rc<Shard>, write: &Write<'_>) -> Result<Option<Moment>, NotDurable> {
-    let (moment, is_refused) = tell(shard, write, Stage::Begins).await;
+    let (moment, is_refused) = tell(shard, write, Stage::Begins, Lane::Journal).await;
     if !is_refused {
         broadcast::begin(shard, write).await;
         return Ok(moment);
     }
     // Those who know of it are not to wait for its end.
-    announce(shard, write, Stage::Settled).await;
+    end(shard, write, Stage::Settled).await;
     Err(NotDurable)
 }
 
 /// Tells whoever must know what is known of a write now, and waits until they do.
 pub async fn announce(shard: &Rc<Shard>, write: &Write<'_>, stage: Stage) {
-    tell(shard, write, stage).await;
+    tell(shard, write, stage, Lane::Journal).await;
     broadcast::end(shard, write.id, stage);
 }
 
-async fn tell(shard: &Rc<Shard>, write: &Write<'_>, stage: Stage) -> (Option<Moment>, bool) {
+/// The same for a write that has begun. Its homes need no device for that, so it does not queue behind the writes that
+/// wait for one. Until they know, they would serve what was read during the write.
+pub(crate) async fn end(shard: &Rc<Shard>, write: &Write<'_>, stage: Stage) {
+    tell(shard, write, stage, Lane::Immediate).await;
+    broadcast::end(shard, write.id, stage);
+}
+
+async fn tell(
+    shard: &Rc<Shard>,
+    write: &Write<'_>,
+    stage: Stage,
+    lane: Lane,
+) -> (Option<Moment>, bool) {
     let id = write.id;
     match &write.touched {
         Touched::Nothing => (None, false),
         Touched::Key(name) => {
             let home = shard.geometry.home(shard.geometry.home_hash(*name));
             let keys = KeysCall::new(name.bucket, vec![name.key.to_owned()], id);
-            match *shard.call(home, Box::new(Call::InvalidateKeys(keys, stage))).await {
+            match *shard.call_on(lane, home, Box::new(Call::InvalidateKeys(keys, stage))).await {
                 Call::InvalidateKeys(keys, _) => (keys.moment, keys.is_refused),
                 _ => (None, false),
             }
         }
-        Touched::Keys(bucket, keys) => (None, tell_homes(shard, (bucket, keys), id, stage).await),
+        Touched::Keys(bucket, keys) => {
+            (None, tell_homes(shard, (bucket, keys), id, stage, lane).await)
+        }
         Touched::Bucket(bucket) => {
             let call = || Call::InvalidateBucket(BucketCall::new(bucket, id), stage);
             let mut is_refused = false;
@@ -122,6 +136,7 @@ async fn tell_homes(
     (bucket, keys): (&str, &[String]),
     write: WriteId,
     stage: Stage,
+    lane: Lane,
 ) -> bool {
     let mut by_home = vec![Vec::new(); usize::from(shard.geometry.shards)];
     for key in keys {
@@ -131,7 +146,7 @@ async fn tell_homes(
     let by_home = (0..).map(nilas_base::ShardId).zip(by_home);
     let calls = by_home.filter(|(_, keys)| !keys.is_empty()).map(|(home, keys)| {
         let keys = KeysCall::new(bucket, keys, write);
-        shard.call(home, Box::new(Call::InvalidateKeys(keys, stage)))
+        shard.call_on(lane, home, Box::new(Call::InvalidateKeys(keys, stage)))
     });
     let told = all(calls).await;
     told.iter().any(|call| matches!(&**call, Call::InvalidateKeys(keys, _) if keys.is_refused))

@@ -73,7 +73,7 @@ pub(super) async fn announce(shard: &Rc<Shard>, write: &Write<'_>, stage: Stage)
     if Mutation::NoBumpAfterRelay.is_planted() {
         return;
     }
-    invalidate::announce(shard, write, stage).await;
+    invalidate::end(shard, write, stage).await;
 }
 
 /// Tells what has become of a write, and hands what it has brought to its key's home, where that is
