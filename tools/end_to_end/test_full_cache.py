@@ -257,7 +257,9 @@ def test_a_job_for_a_table_larger_than_the_cache_reports_only_what_is_resident(t
     resident = sum(all(lake.client.get(path, start, start).status == 206 for start in starts) for path in paths)
     assert job["files_done"] + job["left_out"] == 30 and job["failed"] == 0
     # The first miss on each of the two shards evicts a block.
-    assert 6 <= job["files_done"] <= resident + 2, (job, resident)
+    assert 0 < job["files_done"] <= resident + 2, (job, resident)
+    # The order of the reads decides how many files the lost blocks belong to, so only the bytes have a steady minimum.
+    assert job["bytes_done"] >= 32 * MIB, job
 
 
 def test_an_upload_that_is_only_partly_resident_is_not_counted_as_kept(lake):

@@ -50,7 +50,7 @@ def test_every_operation_parameter_and_format_works_as_described(query):
         for operation, parameters, body in requests:
             client.call(operation, parameters | ({"escape_formulas": True} if "csv" in media_type else {}), body, accept=media_type)
     times = client.call("getDeltaTimes", table, {"since": None, "until": int(last["snapshot_id"]), "column": "day"})
-    assert times == {"ranges": [[1767312000, 1767312000]]}
+    assert times == {"ranges": [[1767312000, 1767312000]], "has_nulls": True}
     client.call("getMaintenance", table)
     for operation in ("inspectTable", "reclaimTable", "compactTable"):
         client.call(operation, table, {"namespace": [namespace], "may_expire": False, "may_delete": False, "is_idle": False})

@@ -190,7 +190,8 @@ def test_a_restore_is_shown_and_repeats_no_write(lake):
     lake.sql("DELETE FROM shop.direct")
     lake.call("POST", f"/v1/deployments/{direct}/retry")
     assert states(lake, direct, 1) == ["succeeded"] and lake.sql("SELECT id FROM shop.direct") == [[1]]
-    assert lake.change(direct, "skip")["dismissed"] == 1 and not incomplete(lake, direct)
+    # One mark is for the restore, and one for the deletion.
+    assert lake.change(direct, "skip")["dismissed"] == 2 and not incomplete(lake, direct)
 
 
 @pytest.mark.parametrize("call", ["queue('sent').send([1])", pytest.param("emit('emitted', 1)", marks=pytest.mark.long)])
