@@ -68,14 +68,17 @@ def test_the_backlog_of_an_abandoned_connection_never_lands_over_later_writes(cl
         assert new.read(last, 512) == b"n" * 512
 
 
-def test_a_write_that_the_network_delays_is_refused_after_a_later_connection_has_written(cluster):
-    cluster.block("create", "delayed", "--size", "1MiB")
-    with Relay(cluster.nbd_ports["a"]) as relay, nbd.Connection(relay.port, "delayed") as old:
-        old.write(0, b"first")
+@pytest.mark.parametrize("which", ["first", "second"])
+def test_a_write_that_the_network_delays_is_refused_after_a_later_connection_has_written(cluster, which):
+    name = f"delayed-{which}"
+    cluster.block("create", name, "--size", "1MiB")
+    with Relay(cluster.nbd_ports["a"]) as relay, nbd.Connection(relay.port, name) as old:
+        if which == "second":
+            old.write(0, b"first")
         relay.passes.clear()
         old.submit(nbd.WRITE, 0, 5, b"stale")
         time.sleep(APART_SECONDS)
-        with cluster.connect("delayed") as new:
+        with cluster.connect(name) as new:
             new.write(0, b"fresh")
             relay.passes.set()
             with pytest.raises(nbd.Failed) as failed:

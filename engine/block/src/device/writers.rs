@@ -44,7 +44,8 @@ impl Device {
             );
             return Err(Error::new(ErrorKind::Conflict, message));
         }
-        if is_first || (latest.has_written == latest.writer && Some(now) > latest.together_until) {
+        // A connection that has not written may still have its first write on the way.
+        if is_first || Some(now) > latest.together_until {
             latest.writer = Writer(latest.writer.0 + 1);
         }
         client.clone_into(&mut latest.client);

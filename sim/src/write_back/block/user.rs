@@ -335,9 +335,9 @@ impl User {
 
     /// Gives a connection up and writes on a new one. A write that the old one then delivers must not land.
     async fn replace_connection(&mut self) {
-        // The old connection must have written, and not just now, or the new one would join it.
         self.change(Command::Write).await;
         let Some(stale) = self.connections.pop() else { return };
+        // Without a pause, the new connection would join the old one.
         self.model.scene.reactor.sleep(SILENCE_TIME).await;
         let Some(nbd) = self.open(Rc::clone(&stale.process)).await else { return };
         self.adopt(nbd).await;
