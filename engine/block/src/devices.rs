@@ -264,10 +264,13 @@ impl Devices {
 
     /// Succeeds once the bucket has all writes of a device so far.
     async fn upload(&self, name: &str, entry: &Entry) -> Result<(), Error> {
-        if entry.device.borrow().is_none() && entry.records.borrow().is_empty() {
-            return Ok(());
+        // A deletion keeps the entry's lock while it waits for a sealed log, which in turn waits for this upload.
+        let loaded = entry.device.borrow().clone();
+        match loaded {
+            Some(device) => device.upload_all().await,
+            None if entry.records.borrow().is_empty() => Ok(()),
+            None => self.load(name, entry).await?.upload_all().await,
         }
-        self.load(name, entry).await?.upload_all().await
     }
 
     /// Uploads the writes of all devices.

@@ -3,6 +3,14 @@
 
 use nilas_sim::write_back::block::{Coverage, run};
 
+/// In the first, a connection's first write is delayed. In the second, a replica stops while a device is being deleted.
+#[test]
+fn seeds_that_once_failed_are_right() {
+    for seed in [7512, 9051] {
+        assert_eq!(run(seed, None, false).0.violations, Vec::<String>::new(), "seed {seed}");
+    }
+}
+
 #[test]
 fn one_seed_gives_one_run_of_block_devices() {
     let mut coverage = Coverage::default();

@@ -221,13 +221,13 @@ impl Devices {
         if let Some(device) = &device {
             device.stop().await;
         }
-        let result = self.delete_stored(name, &log).await;
+        let result = self.delete_stored(name, entry, &log).await;
         log.close();
         result
     }
 
     /// The head stays as a tombstone: a DELETE has no condition, so a late one could remove a new device's head.
-    async fn delete_stored(&self, name: &str, log: &Log) -> Result<(), Error> {
+    async fn delete_stored(&self, name: &str, entry: &Entry, log: &Log) -> Result<(), Error> {
         let mut last_epoch = None;
         while let Some(old) = self.store.head(name).await? {
             confirm(&self.store, name, log).await?;
@@ -241,6 +241,9 @@ impl Devices {
                 break;
             }
         }
+        // Nothing is left to upload, so a log that is sealed from now on can close.
+        entry.device.take();
+        entry.records.take();
         let folder = Folder::new(&self.store.settings().prefix, name, 0);
         let listed = self.store.objects.list(&folder.path).await?;
         let is_own =
