@@ -34,6 +34,14 @@ fn a_donor_and_its_donee_do_not_wait_for_each_other() {
     assert_eq!(donor::run(seed, None).violations, Vec::<String>::new(), "seed {seed}");
 }
 
+/// In these seeds an upload's completion reaches its owner node just after a purge.
+#[test]
+fn staged_bytes_do_not_outlive_a_purge() {
+    for seed in [1489, 5498] {
+        assert_eq!(run(seed, Size::Mixed, None, false).violations, Vec::<String>::new());
+    }
+}
+
 /// In these seeds a node is paused for longer than `origin.first_byte_timeout` while a response waits for it.
 #[test]
 fn a_pause_of_the_node_is_not_taken_for_a_silent_origin() {

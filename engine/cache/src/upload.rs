@@ -78,6 +78,12 @@ impl Uploads {
         }
     }
 
+    /// For a purge. Parts do not know their keys, and their completion can reach its owner node after the purge has.
+    pub(crate) fn discard_all(&self) {
+        let parts = self.parts().take_all();
+        staging::discard(self, &parts);
+    }
+
     pub(crate) fn parts(&self) -> MutexGuard<'_, PartTable> {
         self.parts.lock().unwrap_or_else(PoisonError::into_inner)
     }

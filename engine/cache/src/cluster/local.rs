@@ -94,7 +94,8 @@ impl ShardCluster {
         self.doubts.borrow_mut().remove(&hash.0);
     }
 
-    fn is_fenced(&self, name: NameRef<'_>) -> bool {
+    /// Whether a purge of the key has yet to reach all members.
+    pub(crate) fn is_fenced(&self, name: NameRef<'_>) -> bool {
         let covers = |purge: &Purge| purge.bucket == name.bucket && purge.scope.contains(name.key);
         self.fences.borrow().iter().any(covers) && !Mutation::RefillDuringPurge.is_planted()
     }

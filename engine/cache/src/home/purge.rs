@@ -43,6 +43,9 @@ pub(crate) async fn purge_everywhere(
 /// Purges on a member. Until [`lift_fence`] it takes nothing in that scope from peers, which may not have purged yet.
 pub(crate) async fn fence_and_purge(shard: &Rc<Shard>, what: &Purge) -> Result<(), NotDurable> {
     shard.call_all(|| Call::Cluster(ClusterCall::Fence(what.clone()))).await;
+    if let Some(uploads) = shard.uploads() {
+        uploads.node.discard_all();
+    }
     let _turn = shard.member().shared.purge_turn.lock().await;
     purge(shard, what).await
 }

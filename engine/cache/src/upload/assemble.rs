@@ -135,6 +135,10 @@ impl Assembly {
     async fn assemble(&self) -> WriteAllocation {
         let (shard, completion, name) = (&self.shard, &self.completion, self.completion.name());
         let era = shard.moment(name, shard.geometry.home_hash(name)).era();
+        // The parts may be on a member that the purge has not reached yet.
+        if shard.cluster.as_ref().is_some_and(|local| local.is_fenced(name)) {
+            return WriteAllocation::Overtaken;
+        }
         let known = join::all(self.members.iter().map(|it| it.parts(completion.upload))).await;
         let selected = parts::select(&completion.parts, &known);
         if selected.iter().all(Option::is_none) {

@@ -66,6 +66,10 @@ impl Tag {
 }
 
 impl PartTable {
+    pub(crate) fn take_all(&mut self) -> Vec<Part> {
+        std::mem::take(&mut self.parts).into_values().map(|(_, part)| part).collect()
+    }
+
     /// Records an attempt, and returns the one that it replaces.
     pub(crate) fn begin(&mut self, upload: UploadId, part: Part) -> Option<Part> {
         self.attempts += 1;
