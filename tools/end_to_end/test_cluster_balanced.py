@@ -21,9 +21,11 @@ def clusters(request, proxy, tmp_path_factory):
     root, folder = pki.Certificate(is_ca=True), tmp_path_factory.mktemp("clusters")
     tls = pki.Certificate(pki.Certificate(root, is_ca=True)).install(folder)
     bundle = pki.write(folder / "ca.pem", root.pem)
+    # The matrix expects the first read of an upload to reach the origin.
+    keys = {"cache.write_allocate": "metadata"}
     with (
-        BalancedCluster(proxy.endpoint, folder / "http", ring=request.param) as plain,
-        BalancedCluster(proxy.endpoint, folder / "https", tls, ring=request.param, ca_bundle=bundle) as encrypted,
+        BalancedCluster(proxy.endpoint, folder / "http", keys, ring=request.param) as plain,
+        BalancedCluster(proxy.endpoint, folder / "https", keys | tls, ring=request.param, ca_bundle=bundle) as encrypted,
     ):
         yield {"http": plain, "https": encrypted}
 

@@ -383,9 +383,29 @@ def test_an_output_that_is_edited_by_hand_marks_its_subscriber(lake, shop, sourc
     marks.repair(lake, shop.mark("b"), "")
     lake.until(lambda: shop.ids() == ids and not shop.mark("b"))
 
-    shop.deploy("b", f'time_columns = {{"{table}" = false}}\n{settings[0]}', settings[1])
-    lake.sql(f"DELETE FROM {table} WHERE id = 1")
+    add()
+    add()
+    lake.until(lambda: lake.postgres(marks.END_COLLECTION) is None or lake.postgres(marks.IS_IDLE) == "t")
+    lake.sql(f"OPTIMIZE TABLE {table}")
+    lake.expire_history(table)
     assert not checked_mark("b")
+    backup = lake.back_up_postgres()
+    shop.undeploy("b")
+    lake.sql(f"DELETE FROM {table} WHERE id = 1")
+    lake.sql(f"INSERT INTO {table} (id) VALUES (77)")
+    lake.expire_history(table)
+    shop.deploy("c", *settings)
+    add()
+    assert "snapshots that expired" in checked_mark("c")
+    if source == "commits":
+        lake.replace_postgres(backup)
+        lake.until(lambda: "snapshots that expired" in marks.listed(lake).get(shop.name("c"), ""))
+    marks.repair(lake, shop.mark("c"), "")
+    lake.until(lambda: shop.ids() == ids and not shop.mark("c"))
+
+    shop.deploy("c", f'time_columns = {{"{table}" = false}}\n{settings[0]}', settings[1])
+    lake.sql(f"DELETE FROM {table} WHERE id = 1")
+    assert not checked_mark("c")
 
 
 def test_a_table_that_is_created_again_by_hand_stops_its_idle_queue_until_a_retry_fills_it(lake, shop):

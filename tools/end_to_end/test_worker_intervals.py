@@ -227,6 +227,32 @@ def test_rows_of_an_output_that_are_changed_by_hand_or_lose_a_column_are_stale(l
         assert lake.sql(f"SELECT id, since FROM shop.{name} ORDER BY since") == rows and not incomplete(lake, name)
 
 
+@pytest.mark.parametrize("edit", ["expired", "replaced"])
+def test_an_edit_that_leaves_no_snapshot_of_a_delete_is_not_missed(lake, edit):
+    name, settings = f"unseen_{edit}", DAILY + "follow_redo = true\n"
+    table = f"shop.{name}"
+    deploy(lake, name, "replace_interval", settings)
+    backfill(lake, name, 1, 2)
+    settle(lake, name)
+    lake.sql(f"OPTIMIZE TABLE {table}")
+    lake.expire_history(table)
+    await_grid(lake, name, ["done"] * 2)
+    lake.change(name, "undeploy")
+    if edit == "replaced":
+        lake.sql(f"CREATE OR REPLACE TABLE {table} AS SELECT * FROM {table} WHERE day(since) = 2")
+    else:
+        lake.sql(f"DELETE FROM {table} WHERE day(since) = 1")
+        lake.sql(f"INSERT INTO {table} VALUES (7, TIMESTAMPTZ '2025-03-02T07:00:00Z')")
+        lake.expire_history(table)
+    deploy(lake, name, "replace_interval", settings)
+    if edit == "expired":
+        await_grid(lake, name, ["stale"] * 2)
+        assert "expired before" in incomplete(lake, name) and len(lake.runs(name)) == 2
+        repair(lake, name)
+    lake.until(lambda: settle(lake, name) or starts(lake, name) == march(1, 2))
+    assert not incomplete(lake, name)
+
+
 @pytest.mark.sample("no_column")
 @pytest.mark.parametrize("since", [None, "null", '"1999-01-01T00:00:00Z"'], ids=["no_column", "null", "outside"])
 def test_deleting_an_appended_row_whose_interval_is_unknown_makes_all_stale(lake, since, request):

@@ -88,6 +88,9 @@ WORKERS = {
     ),
 }
 FAULTS = ["outage", "rename", "rebuild", "replace_column", "write_with_every_engine", "rewrite_source", "damage_outputs", "empty_group"]
+LONG_FAULTS = [*FAULTS, "edit_unseen"]
+# The outputs of schedules, and those of subscribers.
+EDITABLE = (["direct", "daily", "rolling", "latest", "archive"], ["mirror", "events", "stock", "ledger"])
 
 
 def day_of(placed):
@@ -193,8 +196,9 @@ class Scenario:
         self.check()
 
     def play(self, rounds):
+        faults = LONG_FAULTS if rounds > 1 else FAULTS
         for _ in range(rounds):
-            for fault in self.random.sample(FAULTS, len(FAULTS)):
+            for fault in self.random.sample(faults, len(faults)):
                 self.note(fault)
                 getattr(self, fault)()
                 # Otherwise the next fault meets workers that are still following this one.
@@ -271,7 +275,7 @@ class Scenario:
         """One output loses a column's values, and two have rows deleted or changed. A queue's worker stops if it loses a column."""
         self.check()
         emptied = self.random.choice([table for table, (trigger, _, _) in WORKERS.items() if trigger != QUEUE])
-        edited = [self.random.choice(tables) for tables in (["direct", "daily", "rolling", "latest", "archive"], ["mirror", "events", "stock", "ledger"])]
+        edited = [self.random.choice(tables) for tables in EDITABLE]
         self.note("damaging", emptied, edited)
         for table in edited:
             first = min((id for id, _, _ in self.rows(table)), default=0)
@@ -279,6 +283,19 @@ class Scenario:
         self.lake.sql(f"ALTER TABLE shop.{emptied} ADD COLUMN fresh bigint")
         self.lake.sql(f"ALTER TABLE shop.{emptied} RENAME COLUMN n TO former_{next(self.numbers)}")
         self.lake.sql(f"ALTER TABLE shop.{emptied} RENAME COLUMN fresh TO n")
+
+    def edit_unseen(self):
+        """Two outputs have a row changed while their workers are undeployed, and the snapshot that removed it expires."""
+        self.check()
+        edited = [self.random.choice(tables) for tables in EDITABLE]
+        self.note("editing", edited)
+        for table in edited:
+            self.lake.change(self.names[table], "undeploy")
+            id, placed, _ = min(self.rows(table), default=(0, DAYS[0], 0))
+            self.lake.sql(f"DELETE FROM shop.{table} WHERE id = {id}")
+            self.lake.sql(f"INSERT INTO shop.{table} (id, placed, n) VALUES ({id}, TIMESTAMPTZ '{placed}', 1)")
+            self.lake.expire_history(f"shop.{table}")
+            self.deploy(table)
 
     def empty_group(self):
         """One day loses all its orders of one group, so that the scheduled merge may lose a key."""

@@ -27,6 +27,7 @@ use serde_json::{Value, json};
 pub use catalog::Table;
 pub use column_type::fits_type;
 pub use history::History;
+pub(crate) use history::{Point, Removal};
 pub(crate) use name::shell_word;
 pub use name::{SCRATCH_NAMESPACE_PREFIX, TableName, is_self_contained, split_column};
 pub(crate) use schemas::{Column, Schemas};

@@ -15,6 +15,7 @@
 mod batches;
 pub(super) mod catch_up;
 mod commits;
+pub(super) mod edits;
 mod event;
 mod holds;
 mod plan;

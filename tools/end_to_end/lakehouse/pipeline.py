@@ -31,6 +31,13 @@ class Pipelines(Workers):
     def metadata(self, table: str) -> Any:
         return self.call("GET", "/catalog/v1/namespaces/{}/tables/{}".format(*table.split(".")))["metadata"]
 
+    def expire_history(self, table: str) -> None:
+        """Leaves only the current snapshot."""
+        self.sql(f"ALTER TABLE {table} SET TBLPROPERTIES ('history.expire.max-snapshot-age-ms' = '1')")
+        self.sql(f"VACUUM {table}")
+        self.sql(f"ALTER TABLE {table} UNSET TBLPROPERTIES ('history.expire.max-snapshot-age-ms')")
+        assert len(self.metadata(table)["snapshots"]) == 1
+
     def until(self, holds: Callable[[], object]) -> None:
         """It allows for a lost lease, the pauses of retries, and several runs in a row.
 

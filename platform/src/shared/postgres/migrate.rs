@@ -27,7 +27,6 @@ const MIGRATIONS: &[&str] = &[
     include_str!("../../../migrations/16_adoption.sql"),
     include_str!("../../../migrations/17_remedies.sql"),
     include_str!("../../../migrations/18_merged_keys.sql"),
-    include_str!("../../../migrations/19_output_edits.sql"),
 ];
 
 /// `IF NOT EXISTS` would demand the right to create schemas from a user who already owns this one.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use nilas_iceberg::idempotency::{KEY, REPLACED_SNAPSHOT, predecessor_id};
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 use super::expired_keys::ExpiredKeys;
@@ -19,6 +19,28 @@ pub struct History {
     /// Newest first.
     snapshots: Vec<Snapshot>,
     expired: ExpiredKeys,
+}
+
+/// A place in a history: just after a snapshot, or else just before a time.
+#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Point {
+    pub snapshot_id: Option<i64>,
+    pub timestamp_ms: i64,
+}
+
+/// A snapshot that may have deleted or changed rows.
+pub(crate) struct Removal<'a> {
+    pub parent_id: Option<i64>,
+    pub snapshot_id: i64,
+    pub timestamp_ms: i64,
+    key: Option<&'a str>,
+}
+
+impl<'a> Removal<'a> {
+    /// The first part of its idempotency key. For a worker, that is the name of its position.
+    pub fn author(&self) -> Option<&'a str> {
+        Some(self.key?.split_once('/')?.0)
+    }
 }
 
 #[derive(Deserialize)]
@@ -68,6 +90,11 @@ impl Snapshot {
     fn predecessor(&self) -> Option<i64> {
         predecessor_id(self.parent_snapshot_id, |name| self.property(name))
     }
+
+    /// Some writers clear the parent's ID when they expire the parent.
+    fn is_first(&self) -> bool {
+        self.predecessor().is_none() && self.sequence_number <= Some(1)
+    }
 }
 
 impl History {
@@ -110,13 +137,46 @@ impl History {
         Some((last.snapshot_id, last.timestamp_ms))
     }
 
-    /// The ID, time and key of each snapshot that may have deleted or changed rows, newest first.
-    pub fn removals(&self) -> impl Iterator<Item = (i64, i64, Option<&str>)> {
-        let removals = self.snapshots.iter().filter(|it| {
+    pub(crate) fn start(&self) -> Point {
+        let timestamp_ms = self.snapshots.last().map_or(0, |it| it.timestamp_ms);
+        Point { snapshot_id: None, timestamp_ms }
+    }
+
+    pub(crate) fn end(&self) -> Point {
+        self.snapshots.first().map_or_else(Point::default, |it| Point {
+            snapshot_id: Some(it.snapshot_id),
+            timestamp_ms: it.timestamp_ms,
+        })
+    }
+
+    fn index_of(&self, point: Point) -> Option<usize> {
+        self.snapshots.iter().position(|it| Some(it.snapshot_id) == point.snapshot_id)
+    }
+
+    /// The later snapshots that may have deleted or changed rows, newest first.
+    pub(crate) fn removals_after(&self, point: Point) -> Vec<Removal<'_>> {
+        let count = self.index_of(point).unwrap_or_else(|| {
+            let last = self.snapshots.iter().rposition(|it| it.timestamp_ms >= point.timestamp_ms);
+            last.map_or(0, |it| it + 1)
+        });
+        let removals = self.snapshots[..count].iter().filter(|it| {
             !matches!(it.property("operation"), Some("append" | "replace"))
                 || it.property(REPLACED_SNAPSHOT).is_some()
         });
-        removals.map(|it| (it.snapshot_id, it.timestamp_ms, it.property(KEY)))
+        Vec::from_iter(removals.map(|it| Removal {
+            parent_id: it.parent_snapshot_id,
+            snapshot_id: it.snapshot_id,
+            timestamp_ms: it.timestamp_ms,
+            key: it.property(KEY),
+        }))
+    }
+
+    /// Whether later snapshots may have expired.
+    pub(crate) fn has_gap_after(&self, point: Point) -> bool {
+        let Some(oldest) = self.snapshots.last() else { return false };
+        let is_next = point.snapshot_id.is_some() && oldest.predecessor() == point.snapshot_id;
+        let is_later = oldest.timestamp_ms > point.timestamp_ms;
+        is_later && !is_next && !oldest.is_first() && self.index_of(point).is_none()
     }
 
     /// Whether a snapshot is missing although it cannot have expired.
@@ -163,11 +223,8 @@ impl History {
 
     /// Whether it certainly has every snapshot that was committed from `since` on.
     pub fn is_complete_since(&self, since: Timestamp) -> bool {
-        self.snapshots.last().is_none_or(|oldest| {
-            // Some writers clear the parent's ID when they expire the parent.
-            let is_first = oldest.predecessor().is_none() && oldest.sequence_number <= Some(1);
-            is_first || oldest.timestamp_ms < since.as_millisecond()
-        })
+        let oldest = self.snapshots.last();
+        oldest.is_none_or(|it| it.is_first() || it.timestamp_ms < since.as_millisecond())
     }
 
     /// The time of the oldest snapshot that must stay for that to hold: the last one before `since`, or else the first.

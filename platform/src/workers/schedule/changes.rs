@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::shared::error::{ErrorKind, Result};
-use crate::shared::tables::{Schemas, Table};
+use crate::shared::tables::{Point, Schemas, Table};
 
 /// A state of a table.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -51,6 +51,12 @@ pub(crate) struct Difference<'a> {
     /// The idempotency keys of those that were rolled back.
     pub undone_keys: Vec<&'a str>,
     pub added_keys: Vec<&'a str>,
+}
+
+impl Seen {
+    pub fn point(&self) -> Point {
+        Point { snapshot_id: self.snapshot_id, timestamp_ms: self.timestamp_ms }
+    }
 }
 
 impl Snapshot {
@@ -105,17 +111,6 @@ impl Timeline {
                     || oldest.sequence_number == Some(1)
                     || oldest.property(REPLACED_SNAPSHOT).is_some()
             })
-    }
-
-    /// The parent, the ID and the idempotency key of each commit since that may have deleted or changed rows.
-    pub fn removals(&self, seen: &Seen) -> Vec<(Option<i64>, i64, Option<&str>)> {
-        let mut later = self.ancestors(self.current_snapshot_id);
-        match later.iter().position(|it| Some(it.snapshot_id) == seen.snapshot_id) {
-            Some(count) => later.truncate(count),
-            None => later.retain(|it| it.timestamp_ms >= seen.timestamp_ms),
-        }
-        later.retain(|it| it.changes_rows() && it.property("operation") != Some("append"));
-        later.iter().map(|it| (it.parent_snapshot_id, it.snapshot_id, it.property(KEY))).collect()
     }
 
     /// `None` if it is another table, or if snapshots between the two states have expired.

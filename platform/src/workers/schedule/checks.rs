@@ -1,4 +1,4 @@
-//! The task that compares positions with their tables and jobs, and looks for `edits`.
+//! The task that compares positions with their tables and jobs, and looks for edits of outputs.
 //! Commits and the ends of jobs request such a check.
 //! A check waits until the requests have stopped, or for a minute, so that a writer's backfill causes few reruns.
 
@@ -13,7 +13,7 @@ use super::{holes, tables};
 use crate::shared::error::Result;
 use crate::shared::postgres::pause;
 use crate::shared::tables::TableName;
-use crate::workers::{Workers, edits, subscribers};
+use crate::workers::{Workers, subscribers};
 
 const TOPIC: &str = "schedule checks";
 const REQUESTS: &str = "
@@ -84,9 +84,7 @@ async fn check_due(workers: &Workers) -> Result<Option<Duration>> {
 
 /// Returns whether the position has caught up with the outputs, and with the sources if it was to.
 pub(crate) async fn check(workers: &Workers, name: &str, with_sources: bool) -> Result<bool> {
-    if let Some(record) = subscribers::store::record(workers, name).await? {
-        edits::check(workers, &record).await?;
-    }
+    subscribers::edits::check(workers, name).await?;
     let Some(worker) = store::load(workers, name).await? else { return Ok(true) };
     let findings = if with_sources {
         tables::find_all(workers, worker).await?

@@ -29,6 +29,8 @@ pub(crate) struct FoundOutput {
     pub covered: Ranges,
     /// The intervals whose rows have been rolled back or changed, or have lost a column.
     pub undone: Ranges,
+    /// Snapshots have expired unseen, so any row may have been edited.
+    pub has_gap: bool,
 }
 
 impl Findings {
@@ -98,5 +100,10 @@ fn apply_outputs(worker: &mut Scheduled, outputs: &BTreeMap<TableName, FoundOutp
             worker.make_stale(&worker.position.past().minus(&output.covered));
         }
         worker.make_stale(&output.undone);
+    }
+    if outputs.values().any(|it| it.has_gap) {
+        let stale = worker.position.stale.clone();
+        worker.make_stale(&worker.position.past());
+        worker.position.doubtful.add(&worker.position.stale.minus(&stale));
     }
 }

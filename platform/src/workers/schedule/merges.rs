@@ -17,8 +17,9 @@ use super::scheduled::Scheduled;
 use crate::shared::error::Result;
 use crate::shared::harness::{CLEARED, MergedKeys};
 use crate::shared::record::{OutputMode, Record};
-use crate::shared::tables::{TableName, shell_word};
+use crate::shared::tables::TableName;
 use crate::workers::attempt::{Attempt, keys};
+use crate::workers::edits::rebuild_commands;
 
 /// For each table of a worker.
 const KEYS_MAX: i64 = 1_000_000;
@@ -160,12 +161,11 @@ pub(super) async fn mark(
         } else {
             "without some keys of its earlier run, and a merge leaves their rows as they are"
         };
-        let drop = shell_word(&format!("DROP TABLE {}", table.sql()));
+        let commands = rebuild_commands(name, [table]);
         return Ok(Some(format!(
             "{table} may have outdated rows: the interval from {start} has run again {cause}; if \
-             the worker can compute all the table's rows again, run `nilas undeploy {name}`, \
-             `nilas sql {drop}` and `nilas rollback {name}`, and then the backfill that its next mark \
-             shows; otherwise correct the rows, and confirm with `nilas skip {name}`"
+             the worker can compute all the table's rows again, run {commands}, and then the \
+             backfill that its next mark shows; otherwise correct the rows, and confirm with `nilas skip {name}`"
         )));
     }
     Ok(None)

@@ -29,6 +29,9 @@ pub(crate) struct Position {
     pub lost: Ranges,
     /// A commit has touched them since their last run began.
     pub stale: Ranges,
+    /// They became stale because snapshots of an output had expired unseen. A short retention could make that
+    /// happen after every run, so they never run by themselves.
+    pub doubtful: Ranges,
     /// The upgrade that introduced positions found these times changed. Loading makes their intervals stale.
     pub touched: Ranges,
     /// A run has been ordered for them, and has not succeeded yet.
@@ -83,8 +86,8 @@ impl Position {
     pub fn cover(&mut self, times: &Ranges) {
         self.wanted.add(times);
         self.covered.add(times);
-        let Position { owed, presumed, lost, inherited, pending, .. } = self;
-        for other in [owed, presumed, lost, inherited, pending] {
+        let Position { owed, presumed, lost, inherited, pending, doubtful, .. } = self;
+        for other in [owed, presumed, lost, inherited, pending, doubtful] {
             other.remove(times);
         }
     }
@@ -92,7 +95,7 @@ impl Position {
     /// Accepts the rows of these times as they are.
     pub fn give_up(&mut self, times: &Ranges) {
         self.wanted.remove(&times.minus(&self.covered));
-        for other in [&mut self.stale, &mut self.owed, &mut self.inherited] {
+        for other in [&mut self.stale, &mut self.owed, &mut self.inherited, &mut self.doubtful] {
             other.remove(times);
         }
     }

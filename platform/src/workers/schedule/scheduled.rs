@@ -102,7 +102,7 @@ impl Scheduled {
         let outdated = position.outdated().intersection(&open);
         let mut automatic = position.owed.intersection(&open);
         if follows {
-            automatic.add(&outdated);
+            automatic.add(&outdated.minus(&position.doubtful));
         } else if !record.can_repeat() {
             automatic.remove(&outdated);
         }
@@ -132,9 +132,14 @@ impl Scheduled {
         let force = if self.record.can_repeat() { "" } else { " --force" };
         if let Some(range) = self.first_range(&holes.stale) {
             let first = self.preparation(range).map(|it| it + ", and then ").unwrap_or_default();
+            let reason = if holes.stale.intersection(&self.position.doubtful).is_empty() {
+                "a table that it reads or writes has changed since they ran"
+            } else {
+                "snapshots of an output expired before the platform could check them for edits by hand"
+            };
             causes.push(format!(
-                "intervals are stale, because a table that it reads or writes has changed since \
-                 they ran; {first}run `{}{force}`, or keep their rows with `nilas skip {name}`",
+                "intervals are stale, because {reason}; {first}run `{}{force}`, or keep their rows \
+                 with `nilas skip {name}`",
                 self.redo(range)
             ));
         }

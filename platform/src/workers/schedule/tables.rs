@@ -17,7 +17,7 @@ use crate::shared::error::{ErrorKind, Result};
 use crate::shared::record::{OutputMode, Record};
 use crate::shared::registry::adoption::{INTERVALS_PREFIX, SCHEDULE, find_abandoned};
 use crate::shared::registry::{RowTime, row_time};
-use crate::shared::tables::{Column, TableName};
+use crate::shared::tables::{Column, History, TableName};
 use crate::workers::{Workers, edits};
 
 const READ_TIME_MAX: Duration = Duration::from_secs(300);
@@ -53,11 +53,14 @@ pub(super) async fn find_outputs(workers: &Workers, base: Scheduled) -> Result<F
         let Some(table) = workers.tables.load(name).await? else { continue };
         let timeline = Timeline::of(&table)?;
         let seen = timeline.seen();
-        let mut undone = Ranges::default();
+        let (mut undone, mut has_gap) = (Ranges::default(), false);
         let mut all_earlier = position.outputs.iter().flat_map(|all| all.values());
-        if let Some(earlier) = all_earlier.find(|it| it.uuid == seen.uuid) {
+        if let Some(earlier) = all_earlier.find(|it| it.uuid == seen.uuid && **it != seen) {
+            let history = History::of(&table)?;
             undone = rolled_back(workers, record, &timeline, earlier).await?;
-            undone.add(&edited(workers, &base, name, &timeline, earlier).await?);
+            undone.add(&edited(workers, &base, name, &history, earlier).await?);
+            has_gap = record.guarded_outputs().any(|it| it == name)
+                && history.has_gap_after(earlier.point());
         }
         // The next commit replaces a value that is damaged.
         let parse = |text: &String| serde_json::from_str::<Ranges>(text).unwrap_or_default();
@@ -73,7 +76,7 @@ pub(super) async fn find_outputs(workers: &Workers, base: Scheduled) -> Result<F
             covered = Some(parse(text));
         }
         let covered = covered.unwrap_or_default();
-        outputs.insert(name.clone(), FoundOutput { seen, covered, undone });
+        outputs.insert(name.clone(), FoundOutput { seen, covered, undone, has_gap });
     }
     let has_all = record.written_tables().all(|name| outputs.contains_key(name));
     let outputs = has_all.then_some(outputs);
@@ -99,12 +102,11 @@ async fn rolled_back(
 }
 
 /// The times whose rows have lost a column, or have been deleted or changed by anyone but a worker.
-/// Workers that share a table would otherwise make each other run without end.
 async fn edited(
     workers: &Workers,
     base: &Scheduled,
     name: &TableName,
-    table: &Timeline,
+    table: &History,
     earlier: &Seen,
 ) -> Result<Ranges> {
     if table.schemas.has_replaced_column(earlier.schema_id) {
@@ -115,16 +117,15 @@ async fn edited(
     let Some(output) = output.filter(|_| record.guarded_outputs().any(|it| it == name)) else {
         return Ok(times);
     };
-    let removals = table.removals(earlier);
-    let is_edit = edits::by_hand(workers, removals.iter().map(|it| it.2)).await?;
-    for &(parent, id, _) in removals.iter().filter(|it| is_edit(it.2)) {
+    for edit in edits::by_hand(workers, table.removals_after(earlier.point())).await? {
         // The time in a merged row need not be that of its run.
         let (OutputMode::Append | OutputMode::ReplaceInterval, RowTime::Column(column)) =
             (output.mode, row_time(workers, record, name, &table.schemas).await?)
         else {
             return Ok(Ranges::all());
         };
-        let (changed, has_nulls) = read_times(workers, base, name, &column, (parent, id)).await?;
+        let delta = (edit.parent_id, edit.snapshot_id);
+        let (changed, has_nulls) = read_times(workers, base, name, &column, delta).await?;
         // Any run may have appended a row whose time lies in no interval.
         let is_outside = has_nulls || !changed.minus(&base.position.known()).is_empty();
         if is_outside && output.mode == OutputMode::Append {

@@ -17,7 +17,7 @@ use crate::shared::error::{ErrorKind, Result};
 use crate::shared::harness;
 use crate::shared::record::Record;
 use crate::shared::registry::adoption::{self, POSITION_PREFIX, SCHEDULE, find_abandoned};
-use crate::shared::tables::{CREATED_BY, History, TableName};
+use crate::shared::tables::{CREATED_BY, History, Point, TableName};
 use crate::workers::Workers;
 use crate::workers::schedule::checks;
 
@@ -58,6 +58,9 @@ struct Stored {
     /// When a trigger without a subject was first deployed.
     since_ms: Option<i64>,
     streams: BTreeMap<String, Entry>,
+    /// By UUID, how far each output's history is known to have no edit by hand but accepted ones.
+    #[serde(default)]
+    checked: BTreeMap<String, Point>,
 }
 
 impl Format for Stored {
@@ -182,6 +185,51 @@ impl Positions {
         self.outputs.iter().all(|it| it.others.contains_key(CREATED_BY))
     }
 
+    /// Each output, and how far it has been checked for edits.
+    pub fn histories(&self) -> impl Iterator<Item = (&TableName, &History, Point)> {
+        self.outputs.iter().map(|it| (&it.table, &it.history, self.checked(it)))
+    }
+
+    fn checked(&self, output: &Output) -> Point {
+        self.stored.checked.get(&output.uuid).copied().unwrap_or_else(|| output.history.start())
+    }
+
+    /// Whether more than this worker's own removals may have come since the last check.
+    fn needs_check(&self, output: &Output) -> bool {
+        let checked = self.checked(output);
+        let removals = output.history.removals_after(checked);
+        output.history.has_gap_after(checked)
+            || removals.iter().any(|it| it.author() != Some(&self.deployment))
+    }
+
+    /// Notes that the chosen outputs have been checked to their end.
+    pub async fn pass(
+        &self,
+        workers: &Workers,
+        is_chosen: impl Fn(&TableName) -> bool + Sync,
+    ) -> Result<()> {
+        let change = |stored: Option<Stored>| {
+            let mut stored = stored.unwrap_or_default();
+            self.move_checked(&mut stored, |it| is_chosen(&it.table));
+            Ok(stored)
+        };
+        if change(Some(self.stored.clone()))? != self.stored {
+            document(workers, &self.deployment).update(change).await?;
+        }
+        Ok(())
+    }
+
+    /// A point that another process has moved further meanwhile stays.
+    fn move_checked(&self, stored: &mut Stored, is_clean: impl Fn(&Output) -> bool) {
+        for output in &self.outputs {
+            let (loaded, end) = (self.checked(output), output.history.end());
+            let point = stored.checked.entry(output.uuid.clone()).or_insert(loaded);
+            if is_clean(output) && (*point == loaded || point.timestamp_ms < end.timestamp_ms) {
+                *point = end;
+            }
+        }
+    }
+
     /// A position that supersedes all that were loaded.
     pub fn next(&self, at: Place) -> Position {
         let stored = self.stored.streams.values().map(|it| it.position.number);
@@ -218,6 +266,7 @@ impl Positions {
             {
                 stored.streams.insert(stream.to_owned(), entry.clone());
             }
+            self.move_checked(&mut stored, |it| !self.needs_check(it));
             Ok(stored)
         };
         document(workers, &self.deployment).update(change).await?;
@@ -258,9 +307,7 @@ impl Advance {
             return Err(ErrorKind::Unavailable.error(format!("{table} lost rows during the run")));
         }
         // The feed requests this too, but it may be set to leave the outputs out.
-        let prefix = format!("{}/", record.position_name());
-        let is_foreign = |key: Option<&str>| key.is_none_or(|it| !it.starts_with(&prefix));
-        if self.from.outputs.iter().any(|it| it.history.removals().any(|it| is_foreign(it.2))) {
+        if self.from.outputs.iter().any(|it| self.from.needs_check(it)) {
             checks::request_later(&workers.database.client().await?, &record.name).await?;
         }
         self.from.store(workers, &self.stream, self.to).await

@@ -9,6 +9,7 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use serde_json::{Value, json};
 
+use super::edits;
 use crate::shared::caller::Admin;
 use crate::shared::error::Result;
 use crate::shared::registry;
@@ -38,7 +39,11 @@ async fn skip(
     Path(name): Path<String>,
 ) -> Result<Json<Value>> {
     // This accepts the edits that have yet to be found. If it fails, they mark the worker later.
-    let _ = tokio::time::timeout(CHECK_TIME_MAX, checks::check(&workers, &name, false)).await;
+    let accept = async {
+        checks::check(&workers, &name, false).await?;
+        edits::accept(&workers, &name).await
+    };
+    let _ = tokio::time::timeout(CHECK_TIME_MAX, accept).await;
     let mut client = workers.database.client().await?;
     let transaction = client.transaction().await?;
     registry::live(&transaction, &name).await?;
@@ -49,6 +54,8 @@ async fn skip(
         transaction.query(mark, &[&name]).await?.iter().map(|row| row.get(0)).collect();
     let skipped = runs::revive(&transaction, &ids, false).await?;
     let losses = transaction.execute("DELETE FROM losses WHERE deployment = $1", &[&name]).await?;
+    // A check that is under way may mark the worker for an edit that has just been accepted.
+    checks::request_later(&transaction, &name).await?;
     transaction.commit().await?;
     Ok(Json(json!({ "skipped": skipped, "dismissed": losses + intervals })))
 }
