@@ -35,6 +35,7 @@ pub struct Guards {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub roll_call: BTreeMap<StoreId, bool>,
     /// For partitions without a term that were not quite empty when they were closed, and for closed named logs.
+    /// If a partition's next term is short, its entry stays in place of a fallback.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub closed: BTreeMap<StreamId, ClosedLog>,
     /// The named logs whose users have chosen no durability. Releases up to f44778d4 drop this. Such a log then keeps its
@@ -94,8 +95,14 @@ impl Document {
             .written_off
             .retain(|stream, _| layout.logs.get(stream).is_some_and(|log| log.accepts_loss));
         guards.closed.retain(|stream, closed| {
+            let Some(log) = layout.logs.get(stream) else { return false };
+            let is_only_safe_copy = |active: &Term| {
+                !stream.is_named()
+                    && active.is_short(log.tolerate)
+                    && !guards.fallbacks.contains_key(stream)
+            };
             (stream.is_named() || !closed.records.is_empty())
-                && layout.logs.get(stream).is_some_and(|log| log.active.is_none())
+                && log.active.as_ref().is_none_or(is_only_safe_copy)
         });
         guards.following.retain(|stream| layout.logs.contains_key(stream));
         if guards.closed.keys().any(|stream| !stream.is_named()) {

@@ -3,11 +3,15 @@
 
 use nilas_sim::write_back::block::{Coverage, run};
 
-/// In the first, a connection's first write is delayed. In the second, a replica stops while a device is being deleted.
 #[test]
 fn seeds_that_once_failed_are_right() {
-    for seed in [7512, 9051] {
-        assert_eq!(run(seed, None, false).0.violations, Vec::<String>::new(), "seed {seed}");
+    for (seed, case) in [
+        (7512, "a connection's first write is delayed"),
+        (9051, "a replica stops while a device is being deleted"),
+        (1443, "a test upload meets a circuit breaker that is still open after an outage"),
+        (8088, "a lone node opens a closed partition that has records, and loses its store"),
+    ] {
+        assert_eq!(run(seed, None, false).0.violations, Vec::<String>::new(), "{seed}: {case}");
     }
 }
 

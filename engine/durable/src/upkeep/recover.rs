@@ -150,16 +150,14 @@ impl Local {
         survey: &Survey,
         source: Source<'_>,
     ) -> Option<Records> {
+        let closed = || document.guards.closed.get(&stream).map(Records::of_closed);
         let (term, end_max) = match source {
-            Source::Nothing => {
-                let closed = document.guards.closed.get(&stream);
-                return Some(closed.map(Records::of_closed).unwrap_or_default());
-            }
+            Source::Nothing => return Some(closed().unwrap_or_default()),
             Source::Active(active) => (active.term, u64::MAX),
             Source::Fallback(fallback) => match fallback.copies() {
                 // Later records belong to failed writes, which the lost term's relayed writes may have overtaken.
                 Some((term, end)) => (term.term, end),
-                None => return Some(Records::default()),
+                None => return Some(closed().unwrap_or_default()),
             },
             Source::Remains => return self.read_remains(document, stream, survey).await,
         };
@@ -240,7 +238,7 @@ impl Local {
     }
 }
 
-/// The fallback of a short term that adopts these records. `None` where nothing can stand in for it.
+/// The fallback of a short term that adopts these records. `None` where no copies can stand in for it.
 fn next_fallback(
     document: &Document,
     stream: StreamId,

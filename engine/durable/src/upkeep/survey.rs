@@ -69,7 +69,8 @@ fn choose_source<'a>(
     if active.is_recoverable(&heard) {
         return Some(Source::Active(active));
     }
-    if let Some(fallback) = document.guards.fallbacks.get(&stream)
+    let closed = document.guards.closed.contains_key(&stream).then_some(&Fallback::Empty);
+    if let Some(fallback) = document.guards.fallbacks.get(&stream).or(closed)
         && heard.iter().all(|it| *it == Witness::Lost)
     {
         let Some((term, _)) = fallback.copies() else { return Some(Source::Fallback(fallback)) };

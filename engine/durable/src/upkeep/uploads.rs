@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Method;
 use nilas_net::checksum::{Algorithm, checksum};
-use nilas_origin::{OriginAnswer, OriginResult};
+use nilas_origin::{OriginAnswer, OriginError, OriginResult};
 use serde::{Deserialize, Serialize};
 
 use crate::objects::{is_rate_limited, set_body};
@@ -26,6 +26,7 @@ use crate::{Condition, Local, Objects, node_request};
 const TICK: Duration = Duration::from_millis(250);
 /// The pause after a test that has found nothing, and between the tests of an impaired node.
 const TEST_INTERVAL: Duration = Duration::from_secs(3);
+/// Longer than a circuit breaker stays open.
 const TEST_TIME_MAX: Duration = Duration::from_secs(10);
 /// Several packets of the largest size.
 static TEST_CONTENT: [u8; 32 << 10] = [0; _];
@@ -197,11 +198,7 @@ impl Local {
             return Upload::Undecided;
         }
         let key = fixed_key(prefix, self.node.superblock.store);
-        let mut request = node_request(Method::PUT, bucket, &key, String::new());
-        let md5 = checksum(Algorithm::Md5, &TEST_CONTENT);
-        let content = Bytes::from_static(&TEST_CONTENT);
-        set_body(&mut request, content, &md5, Condition::Matches(IMPOSSIBLE_ETAG));
-        let result = self.shard.reactor.timeout(TEST_TIME_MAX, self.ask_origin(request)).await;
+        let result = self.shard.reactor.timeout(TEST_TIME_MAX, self.send_test(bucket, &key)).await;
         let Ok(result) = result else { return Upload::Failed };
         let upload = Upload::of(&result);
         match result {
@@ -215,6 +212,20 @@ impl Local {
                 upload
             }
             _ => upload,
+        }
+    }
+
+    /// Waits for the circuit breaker, which stays open for some seconds after an outage of all members has ended.
+    async fn send_test(&self, bucket: &str, key: &str) -> OriginResult {
+        let md5 = checksum(Algorithm::Md5, &TEST_CONTENT);
+        loop {
+            let mut request = node_request(Method::PUT, bucket, key, String::new());
+            let content = Bytes::from_static(&TEST_CONTENT);
+            set_body(&mut request, content, &md5, Condition::Matches(IMPOSSIBLE_ETAG));
+            match self.ask_origin(request).await {
+                Err(OriginError::Resting { .. }) => self.shard.reactor.sleep(TICK).await,
+                result => return result,
+            }
         }
     }
 }
