@@ -1,7 +1,7 @@
 //! The store: the blocks that one shard holds in DRAM, filled sector by sector, read by lease.
 //! Synchronous and for one thread; it does no I/O and never waits: who must wait is told so.
 //! `arena` owns the memory, `index` says where a block's sectors are, `fill` brings bytes in, and
-//! a policy of `eviction` chooses who leaves, among the blocks without `protection` or a guaranteed `share`.
+//! `policies` choose who leaves, among the blocks without `protection` or a guaranteed `share`.
 
 use std::cell::RefCell;
 use std::hash::{Hash, Hasher};
@@ -19,6 +19,7 @@ use crate::store::arena::Arena;
 use config::Geometry;
 use fill::Fill;
 use index::{BlockNumber, Index};
+use policies::Policies;
 use repeats::Repeats;
 use scratch::Scratch;
 use share::Shares;
@@ -28,6 +29,7 @@ mod batch;
 mod config;
 mod fill;
 mod index;
+mod policies;
 mod protection;
 mod repeats;
 mod scratch;
@@ -151,7 +153,7 @@ pub struct Store {
     geometry: Geometry,
     arena: Arena,
     index: Index,
-    eviction: Box<dyn Eviction>,
+    eviction: Policies,
     protections: Protections,
     repeats: Repeats,
     /// Fills whose permit was dropped before its end, not settled yet.
@@ -179,7 +181,7 @@ impl Store {
             geometry,
             arena,
             index: Index::new(),
-            eviction,
+            eviction: Policies::new(eviction),
             protections,
             repeats: Repeats::default(),
             abandoned: Rc::default(),
@@ -247,7 +249,7 @@ impl Store {
         let read = ByteRange { start: want.start, end: want.start + leased_bytes(&leases) };
         let is_repeated = block.note_read(read);
         if is_repeated && let Some(place) = block.place {
-            self.eviction.touch(place);
+            self.eviction.of(block).touch(place);
         }
         if block.is_rereading {
             self.repeats.note(block, read);
@@ -344,8 +346,9 @@ impl Store {
     pub fn remove(&mut self, id: BlockId) {
         let Some(number) = self.index.find(id) else { return };
         self.protections.remove(id);
-        if let Some(place) = self.index.get_mut(number).place.take() {
-            self.eviction.remove(place);
+        let block = self.index.get_mut(number);
+        if let Some(place) = block.place.take() {
+            self.eviction.of(block).remove(place);
         }
         self.forget(number);
     }
@@ -360,7 +363,7 @@ impl Store {
         let block = self.index.get_mut(number);
         block.was_reread |= uses > 0;
         if let Some(place) = block.place {
-            (0..uses).for_each(|_| self.eviction.touch(place));
+            (0..uses).for_each(|_| self.eviction.of(block).touch(place));
         }
     }
 

@@ -254,9 +254,9 @@ impl Store {
         let weight_bytes = kept as u64 * u64::from(self.geometry.sector_bytes);
         match block.place {
             _ if kept == 0 => {}
-            Some(place) => self.eviction.grow(place, weight_bytes),
+            Some(place) => self.eviction.of(block).grow(place, weight_bytes),
             None if block.is_protected => {}
-            None => block.place = Some(self.eviction.insert(block.id, weight_bytes)),
+            None => block.place = Some(self.eviction.of(block).insert(block.id, weight_bytes)),
         }
         if block.is_protected {
             let id = block.id;

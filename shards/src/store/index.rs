@@ -40,6 +40,8 @@ pub(super) struct Block {
     pub(super) is_demoted: bool,
     /// Its number stands in `Index::demoted`, whichever block has had it since.
     is_queued: bool,
+    /// Which of the store's policies gets it.
+    pub(super) is_replica: bool,
     pub(super) share: ShareId,
     /// It was read again since its share last cleared this.
     pub(super) was_reread: bool,
@@ -136,6 +138,7 @@ impl Index {
                 is_protected: false,
                 is_demoted: false,
                 is_queued: false,
+                is_replica: false,
                 share: ShareId::NONE,
                 was_reread: false,
             });
@@ -143,7 +146,7 @@ impl Index {
         });
         let block = self.get_mut(number);
         (block.id, block.linked, block.read_end, block.read_span) = (id, true, None, 0..0);
-        block.repeat_position = None;
+        (block.repeat_position, block.is_replica) = (None, false);
         self.numbers.insert(id, number);
         number
     }

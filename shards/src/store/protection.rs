@@ -62,10 +62,10 @@ impl Store {
         block.is_protected = false;
         let held_bytes = block.sectors.held() as u64 * u64::from(self.geometry.sector_bytes);
         if block.place.is_none() && held_bytes > 0 {
-            block.place = Some(self.eviction.insert(id, held_bytes));
+            block.place = Some(self.eviction.of(block).insert(id, held_bytes));
         }
         if let Some(place) = block.place {
-            (0..entry.earned_reads()).for_each(|_| self.eviction.touch(place));
+            (0..entry.earned_reads()).for_each(|_| self.eviction.of(block).touch(place));
         }
     }
 }

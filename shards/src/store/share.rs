@@ -212,9 +212,12 @@ impl Store {
         let sector_bytes = self.sector_bytes();
         let block = self.index.get_mut(number);
         if self.shares.take_back(block) {
-            let place = self.eviction.insert(block.id, block.sectors.held() as u64 * sector_bytes);
+            let place = self
+                .eviction
+                .of(block)
+                .insert(block.id, block.sectors.held() as u64 * sector_bytes);
             if block.was_reread {
-                self.eviction.touch(place);
+                self.eviction.of(block).touch(place);
             }
             block.place = Some(place);
         }

@@ -53,6 +53,32 @@ fn fill(store: &mut Store, index: u32, run: ByteRange) {
 }
 
 #[test]
+fn replicas_use_free_memory_but_keep_only_a_fifth_of_a_full_store() {
+    let (mut store, whole) = (store(100), range(0, BLOCK));
+    let held = |store: &mut Store, indexes: std::ops::Range<u32>| {
+        indexes
+            .filter(|it| matches!(store.peek(id(*it), whole, ReadKind::Small), Read::Hit(_)))
+            .count()
+    };
+    let read_replicas_twice = |store: &mut Store, indexes: std::ops::Range<u32>| {
+        for index in indexes {
+            let mut permit = store.begin_fill(id(index), whole).expect("there is room");
+            store.mark_replica(id(index));
+            store.append(&mut permit, &content(index, whole));
+            store.end_fill(permit);
+            (0..2).for_each(|_| check_hit(store, index, whole, whole));
+        }
+    };
+    read_replicas_twice(&mut store, 1000..1090);
+    assert_eq!(held(&mut store, 1000..1090), 90);
+    (0..70).for_each(|index| fill(&mut store, index, whole));
+    read_replicas_twice(&mut store, 1090..1400);
+    assert_eq!(held(&mut store, 0..70), 70);
+    (70..400).for_each(|index| fill(&mut store, index, whole));
+    assert!((18..=20).contains(&held(&mut store, 1000..1400)));
+}
+
+#[test]
 fn repeated_reads_are_reported_once_for_each_block_even_after_its_removal() {
     let mut store = store(4);
     let take = |store: &mut Store| {

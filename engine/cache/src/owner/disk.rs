@@ -395,7 +395,7 @@ pub(crate) async fn wait_for_backlog(shard: &Shard) {
 }
 
 /// Whether it is data of a key that another node owns. Metadata is written on every node that reads it.
-fn is_replica(shard: &Shard, want: &BlockWant) -> bool {
+pub(super) fn is_replica(shard: &Shard, want: &BlockWant) -> bool {
     let name = want.mapping.name.as_ref().as_ref();
     want.class == StoreClass::Data
         && shard.cluster.as_deref().is_some_and(|local| local.remote_owner(name).is_some())

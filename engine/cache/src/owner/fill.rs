@@ -271,7 +271,15 @@ fn begin_missing(shard: &Rc<Shard>, want: &BlockWant, class: Class) -> Begun {
 /// Memory for a run of a block, for which others may have to leave; `None` where there is none.
 fn permit(shard: &Shard, want: &BlockWant, run: ByteRange) -> Option<FillPermit> {
     let share = share_of(shard, &want.mapping);
-    evicting(shard, want.class, |store| store.begin_fill_in(want.id(), run, share)).ok()
+    // A device keeps this node's own blocks, so memory is then best left to whatever is read most.
+    let is_replica = shard.disk.is_none() && disk::is_replica(shard, want);
+    evicting(shard, want.class, |store| {
+        let permit = store.begin_fill_in(want.id(), run, share).ok()?;
+        if is_replica {
+            store.mark_replica(want.id());
+        }
+        Some(permit)
+    })
 }
 
 /// Reserves memory in a store, and counts the blocks that leave for it.
