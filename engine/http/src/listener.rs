@@ -25,7 +25,8 @@ const CONNECTIONS_MAX: u32 = 4096;
 /// The process may be out of file descriptors.
 const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Whether a connection has had a request lately. A request in progress holds a clone.
+/// Whether a connection has had a request lately. A request holds a clone until its handler returns.
+/// A response that streams must keep the clone in the request's extensions.
 #[derive(Clone, Default)]
 pub struct Activity(Arc<AtomicBool>);
 
@@ -99,11 +100,16 @@ impl Listener {
         // Weak, so that only requests count as holders.
         let (routes, shared) = (self.routes.clone(), Arc::downgrade(&activity.0));
         let handler = service_fn(move |mut request: http::Request<Incoming>| {
-            if let Some(was_used) = shared.upgrade() {
-                was_used.store(true, Relaxed);
-                request.extensions_mut().insert(Activity(was_used));
+            let activity = shared.upgrade().map(Activity);
+            if let Some(activity) = &activity {
+                activity.0.store(true, Relaxed);
+                request.extensions_mut().insert(activity.clone());
             }
-            routes.clone().oneshot(request)
+            let responding = routes.clone().oneshot(request);
+            async move {
+                let _activity = activity;
+                responding.await
+            }
         });
         let builder = Builder::new(TokioExecutor::new());
         let mut connection =
@@ -128,5 +134,36 @@ async fn until_idle(activity: &Activity, period: Duration) {
         if activity.was_idle() {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::routing::get;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_connection_outlasts_a_slow_handler_and_is_then_closed() {
+        let idle_timeout = Duration::from_millis(10);
+        let slow = move || async move {
+            sleep(20 * idle_timeout).await;
+            "done"
+        };
+        let listener = Listener {
+            routes: Router::new().route("/", get(slow)),
+            tls: None,
+            idle_timeout,
+            drain_idle_timeout: idle_timeout,
+            places: Arc::new(Semaphore::new(1)),
+            draining: CancellationToken::new(),
+        };
+        let (mut client, server) = duplex(1024);
+        client.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+        listener.serve(server).await;
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.unwrap();
+        assert!(response.ends_with("done"), "{response:?}");
     }
 }

@@ -251,9 +251,14 @@ class Postgres:
         return collections.Counter({int(client): int(count) for client, count in (row.split("|") for row in rows)})
 
     def wait_for_commits(self, count: int) -> None:
-        """Waits until `load` has committed so many more rows."""
-        wanted = self.commits().total() + count
-        wait_until(lambda: self.commits().total() >= wanted, self.text)
+        """Waits until `load` has committed so many more rows. It fails if the commits stall, but not if they are slow."""
+
+        def wait_for_total(wanted: int) -> None:
+            wait_until(lambda: self.commits().total() >= wanted, self.text)
+
+        start = self.commits().total()
+        for wanted in [*range(start + 500, start + count, 500), start + count]:
+            wait_for_total(wanted)
 
     @contextlib.contextmanager
     def load(self, clients: int = 4, commits_per_second: int | None = None) -> Iterator[collections.Counter]:
