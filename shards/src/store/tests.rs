@@ -66,7 +66,7 @@ fn replicas_use_free_memory_but_keep_only_a_fifth_of_a_full_store() {
             store.mark_replica(id(index));
             store.append(&mut permit, &content(index, whole));
             store.end_fill(permit);
-            (0..2).for_each(|_| check_hit(store, index, whole, whole));
+            (0..2).for_each(|_| drop(check_hit(store, index, whole, whole)));
         }
     };
     read_replicas_twice(&mut store, 1000..1090);
