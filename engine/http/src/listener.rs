@@ -1,4 +1,5 @@
 //! Connections to a service: plain or TLS, HTTP/1.1 or HTTP/2, bounded in number and in idle time.
+//! A connection is idle only while none of its requests is being handled.
 
 use std::pin::pin;
 use std::sync::Arc;
