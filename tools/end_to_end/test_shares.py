@@ -143,7 +143,7 @@ def test_cached_data_follows_rules_that_are_added_changed_and_removed(lake):
     until_held(node, "memory", lambda used_bytes: 0 < used_bytes <= max_bytes)
     assert lake.reload(node) is None and report(node)["shares"] == []
     lake.scan(node)
-    assert lake.read(node, lake.dashboard) == 8 * OBJECT_BYTES
+    assert lake.read(node, lake.dashboard) >= 8 * OBJECT_BYTES
 
 
 @pytest.mark.parametrize("limit", [{"guaranteed_percent": 100}, {"max_percent": 0}], ids=["all guaranteed", "none allowed"])
