@@ -22,6 +22,8 @@ MIB = 1 << 20
 OBJECT_BYTES = 2 * MIB
 SECONDS_MAX = 60
 MEMORY = {"cache.block_bytes": "1MiB", "cache.data_bytes": "48MiB", "cache.immutable_globs": ["**.orc"], "cache.prefetch": False}
+# A hedged request would count as a further fetch.
+MEMORY["origin.hedge"] = False
 # The dashboard's 16 MiB fit into the guarantee of the device, but not into that of the memory in front of it.
 DEVICE = MEMORY | device.LEAST | {"disk.data_bytes": "96MiB", "disk.admission": "always"}
 BY_PATH = {"name": "dashboards", "objects": [f"{BUCKET}/dashboard/**"], "guaranteed_percent": 50}
@@ -143,7 +145,7 @@ def test_cached_data_follows_rules_that_are_added_changed_and_removed(lake):
     until_held(node, "memory", lambda used_bytes: 0 < used_bytes <= max_bytes)
     assert lake.reload(node) is None and report(node)["shares"] == []
     lake.scan(node)
-    assert lake.read(node, lake.dashboard) >= 8 * OBJECT_BYTES
+    assert lake.read(node, lake.dashboard) == 8 * OBJECT_BYTES
 
 
 @pytest.mark.parametrize("limit", [{"guaranteed_percent": 100}, {"max_percent": 0}], ids=["all guaranteed", "none allowed"])
