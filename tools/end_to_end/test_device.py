@@ -258,6 +258,8 @@ def damage(file, chance):
     if chance.random() < 0.2:
         os.truncate(file, chance.randrange(length))
     elif chance.random() < 0.1:
+        # The ring of a killed node keeps the file open for some milliseconds, so unlinking alone frees its space too late.
+        os.truncate(file, 0)
         file.unlink()
 
 
