@@ -321,7 +321,8 @@ def test_racing_writers_that_are_killed_and_misinformed_apply_each_key_once(quer
 
 def test_drop_table_tells_the_catalog_not_to_purge(writer, relay, table):
     writer.sql(f"DROP TABLE {table}")
-    assert [request.query for request, _ in relay.seen if request.method == "DELETE"][-1] == {"purgeRequested": "false"}
+    later = {"purgeLater": "true", "nilas-caller": "node-access"} if HAS_BUILT_IN_CATALOG else {}
+    assert [request.query for request, _ in relay.seen if request.method == "DELETE"][-1] == {"purgeRequested": "false"} | later
 
 
 def test_a_catalog_that_needs_a_location_gets_a_new_one_in_the_namespace(query, writer, relay, on_commits):
