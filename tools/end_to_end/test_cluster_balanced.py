@@ -9,6 +9,7 @@ from lakehouse import pki
 from lakehouse.cluster import KINDS, under_load
 from lakehouse.load_balancer import BalancedCluster
 from lakehouse.matrix.driver import Driver
+from lakehouse.node import NO_PREFETCH
 from lakehouse.seaweed import OBJECT_BUCKET
 from lakehouse.version import content
 from test_client_matrix import CELLS, Case
@@ -21,11 +22,10 @@ def clusters(request, proxy, tmp_path_factory):
     root, folder = pki.Certificate(is_ca=True), tmp_path_factory.mktemp("clusters")
     tls = pki.Certificate(pki.Certificate(root, is_ca=True)).install(folder)
     bundle = pki.write(folder / "ca.pem", root.pem)
-    # The matrix expects the first read of an upload to reach the origin.
-    keys = {"cache.write_allocate": "metadata"}
+    # The matrix expects the origin to see the first read of an upload, and no request in the background.
     with (
-        BalancedCluster(proxy.endpoint, folder / "http", keys, ring=request.param) as plain,
-        BalancedCluster(proxy.endpoint, folder / "https", keys | tls, ring=request.param, ca_bundle=bundle) as encrypted,
+        BalancedCluster(proxy.endpoint, folder / "http", NO_PREFETCH, ring=request.param) as plain,
+        BalancedCluster(proxy.endpoint, folder / "https", NO_PREFETCH | tls, ring=request.param, ca_bundle=bundle) as encrypted,
     ):
         yield {"http": plain, "https": encrypted}
 
