@@ -1,13 +1,17 @@
 """The set-up of the tests: installers, the search for Postgres, and the list of skipped tests."""
 
+import importlib.metadata
 import os
 import pathlib
 import subprocess
 import sys
 
 import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 from lakehouse import npm, postgres, programs
+from lakehouse.matrix import install as clients
 
 
 def script(path, text):
@@ -40,6 +44,24 @@ def test_an_installer_reports_on_standard_error(install, installers, capfd):
     output = capfd.readouterr()
     assert output.out == "" and "unpacking" in output.err
     assert output.err.startswith("installing with ") and ": absent" in output.err.splitlines()[0]
+
+
+def pinned_names(lines):
+    return {canonicalize_name(line.partition("==")[0]) for line in lines if "==" in line}
+
+
+def test_every_dependency_of_the_requirements_is_pinned():
+    pinned = pinned_names(pathlib.Path(__file__).with_name("requirements.txt").read_text().splitlines())
+    installed = [it for it in importlib.metadata.distributions() if canonicalize_name(it.name) in pinned]
+    needs = [Requirement(need) for package in installed for need in package.requires or []]
+    needed = {canonicalize_name(it.name) for it in needs if not it.marker or it.marker.evaluate({"extra": ""})}
+    assert "botocore" in needed and needed - pinned == set()
+
+
+def test_every_dependency_of_dbt_is_pinned():
+    pinned = pinned_names([*clients.ISOLATED["dbt"], *clients.CONSTRAINTS.read_text().splitlines()])
+    installed = {canonicalize_name(it.name) for it in importlib.metadata.distributions(path=[str(clients.python_path("dbt"))])}
+    assert "jinja2" in installed and installed - pinned == set()
 
 
 def test_a_package_neither_starts_nor_enables_its_service(installers, capfd):

@@ -9,6 +9,8 @@ from .recorder import REPOSITORY
 
 ROOT = REPOSITORY / "target" / "npm"
 NODE_VERSION_MIN = 20
+# Nothing newer is installed, which pins the dependencies too. Advance it with the versions below.
+RELEASED_BEFORE = "2027-01-04"
 # Arguments of `install`.
 AZURITE = ("azurite", "azurite@3.37.0")
 DASHBOARD = ("dashboard", "playwright-core@1.64.1", "axe-core@4.14.1")
@@ -21,7 +23,7 @@ def install(name, *pinned_packages):
     """A folder whose `node_modules` holds the packages, each given as `package@version`."""
     folder = ROOT / name
     folder.mkdir(parents=True, exist_ok=True)
-    stamp, wanted = folder / "installed.txt", "\n".join(pinned_packages)
+    stamp, wanted = folder / "installed.txt", "\n".join([*pinned_packages, RELEASED_BEFORE])
     programs.debian("npm", "nodejs", "npm")
     version = subprocess.check_output([programs.debian("node", "nodejs"), "--version"], text=True)
     if int(version.removeprefix("v").partition(".")[0]) < NODE_VERSION_MIN:
@@ -32,6 +34,7 @@ def install(name, *pinned_packages):
             (folder / "package.json").write_text(json.dumps({"private": True, "overrides": OVERRIDES.get(name, {})}))
             programs.announce("npm", folder, *pinned_packages)
             options = ["--save-exact", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]
+            options.append(f"--before={RELEASED_BEFORE}")
             programs.run_installer(["npm", "install", *options, *pinned_packages], cwd=folder)
             stamp.write_text(wanted)
     return folder

@@ -5,6 +5,7 @@
 
 import fcntl
 import functools
+import pathlib
 import subprocess
 import sys
 
@@ -13,6 +14,7 @@ from ..recorder import REPOSITORY
 
 TARGET = REPOSITORY / "target"
 RUST_CLIENTS = REPOSITORY / "tools" / "end_to_end" / "rust_clients"
+CONSTRAINTS = pathlib.Path(__file__).with_name("constraints.txt")
 CHDB_VERSION = "4.5.1"
 # s3fs needs an older botocore than boto3 does. chDB brings pandas, which PyArrow would then import
 # in every other test.
@@ -39,13 +41,14 @@ def python_path(name):
     """The folder with an isolated client's packages."""
     folder = TARGET / "python-clients" / name
     folder.mkdir(parents=True, exist_ok=True)
-    wanted = " ".join([sys.implementation.cache_tag, *ISOLATED[name]])
+    wanted = " ".join([sys.implementation.cache_tag, *ISOLATED[name], CONSTRAINTS.read_text()])
     with (folder / "installed.txt").open("a+") as stamp:
         fcntl.flock(stamp, fcntl.LOCK_EX)
         stamp.seek(0)
         if stamp.read() != wanted:
             programs.announce("pip", folder, *ISOLATED[name])
             options = ["--quiet", "--upgrade", "--no-compile", "--no-warn-conflicts", "--target", folder]
+            options += ["--constraint", CONSTRAINTS]
             subprocess.run([sys.executable, "-m", "pip", "install", *options, *ISOLATED[name]], check=True)
             stamp.truncate(0)
             stamp.write(wanted)
