@@ -34,7 +34,8 @@ def debian(root: pathlib.Path) -> pathlib.Path:
 
 
 def chroot(root: pathlib.Path, script: str, **variables: str) -> str:
-    environment = {**os.environ, "PATH": PATH, "DEBIAN_FRONTEND": "noninteractive", **variables}
+    # The caller's PATH and TMPDIR name folders outside the root.
+    environment = {**os.environ, "PATH": PATH, "TMPDIR": "/tmp", "DEBIAN_FRONTEND": "noninteractive", **variables}
     return output("chroot", root, "sh", "-ec", script, env=environment)
 
 
