@@ -17,7 +17,10 @@ fn lines() -> impl Iterator<Item = (&'static str, &'static str)> {
 
 /// Whether the query returns one row with true, under the settings that Nilas gives DataFusion.
 async fn returns_true(sql: &str) -> Result<bool> {
+    // The default dialect has no lambdas.
+    let dialect = if sql.contains(" -> ") { "duckdb" } else { "generic" };
     let config = SessionConfig::new()
+        .set_str("datafusion.sql_parser.dialect", dialect)
         .set_bool("datafusion.sql_parser.parse_float_as_decimal", true)
         .set_bool("datafusion.sql_parser.enable_subquery_sort_elimination", false)
         .set_str("datafusion.execution.time_zone", "UTC");

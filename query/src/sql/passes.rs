@@ -10,6 +10,7 @@ pub mod duplicates;
 pub mod frames;
 pub mod grouping_sets;
 pub mod joins;
+pub mod lambdas;
 pub mod large_values;
 pub mod materialized;
 pub mod optimize;

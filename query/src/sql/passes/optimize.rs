@@ -9,7 +9,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 use super::convert::each_node;
 use super::joins::{self, Estimator, HashedSides};
 use super::subqueries::{has_expression, has_node};
-use super::{decimals, frames, grouping_sets, sharing};
+use super::{decimals, frames, grouping_sets, lambdas, sharing};
 use crate::service::add_null_safe_keys;
 use crate::sql::builtins::conversions::type_of;
 
@@ -91,6 +91,7 @@ async fn query(state: &SessionState, plan: &LogicalPlan, reuse: Reuse) -> Result
         plan = cascaded.data;
     }
     let plan = each_node(plan, &[frames::unalias_keys, decimals::apply])?;
+    let plan = lambdas::apply(plan, state.execution_props())?;
     Ok(Optimized { plan, sides, reuses_results })
 }
 
