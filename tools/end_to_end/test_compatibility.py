@@ -21,6 +21,7 @@ from lakehouse.compatibility import (
     backfills,
     closed_logs,
     configuration,
+    deposits,
     device,
     directory,
     heat,
@@ -46,6 +47,7 @@ pytestmark = pytest.mark.usefixtures("needs_node")
 CURRENT = Binaries(BINARIES)
 RELEASES = sorted(pathlib.Path(__file__).with_name("released").iterdir())
 WITH_WRITE_BACK = [folder for folder in RELEASES if (folder / "write_back.json").exists()]
+WITH_DEPOSITS = [folder for folder in RELEASES if (folder / "deposits.json").exists()]
 WITH_NAMED_LOGS = [folder for folder in RELEASES if (folder / "named_logs.json").exists()]
 WITH_LAKE = [folder for folder in RELEASES if (folder / "lake.json").exists()]
 WITH_SERVICES = [folder for folder in RELEASES if (folder / "services.json").exists()]
@@ -53,8 +55,10 @@ WITH_POOLED_DEVICE = [folder for folder in RELEASES if (folder / "pooled_device.
 WITH_CLOSED_LOGS = [folder for folder in RELEASES if (folder / "closed_logs.json").exists()]
 WITH_PIPELINE = [folder for folder in RELEASES if (folder / "pipeline.json").exists()]
 WITH_BACKFILLS = [folder for folder in RELEASES if (folder / "backfills.json").exists()]
-NEWEST = "f44778d4"
-# The releases between these two have the same formats, and are left to the long run.
+WITH_JOURNAL = [folder for folder in WITH_PIPELINE if "journal" in read_json(folder / "pipeline.json")]
+NEWEST = "cf79242e"
+# The newest release of each version of a format runs by default, and the others are left to the long run.
+newest = pytest.mark.sample(f"*{NEWEST}*")
 oldest_and_newest = pytest.mark.sample("*0.1.0*", f"*{NEWEST}*")
 # Saves the start of Postgres.
 NO_POSTGRES = {"NILAS_PLATFORM_POSTGRES": "postgres:///nilas?host=/nonexistent&user=nilas"}
@@ -98,13 +102,13 @@ def check_served_objects(release, part, added_devices, shards, folder):
     assert served["objects"] == recorded["objects"]
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=lambda folder: folder.name)
+@oldest_and_newest
 def test_the_cache_device_is_inspected_and_verified(release, tmp_path):
     check_reports(release, "device", tmp_path)
 
 
 @pytest.mark.parametrize(("added_devices", "shards"), [(0, 2), (2, 2), (0, 1), (1, 3)])
-@pytest.mark.parametrize("release", RELEASES, ids=lambda folder: folder.name)
+@oldest_and_newest
 def test_the_cache_device_serves_all_but_the_purged_objects_without_the_origin(release, added_devices, shards, tmp_path):
     check_served_objects(release, "device", added_devices, shards, tmp_path)
 
@@ -121,25 +125,35 @@ def test_the_cache_device_is_kept_under_every_released_eviction_policy(policy, t
 
 
 @pytest.mark.parametrize("release", WITH_POOLED_DEVICE, ids=lambda folder: folder.name)
+@newest
 def test_a_pooled_device_is_inspected_and_verified(release, tmp_path):
     check_reports(release, "pooled_device", tmp_path)
 
 
 @pytest.mark.parametrize(("added_devices", "shards"), [(0, device.POOLED_SHARDS), (1, 2)])
 @pytest.mark.parametrize("release", WITH_POOLED_DEVICE, ids=lambda folder: folder.name)
+@newest
 def test_a_pooled_device_serves_all_but_the_purged_objects_without_the_origin(release, added_devices, shards, tmp_path):
     check_served_objects(release, "pooled_device", added_devices, shards, tmp_path)
 
 
 @pytest.mark.parametrize("release", WITH_WRITE_BACK, ids=lambda folder: folder.name)
+@pytest.mark.sample("28b3ed13", "f44778d4", NEWEST)
 def test_a_write_back_store_serves_and_uploads_its_dirty_data(release, tmp_path):
     recorded = read_json(release / "write_back.json")
     found = write_back.read(CURRENT, tmp_path, release)
     assert found == {"served": recorded["objects"], "device": recorded["device"], "uploaded": recorded["objects"]}
 
 
+@pytest.mark.parametrize("release", WITH_DEPOSITS, ids=lambda folder: folder.name)
+@newest
+def test_a_store_with_deposits_recovers_the_dirty_data_of_members_that_are_gone(release, tmp_path):
+    objects = read_json(release / "deposits.json")["objects"]
+    assert deposits.read(CURRENT, tmp_path, release) == {"served": objects, "uploaded": objects}
+
+
 @pytest.mark.parametrize("release", WITH_NAMED_LOGS, ids=lambda folder: folder.name)
-@pytest.mark.sample(NEWEST)
+@newest
 def test_a_member_restores_its_wal_archive_serves_its_devices_and_has_its_names(release, tmp_path):
     recorded = read_json(release / "named_logs.json")
     found = named_logs.read(CURRENT, tmp_path, release)
@@ -148,12 +162,14 @@ def test_a_member_restores_its_wal_archive_serves_its_devices_and_has_its_names(
 
 
 @pytest.mark.parametrize("release", WITH_CLOSED_LOGS, ids=lambda folder: folder.name)
+@newest
 def test_an_empty_store_continues_closed_logs_with_their_unresolved_upload(release, tmp_path):
     recorded = read_json(release / "closed_logs.json")
     assert closed_logs.read(CURRENT, tmp_path, release, recorded["settings"]) == recorded["data"]
 
 
 @pytest.mark.parametrize("release", WITH_LAKE, ids=lambda folder: folder.name)
+@pytest.mark.sample("fbc96630", NEWEST)
 def test_a_moved_lake_has_its_history_indexes_keys_deployments_and_database(release, tmp_path, recorded_postgres):
     recorded = read_json(release / "lake.json")
     # Later releases turn maintenance on in a new lake, and it would expire the recorded history.
@@ -176,6 +192,7 @@ def test_a_moved_lake_has_its_history_indexes_keys_deployments_and_database(rele
 
 @pytest.mark.parametrize("with_commands", [pytest.param(False, id="data"), pytest.param(True, id="commands", marks=pytest.mark.long)])
 @pytest.mark.parametrize("release", WITH_SERVICES, ids=lambda folder: folder.name)
+@pytest.mark.sample("f44778d4-*", f"{NEWEST}-*")
 def test_a_moved_lake_has_its_records_volume_state_logs_and_tokens(release, with_commands, tmp_path, recorded_postgres):
     recorded = read_json(release / "services.json")
     with Up(lake.unpack(release, tmp_path, "services")) as up:
@@ -196,12 +213,31 @@ def test_a_directory_refuses_the_data_of_another_lake(release, tmp_path):
 
 
 @pytest.mark.parametrize("release", WITH_PIPELINE, ids=lambda folder: folder.name)
+@newest
 def test_a_new_directory_leaves_the_workers_to_the_owner(release, tmp_path, recorded_postgres):
     with pipeline.unpack(CURRENT, release, tmp_path) as unpacked, unpacked.start("new", f"--bucket={pipeline.LOCATION}") as up:
         until("it names the owner", lambda: f"on {pipeline.HOST} runs this lake's workers" in up.child.text(), lake.SECONDS_MAX)
 
 
+@pytest.mark.parametrize("release", WITH_JOURNAL, ids=lambda folder: folder.name)
+@newest
+def test_the_trusted_time_continues_where_the_release_stopped(release, tmp_path, recorded_postgres):
+    def trusted_ms():
+        return read_json(unpacked.path(pipeline.CLOCK))["trusted_ms"]
+
+    recorded_ms = read_json(release / "pipeline.json")["trusted_ms"]
+    with pipeline.unpack(CURRENT, release, tmp_path) as unpacked:
+        # A lake that cannot read its trusted time continues from the last write of its state, so that write is made now.
+        state = shutil.copy(unpacked.path(pipeline.STATE), tmp_path)
+        CURRENT.run("nilas", "put", state, f"s3://{BUCKET}/{pipeline.STATE}", env=unpacked.variables)
+        with unpacked.start("lake"):
+            until("the time is stored", lambda: trusted_ms() != recorded_ms, lake.SECONDS_MAX)
+            # It follows the system's clock at once only if the recording is at most ten minutes old.
+            assert 0 < trusted_ms() - recorded_ms < 15 * 60_000
+
+
 @pytest.mark.parametrize("release", WITH_PIPELINE, ids=lambda folder: folder.name)
+@newest
 def test_an_owner_on_another_machine_continues_its_subscriptions_and_maintenance(release, tmp_path, recorded_postgres):
     recorded = read_json(release / "pipeline.json")
     with pipeline.unpack(CURRENT, release, tmp_path) as unpacked, unpacked.start("lake") as up:
@@ -214,6 +250,19 @@ def test_an_owner_on_another_machine_continues_its_subscriptions_and_maintenance
         up.nilas("sql", input="UNDROP TABLE shop.dropped; ALTER TABLE shop.cities FAST FORWARD TO audit;")
         assert up.sql("SELECT id FROM shop.dropped") == [[7]]
         assert up.sql(pipeline.QUERIES["main"]) == recorded["data"]["rows"]["branch"]
+        if release in WITH_JOURNAL:
+            check_catalog(up, recorded)
+
+
+def check_catalog(up, recorded):
+    journal = up.sql(pipeline.JOURNAL)
+    assert [entry for entry in recorded["journal"] if entry not in journal] == []
+    assert without_additions(pipeline.folders(up), recorded["folders"]) == recorded["folders"]
+    up.nilas("catalog", "undrop", pipeline.dropped_id(up, "dropped_view"))
+    assert up.sql("SELECT id FROM shop.dropped_view") == [[8]]
+    # Only the stored field IDs tell the view which column is meant.
+    up.nilas("sql", input="ALTER TABLE shop.cities RENAME COLUMN name TO title; ALTER TABLE shop.cities ADD COLUMN name VARCHAR;")
+    assert up.sql(pipeline.QUERIES["view_with_columns"]) == recorded["data"]["rows"]["view_with_columns"]
 
 
 def check_deletion_list(up, files):
@@ -229,7 +278,7 @@ def check_deletion_list(up, files):
 
 @pytest.mark.parametrize("use", ["restored", "started"])
 @pytest.mark.parametrize("release", WITH_PIPELINE, ids=lambda folder: folder.name)
-@pytest.mark.sample("*-restored")
+@pytest.mark.sample(f"{NEWEST}-restored")
 def test_a_backup_has_the_whole_lake_and_its_subscriber_catches_up(release, use, tmp_path, recorded_postgres):
     recorded = read_json(release / "pipeline.json")
     with pipeline.unpack(CURRENT, release, tmp_path) as unpacked:
@@ -245,20 +294,25 @@ def test_a_backup_has_the_whole_lake_and_its_subscriber_catches_up(release, use,
 
 @pytest.mark.parametrize("release", WITH_PIPELINE, ids=lambda folder: folder.name)
 def test_a_backup_is_updated_without_transferring_its_files_again(release, tmp_path):
+    recorded = read_json(release / "pipeline.json")
+    # A copy without inventories becomes the first backup.
+    backups = recorded.get("backups", [{"number": 1, "damage": None}])
     with pipeline.unpack(CURRENT, release, tmp_path) as unpacked:
         files = (tmp_path / "origin" / BUCKET / "backup/tables").glob
         before, written = set(files("**/*.*")), unpacked.lake_command("copy", "lake", pipeline.BACKUP)["files_written"]
-        # The release left out dropped tables.
+        # Release f44778d4 left out dropped tables.
         added = set(files("**/*.*")) - before
         assert written == len(added) and all("/shop/dropped-" in str(it) for it in added)
-        assert [(it["number"], it["damage"]) for it in unpacked.lake_command("backups", pipeline.BACKUP)["backups"]] == [(1, None), (2, None)]
+        expected = [*backups, {"number": len(backups) + 1, "damage": None}]
+        assert without_additions(unpacked.lake_command("backups", pipeline.BACKUP)["backups"], expected) == expected
         restored = unpacked.lake_command("copy", pipeline.BACKUP, "earlier", "--backup=1")
         assert restored["tables"] > 0 and restored["incomplete"] == []
-        assert names.missing(set(read_json(release / "pipeline.json")["backup_names"]), set(pipeline.lake_names(unpacked))) == []
+        assert names.missing(set(recorded["backup_names"]), set(pipeline.lake_names(unpacked))) == []
 
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("release", WITH_BACKFILLS, ids=lambda folder: folder.name)
+@newest
 def test_interrupted_backfills_and_redos_continue_without_losing_or_repeating_a_row(release, tmp_path, recorded_postgres):
     def wait_for(**expected):
         for name, rows in expected.items():
@@ -280,10 +334,14 @@ def test_interrupted_backfills_and_redos_continue_without_losing_or_repeating_a_
         up.sql("DELETE FROM shop.ledger")
         up.nilas(*redo)
         wait_for(load=[1, 2, 3, 4, 9], copy=[1, 2, 3, 4, 9], away=corrected, ledger=corrected)
-        # The release has not recorded the keys that it merged.
-        backfills.wait(up, lambda: "cannot tell" in backfills.mark(up, "latest"))
-        up.nilas("skip", "latest")
+        if release.name == "f44778d4":
+            # That release has not recorded the keys that it merged.
+            backfills.wait(up, lambda: "cannot tell" in backfills.mark(up, "latest"))
+            up.nilas("skip", "latest")
         backfills.wait(up, lambda: not any(backfills.mark(up, name) for name in backfills.WORKERS))
+        positions = backfills.positions(up)
+        for name, ranges in recorded.get("positions", {}).items():
+            assert all(any(first <= start and end <= last for first, last in positions[name]) for start, end in ranges), name
         check_positions(up)
         wait_for(consumer=[1, 2, 3, 4], copy=[1, 2, 3, 4, 8, 9], daily=[20, 30, 40, 50], load=[1, 2, 3, 4, 8, 9], years=years)
         assert names.missing(set(recorded["names"]), set(backfills.observe_names(CURRENT, up))) == []

@@ -18,7 +18,7 @@ from typing import Any
 
 from ..cluster import wait_patiently
 from ..up import Up
-from . import lake, names, services
+from . import lake, names, services, user_pages
 from .binaries import Binaries, write_json
 from .lake import SECONDS_MAX
 
@@ -88,7 +88,7 @@ COMMANDS = [
     "cancel load --backfill",
     "skip ledger",
 ]
-ROUTES = ["/v1/schedules", "/v1/subscriptions", "/v1/workers", "/v1/queues"]
+ROUTES = ["/v1/schedules", "/v1/subscriptions", "/v1/workers", "/v1/queues", "/v1/deployments/daily/intervals"]
 
 
 def record(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> None:
@@ -97,6 +97,8 @@ def record(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> N
         _start_redo(up)
         _start_others(up)
         interrupted = {name: rows(up, name) for name in WORKERS}
+        stored_positions = positions(up)
+        assert all(stored_positions.values()), stored_positions
         assert up.stop() == 0
     (up.directory / "secrets/HOLD").write_text("nothing")
     lake.pack(folder, release / "backfills.tar.xz")
@@ -105,7 +107,8 @@ def record(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> N
         wait(up, lambda: rows(up, "latest") == [10, 20, 30, 40])
         up.nilas("retry", "load")
         wait(up, lambda: rows(up, "copy") == [1, 2, 3, 4, 9])
-        found = {"interrupted": interrupted, "records": records(up), "names": sorted(set(observe_names(binaries, up)))}
+        found: dict[str, Any] = {"interrupted": interrupted, "positions": stored_positions, "records": records(up)}
+        found["names"] = user_pages.shown(observe_names(binaries, up))
     write_json(release / "backfills.json", found)
 
 
@@ -136,6 +139,13 @@ def mark(up: Up, name: str) -> str:
 
 def records(up: Up) -> dict[str, Any]:
     return {name: services.ask_platform(up, "GET", f"/v1/deployments/{name}").json()["record"] for name in WORKERS if name != "away"}
+
+
+def positions(up: Up) -> dict[str, list[list[int]]]:
+    """The ranges of time that the table of each scheduled worker has."""
+    catalog, scheduled = up.catalog(), [name for name, worker in WORKERS.items() if "cron" in worker.keys]
+    properties = {name: catalog.load_table(f"shop.{name}").properties for name in scheduled}
+    return {name: json.loads(properties[name].get(f"nilas.intervals.{name}", "[]")) for name in scheduled}
 
 
 def _await_four_runs(up: Up, name: str) -> None:

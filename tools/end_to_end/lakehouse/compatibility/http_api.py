@@ -1,11 +1,9 @@
 """The routes, parameters and JSON fields of `nilas-query` and `nilas-platform`, one per line as in `names`.
 
 They come from the OpenAPI documents, which other tests check against the running processes.
-Run `python -m lakehouse.compatibility.http_api CHECKOUT >released/VERSION/http_api.txt`.
 """
 
 import pathlib
-import sys
 from collections.abc import Iterator
 from typing import Any
 
@@ -47,7 +45,3 @@ def _fields(document: dict, node: Any, prefix: str, followed: tuple[str, ...]) -
                 yield from _fields(document, schema, f"{prefix}.{name}", followed)
         elif key not in ("example", "examples"):
             yield from _fields(document, value, prefix, followed)
-
-
-if __name__ == "__main__":
-    print("\n".join(sorted(collect(pathlib.Path(sys.argv[1])))))

@@ -8,7 +8,6 @@ Only recording needs Postgres. Release 28b3ed13 has neither backups nor clones, 
 import contextlib
 import hashlib
 import json
-import lzma
 import pathlib
 import sys
 import tarfile
@@ -27,10 +26,10 @@ from ..recorder import Recorder
 from ..seaweed import OBJECT_BUCKET
 from ..wal import STREAM
 from ..write_back import refused_uploads
-from . import names, write_back
+from . import names, user_pages, write_back
 from .binaries import SECONDS_MAX, Binaries, content, read_json, write_json
 from .configuration import SECRET
-from .device import in_namespace, unpack_sparse
+from .device import in_namespace
 
 ARCHIVE = f"s3://{OBJECT_BUCKET}/wal"
 # These are free in the namespace.
@@ -46,6 +45,7 @@ CHANGES = [
     "block create other --size=1MiB",
     "block grow other --size=2MiB",
     "block set other --writers=many",
+    "block set other --durability=local",
     "block snapshot other@s",
     "block rollback other@s --yes",
     "block clone other@s third",
@@ -82,18 +82,19 @@ def record(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> N
     """What the release reads back is the expectation for later ones."""
     written = in_namespace(__name__, "write", binaries, folder, release)
     write_json(release / "named_logs.json", {"settings": SETTINGS, "segment": written["segment"], "data": written})
-    (release / "named_logs.xz").write_bytes(lzma.compress((folder / "store").read_bytes()))
+    write_back.pack_store(folder / "store", release / "named_logs.xz")
     with tarfile.open(release / "named_logs.tar.xz", "w:xz") as archive:
         archive.add(folder / "bucket", "bucket")
     (folder / "again").mkdir()
     found = read(binaries, folder / "again", release)
     assert found["data"]["devices"] == written["devices"] and found["data"]["has_last_commit"]
+    found["names"] = user_pages.shown(found["names"])
     write_json(release / "named_logs.json", read_json(release / "named_logs.json") | found)
 
 
 def read(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> Any:
     """Starts a member on the release's store and bucket. Returns digests of its `data`, and its `names`."""
-    unpack_sparse(release / "named_logs.xz", folder / "store")
+    write_back.unpack_store(release / "named_logs.xz", folder / "store")
     with tarfile.open(release / "named_logs.tar.xz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(folder)

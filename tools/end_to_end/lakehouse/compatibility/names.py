@@ -28,6 +28,8 @@ PAGES = [
     "/readyz",
     "/metrics",
     "/admin/stats",
+    "/admin/savings",
+    "/admin/shares",
     "/admin/top",
     "/admin/slow",
     "/admin/live?since=0",
@@ -39,6 +41,7 @@ PAGES = [
     "/admin/tables/warm",
     "/admin/tables/warm/1",
     f"/admin/heat?table={heat.TABLE}&limit=5&matrix=true",
+    f"/admin/residency?table={heat.TABLE}&limit=5",
     "/admin/trace?recorder=1",
 ]
 PURGES = [{"bucket": BUCKET, "key": "k"}, {"bucket": BUCKET, "prefix": "p/"}, {"bucket": BUCKET}, {"table": heat.TABLE}]
@@ -53,6 +56,7 @@ def collect(binaries: Binaries, folder: pathlib.Path) -> set[str]:
     settings = {key: value for key, value in device.SETTINGS.items() if key.startswith("disk.")}
     settings |= {**directory.settings(folder), "disk.path": folder, "log.audit_file": folder / "audit"}
     settings |= {"heat.publish": True, "monitoring.slow_request_threshold": "1us"}
+    settings["share"] = [{"name": "all", "objects": [f"{BUCKET}/**"]}]
     with heat.watching(binaries, folder, vars(table), settings) as (server, catalog):
         heat.read_table(server)
         names.update(_node(binaries, server, table.current))

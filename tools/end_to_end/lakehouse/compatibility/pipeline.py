@@ -1,7 +1,8 @@
-"""A maintained lake on a bucket, its directory, and a backup of it under another prefix of that bucket.
+"""A maintained lake on a bucket, its directory, and its backups under another prefix of that bucket.
 
-The lake has views, a branch, a dropped table, expired snapshots, a database, and two paused subscribers that each lack one
-event. It is on a bucket because only such a lake has an owner. A node with a local directory serves as that bucket.
+The lake has views, a branch, a dropped table and view, expired snapshots, a journal, a database, and two paused subscribers that
+each lack one event. One of those has been renamed. The first of two backups precedes the workers and the database.
+The lake is on a bucket because only such a lake has an owner. A node with a local directory serves as that bucket.
 Recording needs root, to give the lake a host name that makes every later start a move to another machine.
 """
 
@@ -13,15 +14,18 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
+import pyarrow
+
 from .. import cli
 from ..client import until
 from ..up import Up
-from . import directory, lake, names, services
+from . import directory, lake, names, services, user_pages
 from .binaries import BUCKET, Binaries, read_json, write_json
 from .lake import SECONDS_MAX
 
 LOCATION, BACKUP = f"s3://{BUCKET}/nilas", f"s3://{BUCKET}/backup"
 HOST = "recorded-host"
+STATE, CLOCK = "nilas/_nilas/catalog.json", "nilas/_nilas/journal/clock.json"
 CENTURY_MS = 100 * 365 * 86_400_000
 # Snapshots expire at once by their count. Their keys and listed files stay for as long as the recording is used.
 SHORT_HISTORY = f"""'nilas.maintenance.max-snapshots' = '1', 'nilas.maintenance.min-snapshot-age-ms' = '0',
@@ -40,6 +44,8 @@ ALTER TABLE shop.cities CREATE BRANCH audit;
 INSERT INTO "shop"."cities@audit" VALUES (3, 'Pune', 7);
 CREATE TABLE shop.dropped WITH ({NOT_MAINTAINED}) AS SELECT 7 AS id;
 DROP TABLE shop.dropped;
+CREATE VIEW shop.dropped_view AS SELECT 8 AS id;
+DROP VIEW shop.dropped_view;
 """
 QUERIES = {
     "orders": "SELECT * FROM shop.orders ORDER BY id",
@@ -51,6 +57,7 @@ QUERIES = {
     "followed": "SELECT id FROM shop.followed ORDER BY id",
     "consumed": "SELECT id FROM shop.consumed ORDER BY id",
 }
+JOURNAL = "SELECT recorded_at, action, table_name, reason, access_key, object FROM nilas_sys.journal ORDER BY ALL"
 # The event 2 writes no row, so the position after it is in no output table.
 WORKER = """def worker(ctx):
     ids = [row["id"] for row in {rows}]
@@ -78,6 +85,8 @@ COMMANDS = [
     "catalog export",
     "catalog restore lake",
     "catalog dropped",
+    "catalog journal",
+    "catalog adopt shop.cities",
     "share alice shop --host=127.0.0.1",
     "skip follower",
     "retry consumer",
@@ -100,6 +109,9 @@ class Unpacked:
         program = self.binaries.folder / "nilas"
         return Up(self.folder / name, *flags, variables=self.variables | variables, program=program, as_configured=True)
 
+    def path(self, key: str) -> pathlib.Path:
+        return self.folder / "origin" / BUCKET / key
+
     def lake_command(self, *arguments: str) -> Any:
         return self.binaries.json("lake", *arguments, cwd=self.folder, env=self.variables)
 
@@ -111,20 +123,43 @@ def record(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> N
         variables = new.variables | {"NILAS_PLATFORM_MAINTENANCE_INTERVAL": "1s"}
         options: dict[str, Any] = {"prefix": renamed, "program": binaries.folder / "nilas", "as_configured": True}
         with Up(folder / "lake", f"--bucket={LOCATION}", variables=variables, **options) as up:
+            up.nilas("sql", input=TABLES)
+            _put_note(up, "first")
+            new.lake_command("copy", "lake", BACKUP)
+            _put_note(up, "second")
             _fill(up)
             until("maintenance has stored its results", lambda: _is_settled(up), SECONDS_MAX)
             assert up.stop() == 0
         new.lake_command("copy", "lake", BACKUP)
+    _check_content(folder / "origin" / BUCKET)
+    trusted_ms = read_json(folder / "origin" / BUCKET / CLOCK)["trusted_ms"]
     lake.pack(folder, release / "pipeline.tar.xz")
     # The backup repeats the database's files, which only a large dictionary finds.
     directory.pack(folder, release / "pipeline.bucket.tar.xz", preset=9)
     with unpack(binaries, release, folder / "again") as again:
-        found: dict[str, Any] = {"backup_names": sorted(set(lake_names(again)))}
+        found: dict[str, Any] = {"trusted_ms": trusted_ms, "backups": again.lake_command("backups", BACKUP)["backups"]}
+        found["backup_names"] = user_pages.shown(lake_names(again))
         with again.start("lake") as up:
+            found |= {"journal": up.sql(JOURNAL), "folders": folders(up)}
             found |= {"maintenance": maintenance(up), "listed_files": listed_files(up), "data": describe(up)}
-            found["names"] = sorted(set(observe_names(binaries, up)))
+            found["names"] = user_pages.shown(observe_names(binaries, up))
     assert found["listed_files"] and found["maintenance"]["tables"]["orders"]["state"] == "blocked", found
+    assert {"drop_table", "expire_snapshot"} <= {entry[1] for entry in found["journal"]}, found["journal"]
     write_json(release / "pipeline.json", found)
+
+
+def _check_content(bucket: pathlib.Path) -> None:
+    """Fails if a format that only this recording has is missing from it."""
+    for folder in ("inventories", "pages", "versions"):
+        assert any((bucket / "backup/_nilas/backups" / folder).iterdir()), folder
+    for folder in ("events", "dropped"):
+        assert any((bucket / "nilas/_nilas/journal" / folder).iterdir()), folder
+    state = read_json(bucket / STATE)
+    assert any("files_until_ms" in str(table.get("prior_content")) for table in state["tables"]), state
+    [view] = (it for it in state["views"] if it["name"] == "all_cities")
+    [version] = read_json(bucket / view["metadata"].partition(f"{BUCKET}/")[2])["versions"]
+    assert json.loads(version["summary"]["nilas.source-fields"])[0]["ids"], version
+    assert (bucket / "nilas/_nilas/positions/former_follower.json").exists()
 
 
 @contextlib.contextmanager
@@ -142,17 +177,26 @@ def _bucket(binaries: Binaries, folder: pathlib.Path) -> Iterator[Unpacked]:
         yield Unpacked(binaries, folder, cli.environment(origin.endpoint))
 
 
+def _put_note(up: Up, text: str) -> None:
+    """An object that changes between the backups, so that the first one needs its former version."""
+    (file := up.directory.with_name("note")).write_text(text)
+    up.nilas("put", file, f"{LOCATION}/notes/note")
+
+
 def _fill(up: Up) -> None:
-    up.nilas("sql", input=TABLES)
+    # Its folder already has a file, which the catalog must never delete.
+    schema, properties = pyarrow.schema([("id", pyarrow.int64())]), {"nilas.maintenance.enabled": "false"}
+    up.catalog().create_table("shop.notes", schema, f"{LOCATION}/notes", properties=properties)
     write_with_key(up, "first", 1)
     write_with_key(up, "second", 2)
     up.sql("INSERT OVERWRITE shop.events VALUES (3)")
-    for name, (rows, keys) in WORKERS.items():
-        (folder := up.directory.with_name(name)).mkdir()
-        (folder / "deployment.toml").write_text(f'name = "{name}"\nmain = "main.py"\n{keys}')
-        (folder / "main.py").write_text(WORKER.format(rows=rows))
-        up.nilas("deploy", folder)
+    _deploy(up, "former_follower", *WORKERS["follower"])
+    _deploy(up, "consumer", *WORKERS["consumer"])
     send(up, 1)
+    _wait_for_runs(up, "former_follower", set(), 1)
+    up.nilas("undeploy", "former_follower")
+    _deploy(up, "follower", *WORKERS["follower"])
+    assert services.ask_platform(up, "GET", "/v1/deployments/follower").json()["record"]["position_name"] == "former_follower"
     send(up, 2)
     for name in WORKERS:
         _wait_for_runs(up, name, set(), 2)
@@ -160,6 +204,13 @@ def _fill(up: Up) -> None:
     send(up, 3)
     up.nilas("db", "create", "notes")
     lake.psql(up, "CREATE TABLE notes AS SELECT generate_series(1, 100) AS n")
+
+
+def _deploy(up: Up, name: str, rows: str, keys: str) -> None:
+    (folder := up.directory.with_name(name)).mkdir()
+    (folder / "deployment.toml").write_text(f'name = "{name}"\nmain = "main.py"\n{keys}')
+    (folder / "main.py").write_text(WORKER.format(rows=rows))
+    up.nilas("deploy", folder)
 
 
 def _is_settled(up: Up) -> bool:
@@ -181,6 +232,11 @@ def maintenance(up: Up) -> dict[str, Any]:
         del table["overdue_seconds"]
         table["state"] = table["state"].replace("pending", "idle")
     return {"is_on": page["is_on"], "tables": tables}
+
+
+def folders(up: Up) -> Any:
+    """What the catalog knows of the files that `shop.notes` found in its folder."""
+    return json.loads(up.catalog().load_table("shop.notes").config["nilas.folders"])
 
 
 def listed_files(up: Up) -> list[str]:
@@ -239,7 +295,7 @@ def _wait_for_runs(up: Up, name: str, earlier: set[int], last: int) -> list[str]
 
 def lake_names(unpacked: Unpacked) -> Iterator[str]:
     """Updates the backup."""
-    for line in (f"lake copy lake {BACKUP}", "lake adopt lake"):
+    for line in (f"lake copy lake {BACKUP}", f"lake backups {BACKUP}", "lake adopt lake"):
         yield from names.command_names(unpacked.binaries, line, cwd=unpacked.folder, env=unpacked.variables)
 
 
@@ -251,5 +307,11 @@ def observe_names(binaries: Binaries, up: Up) -> Iterator[str]:
     up.nilas("sql", input="CREATE TABLE shop.spare AS SELECT 1 AS n; DROP TABLE shop.spare;")
     for line in COMMANDS:
         yield from names.command_names(binaries, line, **options)
-    [spare] = (it for it in binaries.json("catalog", "dropped", **options)["dropped"] if it["name"] == "spare")
-    yield from names.command_names(binaries, "catalog purge", spare["id"], **options)
+    yield from names.command_names(binaries, "catalog undrop", dropped_id(up, "spare"), **options)
+    up.sql("DROP TABLE shop.spare")
+    yield from names.command_names(binaries, "catalog purge", dropped_id(up, "spare"), **options)
+
+
+def dropped_id(up: Up, name: str) -> str:
+    [found] = (it["id"] for it in json.loads(up.nilas("catalog", "dropped", "--json").stdout)["dropped"] if it["name"] == name)
+    return str(found)

@@ -16,7 +16,7 @@ import requests
 from ..client import until
 from ..scoped import READ_ONLY, Scoped
 from ..up import Up
-from . import lake, names
+from . import lake, names, user_pages
 from .binaries import BUCKET, Binaries, write_json
 from .lake import SECONDS_MAX
 
@@ -64,6 +64,8 @@ memory = "256MiB"
 cpu = 0.5
 attempts = 2
 concurrency = 2
+lookback = "6d"
+time_columns = {"shop.ids" = false}
 output.ids = {table = "shop.copies", columns = ["id bigint"]}
 grants = {read = ["shop.ids"], write = ["shop.copies"], queues = ["out"], hosts = ["api.example.com:443"]}
 trigger = [
@@ -126,7 +128,8 @@ def record(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> N
     lake.pack(folder, release / "services.tar.xz")
     (folder / "again").mkdir()
     with Up(lake.unpack(release, folder / "again", "services"), program=binaries.folder / "nilas") as up:
-        found = {"data": describe(up, token), "names": sorted(set(observe_names(binaries, up)))}
+        found: dict[str, Any] = {"data": describe(up, token), "names": user_pages.shown(observe_names(binaries, up))}
+    assert {"lookback_ms", "time_columns"} <= found["data"]["records"]["triggered"].keys(), found["data"]
     write_json(release / "services.json", found | {"token": dataclasses.asdict(token)})
 
 

@@ -1,13 +1,11 @@
 """The names that a checkout declares, one per line as in `names`: the SDKs, metrics, alerts, the chart and the module.
 
 Metrics come from their reference, which `test_metrics.py` generates from the three running processes.
-Run `python -m lakehouse.compatibility.sources CHECKOUT >released/VERSION/sources.txt`.
 """
 
 import ast
 import pathlib
 import re
-import sys
 from collections.abc import Iterator
 
 import yaml
@@ -108,7 +106,3 @@ def _keys(prefix: str, value: object) -> Iterator[str]:
         for name, inner in value.items():
             yield f"{prefix}.{name}"
             yield from _keys(f"{prefix}.{name}", inner)
-
-
-if __name__ == "__main__":
-    print("\n".join(sorted(collect(pathlib.Path(sys.argv[1])))))

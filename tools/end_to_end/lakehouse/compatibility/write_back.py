@@ -37,11 +37,13 @@ LENGTHS = {"empty": 0, "inline": 5_000, "staged": 700_000}
 PART_LENGTHS = [5 << 20, 1_000]
 HEADERS = {"ContentType": "application/x-test", "Metadata": {"owner": "sales"}}
 DEVICE, DEVICE_OFFSET, DEVICE_LENGTH = "disk", 8192, 65_536
+# Where the superblock's page has the digest of the store's inode and disk.
+PLACE_OFFSET, PLACE_BYTES = 512, 16
 
 
 def record(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> None:
     write_json(release / "write_back.json", in_namespace(__name__, "write", binaries, folder, release))
-    (release / "write_back.xz").write_bytes(lzma.compress((folder / "store").read_bytes()))
+    pack_store(folder / "store", release / "write_back.xz")
 
 
 def read(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> Any:
@@ -50,8 +52,35 @@ def read(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> Any
     Returns the objects and the `device` as they are `served` while uploads are refused, and the objects that are `uploaded`
     after that.
     """
-    unpack_sparse(release / "write_back.xz", folder / "store")
+    unpack_store(release / "write_back.xz", folder / "store")
     return in_namespace(__name__, "read", binaries, folder, release)
+
+
+def pack_store(store: pathlib.Path, archive: pathlib.Path) -> None:
+    stored = store.read_bytes()
+    assert any(stored[PLACE_OFFSET : PLACE_OFFSET + PLACE_BYTES]), "the store has no digest of its place"
+    archive.write_bytes(lzma.compress(stored))
+
+
+def unpack_store(archive: pathlib.Path, store: pathlib.Path) -> None:
+    """No archive preserves an inode, so the digest of the store's place is cleared. Otherwise it would count as a stale copy."""
+    unpack_sparse(archive, store)
+    with store.open("r+b") as file:
+        file.seek(PLACE_OFFSET)
+        file.write(bytes(PLACE_BYTES))
+
+
+def dump_bucket(origin: Endpoint) -> dict[str, str]:
+    """Each object in Base64."""
+    s3 = origin.boto3()
+    keys = [entry["Key"] for entry in s3.list_objects_v2(Bucket=OBJECT_BUCKET)["Contents"]]
+    return {key: base64.b64encode(s3.get_object(Bucket=OBJECT_BUCKET, Key=key)["Body"].read()).decode() for key in keys}
+
+
+def fill_bucket(origin: Endpoint, dump: dict[str, str]) -> None:
+    s3 = origin.boto3()
+    for key, body in dump.items():
+        s3.put_object(Bucket=OBJECT_BUCKET, Key=key, Body=base64.b64decode(body))
 
 
 @contextlib.contextmanager
@@ -77,7 +106,7 @@ def start_node(binaries: Binaries, folder: pathlib.Path, origin: Recorder | Serv
             kill(node)
 
 
-def _describe(endpoint: Endpoint) -> dict[str, Any]:
+def describe(endpoint: Endpoint) -> dict[str, Any]:
     s3, objects = endpoint.boto3(), {}
     for entry in s3.list_objects_v2(Bucket=OBJECT_BUCKET, Prefix=PREFIX)["Contents"]:
         response = s3.get_object(Bucket=OBJECT_BUCKET, Key=entry["Key"])
@@ -121,21 +150,17 @@ def _write(binaries: Binaries, folder: pathlib.Path) -> dict[str, Any]:
                 disk.write(DEVICE_OFFSET, content(DEVICE, DEVICE_LENGTH))
                 disk.flush()
                 device = hashlib.sha256(disk.read(0, 2 * DEVICE_LENGTH)).hexdigest()
-                objects = _describe(node.endpoint)
+                objects = describe(node.endpoint)
                 assert json.loads(node.admin("/admin/write-back"))["backlog"]["dirty_keys"] == len(LENGTHS) + 2
                 kill(node)
-        keys = [entry["Key"] for entry in direct.list_objects_v2(Bucket=OBJECT_BUCKET)["Contents"]]
-        bodies = {key: direct.get_object(Bucket=OBJECT_BUCKET, Key=key)["Body"].read() for key in keys}
-    bucket = {key: base64.b64encode(body).decode() for key, body in bodies.items()}
+        bucket = dump_bucket(origin)
     return {"settings": SETTINGS, "bucket": bucket, "objects": objects, "device": device}
 
 
 def _read(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> dict[str, Any]:
     recorded = read_json(release / "write_back.json")
     with start_origin(folder) as (origin, proxy):
-        direct = origin.boto3()
-        for key, body in recorded["bucket"].items():
-            direct.put_object(Bucket=OBJECT_BUCKET, Key=key, Body=base64.b64decode(body))
+        fill_bucket(origin, recorded["bucket"])
         proxy.play(*refused_uploads(PREFIX))
         with start_node(binaries, folder, proxy, recorded["settings"]) as (node, nbd_port):
 
@@ -143,10 +168,10 @@ def _read(binaries: Binaries, folder: pathlib.Path, release: pathlib.Path) -> di
                 return not json.loads(node.admin("/admin/write-back"))["unavailable_partitions"]
 
             until("the partitions are recovered", is_available, SECONDS_MAX)
-            served, device = _describe(node.endpoint), _device_digest(nbd_port)
+            served, device = describe(node.endpoint), _device_digest(nbd_port)
             proxy.lift()
             binaries.run("nilas", "write-back", "flush", admin(node))
-            return {"served": served, "device": device, "uploaded": _describe(origin)}
+            return {"served": served, "device": device, "uploaded": describe(origin)}
 
 
 def main(action: str, *paths: str) -> None:
