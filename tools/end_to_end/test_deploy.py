@@ -59,9 +59,9 @@ def test_every_artifact_names_the_version_of_the_binary():
 
 
 def test_only_release_builds_depend_on_git(tmp_path):
-    script, crate = tmp_path / "build", tmp_path / "engine"
-    output("rustc", "--edition=2024", REPOSITORY / "engine" / "build.rs", "-o", script)
-    crate.mkdir()
+    script, crate = tmp_path / "build", tmp_path / "engine" / "server"
+    output("rustc", "--edition=2024", REPOSITORY / "engine" / "server" / "build.rs", "-o", script)
+    crate.mkdir(parents=True)
 
     def build(profile, commit="", **variables):
         return output(script, cwd=crate, env={**os.environ, "PROFILE": profile, "BUILD_COMMIT": commit, **variables})

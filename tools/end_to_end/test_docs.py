@@ -91,8 +91,8 @@ def defined_tests():
     names = set()
     for path in REPOSITORY.glob("tools/end_to_end/test_*.py"):
         names.update(re.findall(r"^def (test_\w+)", path.read_text(), re.M))
-    for path in [*REPOSITORY.glob("*/src/**/*.rs"), *REPOSITORY.glob("engine/*/src/**/*.rs"), *REPOSITORY.glob("*/tests/**/*.rs")]:
-        text = path.read_text()
+    for path in subprocess.check_output(["git", "ls-files", "*.rs"], cwd=REPOSITORY, text=True).splitlines():
+        text = page.read(path)
         names.update(re.findall(r"#\[(?:tokio::)?test\b.*\s+(?:async )?fn (\w+)", text))
         names.update(set(re.findall(r"^fn (\w+)\(ring", text, re.M)) & set(re.findall(r"^ +(\w+)$", text, re.M)))
     return names

@@ -133,10 +133,10 @@ def test_systemd_accepts_the_unit_and_the_package_has_its_files(tmp_path):
     unit = tmp_path / "nilas-platform.service"
     unit.write_text((DEPLOY / "systemd" / unit.name).read_text().replace("/usr/bin/nilas-platform", str(PLATFORM)))
     output(tool("systemd-analyze", "systemd"), "verify", "--recursive-errors=no", unit)
-    files = re.findall(r'\["\.\./([^"]+)"', (REPOSITORY / "platform" / "Cargo.toml").read_text())
+    files = re.findall(r'\["\.\./\.\./([^"]+)"', (REPOSITORY / "lakehouse/platform/Cargo.toml").read_text())
     assert files and all(any(REPOSITORY.glob(name)) for name in files)
 
 
 def test_the_package_depends_on_the_root_certificates_that_skopeo_needs():
-    package = tomllib.loads((REPOSITORY / "platform" / "Cargo.toml").read_text())["package"]["metadata"]["deb"]
+    package = tomllib.loads((REPOSITORY / "lakehouse/platform/Cargo.toml").read_text())["package"]["metadata"]["deb"]
     assert {"skopeo", "ca-certificates"} <= set(package["depends"].split(", "))

@@ -77,5 +77,5 @@ def test_systemd_accepts_the_unit_and_the_package_has_its_files(tmp_path):
     unit.write_text((DEPLOY / "systemd" / unit.name).read_text().replace("/usr/bin/nilas-query", str(QUERY)))
     output(analyze, "verify", "--recursive-errors=no", unit)
     output(analyze, "security", "--offline=true", "--threshold=15", unit)
-    files = re.findall(r'\["\.\./([^"]+)"', (REPOSITORY / "query" / "Cargo.toml").read_text())
+    files = re.findall(r'\["\.\./\.\./([^"]+)"', (REPOSITORY / "lakehouse/query/Cargo.toml").read_text())
     assert files and all(any(REPOSITORY.glob(name)) for name in files)

@@ -14,7 +14,7 @@ from lakehouse.workbooks import workbook
 pytestmark = pytest.mark.usefixtures("needs_node")
 
 API = Description(REPOSITORY / "docs/query/openapi.yaml")
-SOURCES = REPOSITORY / "query" / "src"
+SOURCES = REPOSITORY / "lakehouse/query/src"
 
 
 def test_the_document_has_the_routes_and_error_kinds_of_the_source():

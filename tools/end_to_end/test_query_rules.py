@@ -247,7 +247,7 @@ def test_rows_that_are_computed_from_sorted_ones_keep_their_order(query):
 
 def test_each_correction_of_datafusion_takes_effect(query):
     """The test `corrections` of the crate shows that plain DataFusion gets these wrong."""
-    for line in (REPOSITORY / "query/tests/corrections.txt").read_text().splitlines():
+    for line in (REPOSITORY / "lakehouse/query/tests/corrections.txt").read_text().splitlines():
         text = line.partition(": ")[2]
         if line.startswith("#") or text[:1] in ("", "-"):
             continue

@@ -199,7 +199,7 @@ def send_credentials_every_way(endpoint, path, session, secrets):
 
 def admin_answers(node):
     """Of every route in the source, so that a new page is covered too."""
-    paths = re.findall(r'\.route\(\s*"([^"]+)"', (REPOSITORY / "engine/src/admin/route.rs").read_text())
+    paths = re.findall(r'\.route\(\s*"([^"]+)"', (REPOSITORY / "engine/server/src/admin/route.rs").read_text())
     assert {"/admin/config", "/admin/slow"} < set(paths)
     paths += ["/", "/admin/trace?recorder=1", "/none?token=SECRET", "/admin/stats?token=SECRET"]
     return {path: node.response(path).text + node.response(path, "SECRET").text for path in paths}

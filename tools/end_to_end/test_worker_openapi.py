@@ -13,7 +13,7 @@ from lakehouse.recorder import REPOSITORY
 from lakehouse.workers import Workers, archive
 
 API = Description(REPOSITORY / "docs/workers/openapi.yaml")
-SOURCES = REPOSITORY / "platform/src"
+SOURCES = REPOSITORY / "lakehouse/platform/src"
 WRITER = {"access_key": "writer", "secret_key": "the-secret-of-the-writer", "mode": "read_write"}
 NAME, DEPLOYMENT = {"name": "all"}, {"deployment": "all"}
 HEAD = 'name = "all"\nmain = "run"\n'

@@ -12,6 +12,7 @@ mod malformed;
 mod named;
 mod partition;
 mod recovery;
+mod released;
 mod samples;
 mod store;
 mod zones;

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use nilas_base::UnixMillis;
 use proptest::prelude::*;
 
-use crate::archive::{Checksum, Location, Marker, seal};
+use crate::archive::{Checksum, GAP_NAME, GapNotice, Location, Marker, seal, unseal};
 use crate::name::{Lsn, SegmentSize};
 use crate::protocol::{Reply, parse, report};
 
@@ -96,4 +96,15 @@ proptest! {
         }
         target::run(&input);
     }
+}
+
+/// Release fbc96630 stores this only after a fault, so its recordings lack it. Never edit it to make a test pass.
+const GAP_NOTICE: &str =
+    r#"{"format":1,"crc64":"fdaab789efb9fec2","content":{"reached":[[2,"1/2A00000"]]}}"#;
+
+#[test]
+fn a_released_gap_notice_keeps_its_name_and_positions() {
+    let notice: GapNotice = unseal(GAP_NOTICE.as_bytes()).expect("it is valid");
+    assert_eq!(notice.reached, [(2, Lsn(0x1_02A0_0000))]);
+    assert_eq!(GAP_NAME, "nilas-wal-gap.json");
 }

@@ -11,7 +11,7 @@ import tempfile
 from . import postgres
 from .recorder import REPOSITORY
 
-LAUNCHER = REPOSITORY / "platform/launcher/src/postgres.rs"
+LAUNCHER = REPOSITORY / "lakehouse/launcher/src/postgres.rs"
 
 
 def prepare(directory: pathlib.Path) -> None:

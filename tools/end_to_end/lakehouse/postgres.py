@@ -43,7 +43,7 @@ _spare_templates: dict[tuple[pathlib.Path, int], list[pathlib.Path]] = collectio
 
 
 def installations() -> Iterator[pathlib.Path]:
-    """The directories with a server's programs, in the order of `platform/launcher/src/postgres/programs.rs`."""
+    """The directories with a server's programs, in the order of `lakehouse/launcher/src/postgres/programs.rs`."""
     packaged = [f"{stem}{major}/bin" for major in reversed(VERSIONS) for stem in ("/usr/lib/postgresql/", "/usr/pgsql-")]
     for directory in map(pathlib.Path, [*os.get_exec_path(), *packaged]):
         if directory.is_absolute() and all(os.path.isfile(directory / name) for name in ("postgres", "initdb")):

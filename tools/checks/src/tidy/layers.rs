@@ -34,7 +34,6 @@ const LAYERS: &[(&str, u8)] = &[
     ("nilas-lab", TOOLS + 1),
     ("nilas-demo", TOOLS),
     ("nilas-perf", TOOLS),
-    (COMPATIBILITY, TOOLS + 1),
     ("nilas-sim", SIMULATOR),
 ];
 
@@ -51,8 +50,6 @@ const BESIDE_THE_NODE: &[(&str, u8)] = &[
 const NODE: u8 = 6;
 /// Shared too, although it is above the configuration. Its layer keeps it from depending on the node.
 const DASHBOARD: &str = "nilas-dashboard";
-/// It checks the interfaces of all processes, and is part of none.
-const COMPATIBILITY: &str = "nilas-compatibility";
 /// Tools may depend on every layer, and the node depends on no tool.
 const TOOLS: u8 = 11;
 /// Below the tools, so that they can use the simulator.
@@ -60,7 +57,7 @@ const SIMULATOR: u8 = 10;
 
 /// Where `unsafe` may be written.
 const UNSAFE_PATHS: [&str; 3] =
-    ["shards/src/sys", "shards/src/sys.rs", "query/src/memory/allocator.rs"];
+    ["shards/src/sys", "shards/src/sys.rs", "lakehouse/query/src/memory/allocator.rs"];
 
 pub(super) fn check(metadata: &Value) -> Vec<Finding> {
     let root = metadata["workspace_root"].as_str().unwrap_or("");
@@ -86,7 +83,6 @@ fn check_package(package: &Value, root: &str) -> Vec<Finding> {
                 below < layer
                     && (below < NODE
                         || used == DASHBOARD
-                        || name == COMPATIBILITY
                         || is_beside_the_node(used) == is_beside_the_node(name))
             });
         (!lower)

@@ -7,7 +7,7 @@ use super::{Finding, TextFile};
 /// Each source folder with its layers, from the top.
 const FOLDERS: [(&str, &[&str]); 3] = [
     (
-        "platform/src",
+        "lakehouse/platform/src",
         &[
             "main",
             "server",
@@ -18,7 +18,7 @@ const FOLDERS: [(&str, &[&str]); 3] = [
         ],
     ),
     (
-        "query/src",
+        "lakehouse/query/src",
         &[
             "main",
             "server relocate",
@@ -37,7 +37,10 @@ const FOLDERS: [(&str, &[&str]); 3] = [
             "error type_names",
         ],
     ),
-    ("query/src/sql", &["statements", "planning", "rewrites", "passes", "builtins", "syntax"]),
+    (
+        "lakehouse/query/src/sql",
+        &["statements", "planning", "rewrites", "passes", "builtins", "syntax"],
+    ),
 ];
 
 pub(super) fn check(file: &TextFile) -> Vec<Finding> {

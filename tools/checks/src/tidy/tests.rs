@@ -221,20 +221,24 @@ fn a_crate_without_a_layer_is_refused() {
 fn a_module_uses_only_lower_layers() {
     for (path, text, expected) in [
         (
-            "platform/src/workers/jobs.rs",
+            "lakehouse/platform/src/workers/jobs.rs",
             "use crate::{shared::{a, databases}, workers,}; server",
             0,
         ),
-        ("platform/src/shared/a/b.rs", "use super::databases; // crate::workers", 0),
-        ("platform/src/workers/jobs.rs", "fn f() { crate::databases::wake() }", 1),
-        ("platform/src/shared.rs", "use crate::{\nworkers::{a, b},\nserver,\n};", 2),
-        ("platform/src/databases/port.rs", "use super::super::containers::Lease;", 1),
-        ("platform/src/unlisted.rs", "", 1),
-        ("query/src/ingest/parquet.rs", "use crate::sql::type_name;", 1),
-        ("query/src/sql/passes/run.rs", "use crate::sql::{builtins::sum, planning::names};", 1),
-        ("query/src/sql/passes/run.rs", "use super::super::rewrites::using;", 1),
-        ("query/src/sql/passes/run.rs", "use crate::http::format;", 1),
-        ("query/src/sql/unlisted.rs", "", 1),
+        ("lakehouse/platform/src/shared/a/b.rs", "use super::databases; // crate::workers", 0),
+        ("lakehouse/platform/src/workers/jobs.rs", "fn f() { crate::databases::wake() }", 1),
+        ("lakehouse/platform/src/shared.rs", "use crate::{\nworkers::{a, b},\nserver,\n};", 2),
+        ("lakehouse/platform/src/databases/port.rs", "use super::super::containers::Lease;", 1),
+        ("lakehouse/platform/src/unlisted.rs", "", 1),
+        ("lakehouse/query/src/ingest/parquet.rs", "use crate::sql::type_name;", 1),
+        (
+            "lakehouse/query/src/sql/passes/run.rs",
+            "use crate::sql::{builtins::sum, planning::names};",
+            1,
+        ),
+        ("lakehouse/query/src/sql/passes/run.rs", "use super::super::rewrites::using;", 1),
+        ("lakehouse/query/src/sql/passes/run.rs", "use crate::http::format;", 1),
+        ("lakehouse/query/src/sql/unlisted.rs", "", 1),
     ] {
         let findings = super::modules::check(&TextFile { path: path.into(), text: text.into() });
         assert_eq!(findings.len(), expected, "{text}: {findings:?}");

@@ -19,7 +19,6 @@ const PROFILE: &str = "quick";
 const CRATES: [&str; 17] = [
     "base",
     "ec",
-    "engine",
     "engine/block",
     "engine/cache",
     "engine/catalog_client",
@@ -27,6 +26,7 @@ const CRATES: [&str; 17] = [
     "engine/dashboard",
     "engine/durable",
     "engine/origin",
+    "engine/server",
     "engine/service",
     "engine/tables",
     "engine/wal",
@@ -94,7 +94,10 @@ fn parse(words: &[String]) -> Option<Part<'_>> {
 }
 
 fn package(folder: &str) -> String {
-    format!("--package=nilas-{}", folder.trim_start_matches("engine/").replace('_', "-"))
+    match folder.trim_start_matches("engine/") {
+        "server" => "--package=nilas-engine".into(),
+        name => format!("--package=nilas-{}", name.replace('_', "-")),
+    }
 }
 
 fn quick_build(root: &Path) -> Command {
@@ -154,11 +157,11 @@ mod tests {
         check("", rust(&CRATES, None));
         check("fill", rust(&CRATES, Some("fill")));
         check("engine/cache/", rust(&["engine/cache"], None));
-        check("engine serving", rust(&["engine"], Some("serving")));
+        check("engine/server serving", rust(&["engine/server"], Some("serving")));
         let options = ["-k", "alpn"].map(String::from);
         let file = Some(Part::EndToEnd { file: "test_tls.py", options: &options });
         check("tools/end_to_end/test_tls.py -k alpn", file);
-        for refused in ["platform/catalog", "--help", "one two", "net one two"] {
+        for refused in ["lakehouse/catalog", "--help", "one two", "net one two"] {
             check(refused, None);
         }
     }

@@ -19,8 +19,14 @@ const CHILD_PROCESS_TEST: &str = "a_confined_child";
 
 /// Executables whose tests mostly wait for timers. The two lists take about equally long, and run side by side.
 const MOSTLY_WAITING: [&[&str]; 2] = [
-    &["engine/faults"],
-    &[ORIGIN, TABLES, "engine/nilas_engine", "engine/server", "tools/nilas_tools"],
+    &["engine/server/faults"],
+    &[
+        ORIGIN,
+        TABLES,
+        "engine/server/nilas_engine",
+        "engine/server/server",
+        "tools/cli/nilas_tools",
+    ],
 ];
 const ORIGIN: &str = "engine/origin/nilas_origin";
 const TABLES: &str = "engine/tables/nilas_tables";
@@ -31,7 +37,7 @@ const FEW_RINGS_THREADS: &str = "2";
 
 /// Rust tests cannot skip. These executables each have one that returns early without root, in this file.
 const ROOT_ONLY: [(&str, &str); 2] = [
-    ("platform/launcher/nilas_launcher", "platform/launcher/src/nobody.rs"),
+    ("lakehouse/launcher/nilas_launcher", "lakehouse/launcher/src/nobody.rs"),
     ("shards/nilas_shards", "shards/src/disk/device/loop_tests.rs"),
 ];
 /// As in `lakehouse/machine.py`, so that all such tests are listed together.
@@ -41,12 +47,12 @@ const NEEDS_ROOT: &str = "needs root: run the tests as root, for example in a vi
 const UNTIMED: [&str; 8] = [
     "ec/",
     "engine/config/",
-    "engine/journal",
+    "engine/server/journal",
     "iceberg/",
-    "search/",
+    "lakehouse/search/",
     "shards/area",
     "shards/simulated_disk",
-    "sim/",
+    "tools/sim/",
 ];
 
 /// Property tests try the same cases in every run, so that a commit passes or fails. A seed in the environment replaces it.
@@ -54,7 +60,7 @@ const PROPERTY_SEED: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
 
 /// One test executable.
 struct Executable<'a> {
-    /// The package's folder and the target, such as `engine/serving`.
+    /// The package's folder and the target, such as `engine/server/serving`.
     name: String,
     target: &'a TestTarget,
 }

@@ -45,7 +45,7 @@ OPTIONAL_RULES = """
     TopKRepartition EliminateConstantJoin mark_distinct
 """
 USUAL = "as usual"
-# The variables of each query process. query/src/service/variants.rs reads those that begin with TEST.
+# The variables of each query process. lakehouse/query/src/service/variants.rs reads those that begin with TEST.
 PROCESSES = {
     USUAL: {},
     "without optional rules": {"TEST_SKIPPED_RULES": ",".join(OPTIONAL_RULES.split())},
