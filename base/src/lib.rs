@@ -10,6 +10,7 @@ mod range;
 mod release;
 mod rng;
 mod secret;
+pub mod source_tree;
 mod text;
 mod text_file;
 

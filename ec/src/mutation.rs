@@ -84,7 +84,6 @@ pub fn plant(mutation: Option<Mutation>) {
 
 /// A planted way to lose acknowledged writes, or to commit a table without them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Loss {
     /// A term with too few replicas makes the older copies obsolete.
     ReleaseTooEarly,

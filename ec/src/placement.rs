@@ -92,7 +92,6 @@ pub struct Directory {
 
 /// All that decides where logs belong.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Placement {
     /// The live members.
     pub directory: Directory,

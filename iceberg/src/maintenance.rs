@@ -41,7 +41,6 @@ pub const FOLDERS_CONFIG: &str = "nilas.folders";
 /// What a folder held when a table got it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum PriorContent {
     /// Nothing, so the table owns the folder.
     Empty,

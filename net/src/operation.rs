@@ -58,7 +58,6 @@ macro_rules! operations {
     ($($operation:ident $effect:ident;)*) => {
         /// An S3 operation. Sub-resources of buckets are told apart only by read and write.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        #[expect(missing_docs, reason = "their names are S3's own")]
         pub enum Operation { $($operation,)* }
 
         impl Operation {

@@ -19,7 +19,6 @@ pub use passfile::find_password;
 
 /// A parsed connection string. [`str::parse`] accepts the `keyword=value` form and URIs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ConnectionString {
     /// At least one, in the order in which they are tried.
     pub hosts: Vec<Host>,
@@ -49,7 +48,6 @@ pub struct ConnectionString {
 
 /// One server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Host {
     /// A DNS name, an IP address, or the directory of a Unix socket.
     pub name: String,
@@ -61,7 +59,6 @@ pub struct Host {
 
 /// Which servers are acceptable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Target {
     /// All.
     Any,
@@ -79,7 +76,6 @@ pub enum Target {
 
 /// How TLS is used. Unix sockets never use it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Ssl {
     /// `sslmode`.
     pub mode: SslMode,
@@ -138,7 +134,6 @@ pub enum Requirement {
 
 /// Why a string was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Invalid {
     /// What the string has, such as "an invalid port".
     pub problem: String,

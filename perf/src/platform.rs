@@ -14,7 +14,6 @@ const PLATFORM: Binary = Binary {
 
 /// The commands.
 #[derive(Debug, clap::Subcommand)]
-#[non_exhaustive]
 pub enum PlatformCommand {
     /// Measures nilas up and its catalog beside SeaweedFS and its catalog, each target as a ratio.
     #[command(disable_help_flag = true)]

@@ -32,7 +32,6 @@ const SELECTING: [&str; 8] =
 /// What is measured of a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(missing_docs, reason = "`label` says what each is")]
 pub enum Metric {
     RequestsPerSecond,
     MegabytesPerSecond,

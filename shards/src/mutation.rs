@@ -112,7 +112,6 @@ pub(crate) fn journal_has(mutation: JournalMutation) -> bool {
 
 /// A mistake in dividing the journals among another number of shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ReshardMutation {
     /// Writes do not void the mappings before them.
     WritesIgnored,

@@ -12,7 +12,6 @@ use crate::{Holder, StoreId, StreamId};
 
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Document {
     /// The policies and logs.
     pub layout: Arc<Layout>,
@@ -23,7 +22,6 @@ pub struct Document {
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Guards {
     /// For partitions whose active term is [short](Term::is_short).
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -50,7 +48,6 @@ pub struct Guards {
 /// A named log's records say where it ends, such as the position up to which the bucket must have a WAL. An earlier
 /// release may drop them, and the log then continues from the bucket alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ClosedLog {
     /// The position of the first record. Records refer to earlier positions, so those must not be used again.
     pub start: u64,
@@ -64,7 +61,6 @@ pub struct ClosedLog {
 /// Where a partition continues if all stores of its short term are lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Fallback {
     /// From the copies of the last full term.
     Copies {

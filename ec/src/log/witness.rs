@@ -6,7 +6,6 @@ use crate::layout::Term;
 
 /// What a takeover knows of one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Witness {
     /// It has all that it has acknowledged.
     Sure,

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::{StreamExt, stream};
-use nilas_durable::{Durability, Local, LogUser, Mailboxes, Node, Objects};
+use nilas_durable::{Local, LogUser, Mailboxes, Node, Objects};
+use nilas_ec::Durability;
 use serde::Serialize;
 use tokio::runtime;
 use tokio::sync::oneshot;
@@ -54,7 +55,6 @@ pub struct DeviceInfo {
 
 /// A [`Listing`] with more about each device.
 #[derive(Clone, Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct DetailedListing {
     /// Those whose heads can be read.
     pub devices: Vec<DeviceDetails>,
@@ -64,7 +64,6 @@ pub struct DetailedListing {
 
 /// A device in a detailed listing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct DeviceDetails {
     /// What every listing has.
     #[serde(flatten)]

@@ -5,7 +5,7 @@
 //! The source drops a hold only after it has seen no clone and has raised that revision, so a late third step fails.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use nilas_durable::Durability;
+use nilas_ec::Durability;
 use serde::{Deserialize, Serialize};
 
 use crate::format::{Ancestor, ChunkMap, Extension, Head, Hold, SECTOR_BYTES};

@@ -8,7 +8,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
 use nilas_base::ByteRange;
-use nilas_durable::{CachedObject, ReadError};
+use nilas_cache::port::read::ReadError;
+use nilas_durable::CachedObject;
 
 use crate::dirty::{Dirty, Fill, overlay};
 use crate::format::{ChunkMap, Lineage, ObjectId, Run, SECTOR_BYTES};

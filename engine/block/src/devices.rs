@@ -14,8 +14,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nilas_base::{Backoff, Monotonic};
-use nilas_durable::{Log, LogName, LogUser, StreamId, Urgency};
-use nilas_ec::wire;
+use nilas_durable::{Log, LogUser};
+use nilas_ec::placement::Urgency;
+use nilas_ec::{LogName, StreamId, wire};
 use tokio::sync::Mutex;
 
 use crate::content::Content;

@@ -29,5 +29,4 @@ pub use devices::Devices;
 pub use error::{Error, ErrorKind};
 pub use format::{Writers, split_export};
 pub use handle::Handle;
-pub use nilas_durable::Durability;
 pub use settings::Settings;

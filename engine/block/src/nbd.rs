@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use nilas_cache::s3::tls::CurrentAcceptor;
 use nilas_cache::shard::Shard;
+use nilas_service::tls::CurrentAcceptor;
 use nilas_shards::{Listener, Socket, Transport};
 use tokio::sync::{Semaphore, watch};
 

@@ -14,9 +14,10 @@ use nilas_cache::call::{Brought, Stage, WriteId};
 use nilas_cache::home::invalidate::{self, Touched, Write};
 use nilas_cache::home::written;
 use nilas_cache::object::identity::NameRef;
-use nilas_cache::settings::WriteAllocate;
-use nilas_durable::{Condition, Counter, Durability, Local, LogName, Objects};
+use nilas_durable::{Condition, Counter, Local, Objects};
+use nilas_ec::{Durability, LogName};
 use nilas_origin::Signer;
+use nilas_service::settings::WriteAllocate;
 use nilas_shards::Reactor;
 use tokio::sync::Semaphore;
 

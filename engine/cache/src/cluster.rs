@@ -25,7 +25,6 @@ pub(crate) mod view;
 pub use admission::OneWayLink;
 pub use local::ShardCluster;
 pub(crate) use local::{Route, route};
-pub use nilas_net::peer::{Hint, LayoutUse, MemberState};
 pub use service::{CallError, LiveMember, PeerService};
 pub use status::{ClusterStatus, MemberStatus, Ranked};
 
@@ -36,7 +35,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nilas_base::{Clock, Monotonic, Rng, UnixMillis};
-use nilas_net::peer::Control;
+use nilas_net::peer::{Control, Hint, MemberState};
 use nilas_net::tls::PeerKeys;
 use tokio::sync::{Notify, mpsc};
 

@@ -24,7 +24,6 @@ pub use label::{
     PeerRefusal, PurgeKind, Resource, StatusClass, Tier, WriteAllocation,
 };
 use nilas_service::balance::TableBalance;
-pub use nilas_service::settings::Prices;
 pub use peer::PeerCells;
 pub use shard::{ShardCells, ShardCounters};
 use tables::TableCounters;

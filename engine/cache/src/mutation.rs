@@ -121,7 +121,6 @@ impl Mutation {
 
 /// A bug in read-ahead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ReadAheadMutation {
     /// An open-ended response is read ahead as if its client wanted all of it.
     IgnoresClient,

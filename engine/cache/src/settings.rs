@@ -5,7 +5,7 @@ use std::time::Duration;
 use nilas_base::Glob;
 use nilas_net::target::Addressing;
 use nilas_origin::Routes;
-pub use nilas_service::settings::{ClientLimits, ProxyTrust, WriteAllocate};
+use nilas_service::settings::{ProxyTrust, WriteAllocate};
 
 use crate::object::freshness::FreshnessRules;
 use crate::object::mapping::StoreClass;

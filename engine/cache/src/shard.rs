@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nilas_base::{HashMap, ShardId};
+use nilas_service::access::AccessView;
 use nilas_shards::store::{BlockId, ReadKind, Store};
 use nilas_shards::{CALLS_IN_FLIGHT_MAX, Delivered, Exchange, Lane, LocalSemaphore, Reactor};
 
@@ -29,7 +30,6 @@ use crate::object::purge_log::PurgeLog;
 use crate::object::revocation::Watched;
 use crate::owner::disk::DiskTier;
 use crate::owner::fill::wait_queue::WaitQueues;
-use crate::s3::access::AccessView;
 use crate::s3::buffers::Buffers;
 use crate::s3::state::S3State;
 use crate::settings::NodeSettings;

@@ -52,7 +52,6 @@ struct Usage {
 
 /// The shares and their use, as `/admin/shares` shows them.
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct ShareReport {
     shares: Vec<ShareRow>,
     pinned: Tiers<PinnedUse>,

@@ -18,7 +18,6 @@ mod request;
 
 pub(crate) use breaker::{Breaker, Verdict};
 pub use health::OriginHealth;
-pub use nilas_base::doubled;
 pub use origin::{OriginPatience, OriginSource, is_failure};
 pub use origins::Origins;
 pub use overlay::Overlay;

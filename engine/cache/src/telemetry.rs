@@ -22,10 +22,11 @@ mod worker;
 use std::sync::{Arc, OnceLock};
 
 use nilas_base::Clock;
-use nilas_service::settings::{QUEUED_RECORDS_MAX, QUEUED_SPANS_MAX, RECORD_BYTES};
+use nilas_service::settings::{
+    QUEUED_RECORDS_MAX, QUEUED_SPANS_MAX, RECORD_BYTES, TelemetrySettings,
+};
 use tokio::runtime::Handle;
 
-pub use nilas_service::settings::{TelemetrySettings, TracingSettings, parse_headers};
 pub(crate) use queue::Queues;
 pub use record::RequestId;
 pub use worker::give_way_to_shards;

@@ -5,7 +5,6 @@ use std::sync::atomic::AtomicU64;
 
 /// Requests to one catalog.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct RequestCounts {
     /// All but those for tokens.
     pub requests: AtomicU64,

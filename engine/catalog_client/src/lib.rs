@@ -1,21 +1,16 @@
 //! A client of Iceberg REST catalogs: connections, authentication and errors. What the protocol says is in `nilas-iceberg`.
 //! Programs use [`CatalogSession`]. The hidden modules are for the node's watchers and proxy, and are not a stable interface.
 
-#[doc(hidden)]
 pub mod client;
-#[doc(hidden)]
 pub mod counts;
 mod headers;
 mod location;
 mod proof;
 mod session;
 mod settings;
-#[doc(hidden)]
 pub mod sigv4;
 pub mod statistics;
-#[doc(hidden)]
 pub mod transport;
-#[doc(hidden)]
 pub mod trouble;
 
 pub use headers::RequestHeaders;

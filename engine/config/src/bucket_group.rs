@@ -65,6 +65,21 @@ fn read(item: &Item<'_>, earlier: &[BucketGroup]) -> Result<BucketGroup, Vec<Con
 }
 
 impl Config {
+    /// Makes the clients of the default origin and of the bucket groups, as one origin.
+    pub fn build_origin(
+        &self,
+        clock: &nilas_base::Clock,
+        vended: &nilas_origin::VendedKeys,
+    ) -> Result<std::sync::Arc<dyn nilas_origin::Origin>, nilas_origin::OriginSetupError> {
+        nilas_origin::build(
+            &self.origin.settings,
+            &self.bucket_groups,
+            &self.encryption(),
+            clock,
+            vended,
+        )
+    }
+
     /// The encryption that each of [`Config::origins`] asks for.
     pub fn encryption(&self) -> Vec<Encryption> {
         let settings = &self.settings;

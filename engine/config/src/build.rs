@@ -24,6 +24,7 @@ use nilas_service::settings::{HeatSettings, Prefetch, TablesSettings, WarmRule};
 use nilas_service::settings::{ProxyTrust, WriteAllocate};
 use nilas_service::settings::{TelemetrySettings, TracingSettings};
 use nilas_service::tls::TlsSettings;
+use nilas_shards::RingChoice;
 use nilas_shards::admission::AdmissionKind;
 use nilas_shards::area::AreaPolicies;
 use nilas_shards::carry_over::CarryOverKind;
@@ -36,7 +37,7 @@ use super::setting::{Settings, Source};
 use super::validate::Stores;
 use super::{
     AuthConfig, CacheConfig, Config, DiskConfig, Inputs, LimitsConfig, LogConfig, LogFormat,
-    OriginConfig, RingChoice, ServerConfig, UnixSocketConfig, catalog, credential, validate, warm,
+    OriginConfig, ServerConfig, UnixSocketConfig, catalog, credential, validate, warm,
 };
 use crate::{ClusterConfig, ClusterSecrets, CpuShares, PeerAddress, WriteBackConfig};
 

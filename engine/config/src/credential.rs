@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use nilas_base::Secret;
 use nilas_origin::SigningKey;
+use nilas_service::access::{LimitNumbers, Mode, Scope};
 
 use super::error::{ConfigError, ConfigWarning};
 use super::key::{CREDENTIALS, KeyIndex};
 use super::kind::Value;
 use super::setting::{Setting, SettingId, Settings};
-use super::{ClientCredential, Inputs, LimitNumbers, Mode, Scope, placeholder};
+use super::{ClientCredential, Inputs, placeholder};
 
 /// Characters of an access key.
 const ACCESS_KEY_CHARACTERS_MAX: usize = 128;

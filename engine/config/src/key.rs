@@ -42,7 +42,6 @@ impl Key {
     }
 
     /// The default to show to people: only one that they could set without changing anything.
-    #[doc(hidden)]
     pub fn shown_default(&self) -> Option<&'static str> {
         self.default.filter(|default| !default.is_empty() && !self.differs_when_unset)
     }

@@ -52,7 +52,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nilas_service::settings::ClientLimits;
+use nilas_base::{Glob, Secret};
+use nilas_service::settings::{ClientLimits, ProxyTrust, WriteAllocate};
+use nilas_shards::RingChoice;
 
 pub use block::BlockConfig;
 pub use cluster::{ClusterConfig, ClusterSecrets, PeerAddress};
@@ -76,21 +78,17 @@ pub use unit::{duration_text, parse_duration, parse_size, size_text};
 pub use wal::{PostgresConnection, WalConfig};
 pub use write_back::WriteBackConfig;
 
-pub use nilas_base::{Glob, HIDDEN, Network, Secret};
-pub use nilas_shards::RingChoice;
 use nilas_shards::area::AreaPolicies;
 use nilas_shards::device::DevicePlan;
 use nilas_shards::eviction::EvictionKind;
 
 use nilas_catalog_client::CatalogSettings;
 use nilas_origin::{BucketGroup, OriginSettings, SigningKey};
-use nilas_service::access::TableChecks;
-pub use nilas_service::access::{LimitNumbers, Mode, Scope, Unproven};
+use nilas_service::access::{LimitNumbers, Scope, TableChecks, Unproven};
 use nilas_service::settings::Prices;
 
 use nilas_service::settings::TablesSettings;
 use nilas_service::settings::TelemetrySettings;
-pub use nilas_service::settings::{ProxyTrust, WriteAllocate};
 use nilas_service::tls::TlsSettings;
 
 /// What configuration is made from.

@@ -159,9 +159,8 @@ impl LiveCredentials {
 
 #[cfg(test)]
 mod tests {
-    use crate::LimitNumbers;
     use nilas_base::Monotonic;
-    use nilas_service::access::Unproven;
+    use nilas_service::access::{LimitNumbers, Unproven};
 
     use super::*;
 

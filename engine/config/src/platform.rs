@@ -9,7 +9,6 @@ use nilas_base::Secret;
 
 /// Whether workers run in a sandbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum SandboxMode {
     /// Always.
     Required,
@@ -21,7 +20,6 @@ pub enum SandboxMode {
 
 /// `[platform]`.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct PlatformConfig {
     /// The address of the API; port 0 takes any free one.
     pub listen: SocketAddr,

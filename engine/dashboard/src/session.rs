@@ -27,7 +27,6 @@ const ENDED_MAX: usize = 1 << 16;
 
 /// Whose secret a session stands for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Holder {
     /// One of the node's credentials, by its access key.
     AccessKey(String),

@@ -35,7 +35,6 @@ pub(crate) enum Stage {
 
 /// What keeps a member from working, although it responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Impairment {
     /// Writes to its store do not complete.
     HungStore,

@@ -28,9 +28,6 @@ pub use local::{Local, LogUser, View};
 pub use log::{Log, NotConfirmed};
 pub use mailbox::Mailboxes;
 pub use named::LogError;
-pub use nilas_cache::port::read::ReadError;
-pub use nilas_ec::placement::Urgency;
-pub use nilas_ec::{Durability, LogName, StreamId};
 pub use node::{Node, Settings};
 pub use objects::{
     Condition, Listed, Object, ObjectError, Objects, decode_name, etag_of, node_request,

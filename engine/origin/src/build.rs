@@ -19,17 +19,8 @@ pub struct OriginSetupError(String);
 
 /// Makes the configured origins, as one. A directory must be there and writable; an S3 endpoint
 /// is not asked yet, see [`Origin::probe`]. The node's own reads may use the keys in `vended`.
+/// `encryption` has that of each origin, in the order in which [`Routes`] numbers them.
 pub fn build(
-    default: &OriginSettings,
-    groups: &[BucketGroup],
-    clock: &Clock,
-    vended: &VendedKeys,
-) -> Result<Arc<dyn Origin>, OriginSetupError> {
-    build_encrypting(default, groups, &[], clock, vended)
-}
-
-/// Like [`build`], with the encryption of each origin in the order in which [`Routes`] numbers them.
-pub fn build_encrypting(
     default: &OriginSettings,
     groups: &[BucketGroup],
     encryption: &[Encryption],

@@ -35,7 +35,7 @@ pub use answer::{
     AnswerBody, AnswerSender, BODY_PART_BYTES_MAX, BODY_PARTS_MAX, OriginAnswer, ReceiverGone,
     is_token_error,
 };
-pub use build::{OriginSetupError, build, build_encrypting, build_one};
+pub use build::{OriginSetupError, build, build_one};
 pub use counters::{
     LATENCY_BOUNDS_MICROS, OPERATIONS, OperationSnapshot, OriginCounters, OriginOperation,
     OriginSnapshot,

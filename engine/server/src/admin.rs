@@ -41,15 +41,16 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use nilas_base::{Clock, Glob, Monotonic};
 use nilas_block::Blocks;
+use nilas_net::peer::MemberState;
+use nilas_service::settings::Prices;
+use nilas_service::tls::CurrentAcceptor;
 use tokio::net::TcpListener;
 
 pub use lifecycle::{Lifecycle, Phase};
 pub use listener::{CONNECTION_LIFETIME, CONNECTIONS_MAX};
-use nilas_cache::cluster::MemberState;
-use nilas_cache::metrics::{Metrics, Prices};
+use nilas_cache::metrics::Metrics;
 use nilas_cache::port::purge::PurgePort;
 use nilas_cache::port::read::ReadPort;
-use nilas_cache::s3::tls::CurrentAcceptor;
 use nilas_cache::telemetry::Telemetry;
 use nilas_cache::telemetry::audit::AuditLog;
 use nilas_cache::telemetry::trace::Tracer;
@@ -66,7 +67,6 @@ use crate::node::Node;
 pub use cluster::ClusterView;
 use configured::Configured;
 pub use configured::ReloadStatus;
-pub use nilas_config::CpuShares;
 use pacer::Pacer;
 pub use query::{CacheCounters, QueryCounters, QueryProcess};
 use reachability::Reachability;
@@ -210,7 +210,6 @@ impl AdminState {
     }
 
     /// Like [`AdminState::show`], and lets the node's clients sign in with their access keys.
-    #[doc(hidden)]
     pub fn show_with_sign_in(&self, node: &Node) {
         self.access.get_or_init(|| node.live_settings().access.clone());
         self.show(NodeView::of(node));
@@ -249,5 +248,5 @@ impl AdminPort {
 
 /// Where a browser on this machine finds the dashboard of the admin port at `address`.
 pub fn dashboard_url(address: SocketAddr, is_tls: bool) -> String {
-    format!("{}/", crate::startup::connect::url(address, is_tls))
+    format!("{}/", nilas_config::endpoint_url(address, is_tls))
 }

@@ -5,19 +5,18 @@
 pub(crate) mod identity;
 pub(crate) mod seeds;
 
-pub use nilas_cache::cluster::{Cluster, ClusterStatus, MemberState, MemberStatus, Ranked};
-
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use nilas_base::{Clock, random_bytes};
-use nilas_cache::cluster::{ClusterSettings, EVENTS_KEPT_MAX};
+use nilas_cache::cluster::{Cluster, ClusterSettings, EVENTS_KEPT_MAX};
 use nilas_cache::object::identity::Digest16;
-use nilas_cache::s3::access::SessionIssuer;
 use nilas_config::{ClusterConfig, ClusterSecrets, Config, PeerAddress};
+use nilas_net::peer::MemberState;
 use nilas_net::tls::PeerKeys;
+use nilas_service::access::SessionIssuer;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 

@@ -17,11 +17,8 @@ mod write_back;
 
 pub use error::StartError;
 pub use live::LiveSettings;
-pub use nilas_cache::telemetry::give_way_to_shards;
 pub use wal::wal_server;
 pub use write_back::store_released;
-
-pub use nilas_config::live_credentials as credentials;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,6 +29,7 @@ use std::time::Duration;
 use nilas_base::{Clock, ShardId};
 use nilas_block::Blocks;
 use nilas_cache::call::Call;
+use nilas_cache::cluster::Cluster;
 use nilas_cache::metrics::Metrics;
 use nilas_cache::port::purge::PurgePort;
 use nilas_cache::port::read::{ReadPort, ReadQueue};
@@ -40,7 +38,7 @@ use nilas_cache::s3::balance::Balancer;
 use nilas_cache::s3::drain::Stage;
 use nilas_cache::telemetry::audit::{AuditLog, AuditThread};
 use nilas_cache::telemetry::trace::Tracer;
-use nilas_cache::telemetry::{Telemetry, TelemetryService};
+use nilas_cache::telemetry::{Telemetry, TelemetryService, give_way_to_shards};
 use nilas_config::Config;
 use nilas_origin::{Origin, VendedKeys};
 use nilas_shards::device::OpenDevice;
@@ -51,7 +49,7 @@ use nilas_write_back::WriteBack;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-use crate::cluster::{Cluster, ClusterService};
+use crate::cluster::ClusterService;
 use crate::startup;
 use crate::startup::socket_file::SocketFile;
 use assembly::Plan;
@@ -125,7 +123,7 @@ impl Node {
         let lent = VendedKeys::default();
         let origin = {
             let _inside = control.enter();
-            crate::origin::build(config, &clock, &lent)?
+            config.build_origin(&clock, &lent)?
         };
         let (cluster, _peer_port) =
             ClusterService::start(config, origin.id(), &clock, control.handle())?.unzip();

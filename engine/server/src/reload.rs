@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nilas_config::{ClientCredential, Config, FileStamp, Inputs, Order};
+use nilas_config::{ClientCredential, Config, FileStamp, Inputs, LogLevel, Order};
 use tokio::signal::unix::Signal;
 
 use crate::admin::AdminState;
 use crate::node::LiveSettings;
-use crate::startup::{self, LogLevel};
+use crate::startup;
 
 pub use crate::admin::ReloadStatus;
 

@@ -21,6 +21,7 @@ pub(crate) mod write_back;
 use std::fmt;
 use std::path::Path;
 
+use nilas_service::tls::{Certificates, TlsSettings};
 use nilas_shards::{Finding, ProbeReport, Severity};
 
 pub use bucket::unknown_read_only;
@@ -29,14 +30,10 @@ pub(crate) use device::{Opened, open_each_device, usable_devices};
 pub use device::{open_cache_device, open_cache_devices};
 pub use generate::generate_credential;
 pub use memory::control_threads;
-pub use nilas_base::random_bytes;
-pub use nilas_config::{LogLevel, drop_privileges, start_log};
-pub use nilas_service::systemd::notify_systemd;
 pub use write_back::STORE_FILE_NAME;
 
 use nilas_block::nbd;
 use nilas_cache::s3::connection::TURNED_AWAY_MAX;
-use nilas_cache::s3::tls::{Certificates, TlsSettings};
 use nilas_config::Config;
 use nilas_origin::OriginSettings;
 

@@ -17,7 +17,6 @@ const OVERFETCH_FACTOR: u64 = 5;
 
 /// The reads of one table in some period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Reads {
     /// Clients' GET and HEAD requests.
     pub served_requests: u64,
@@ -80,7 +79,6 @@ impl Reads {
 
 /// One table's reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct TableBalance {
     /// The folder above its `data/` and `metadata/`, as `s3://BUCKET/PATH`.
     pub location: String,

@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 /// The bytes that the origin would have sent for the node's recent traffic, at several sizes of the cache.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SizeEstimate {
     /// The tier whose data budget `size_bytes` is: `memory`, or `disk` if the node has a cache device. Its memory then
     /// changes in proportion.
@@ -25,7 +24,6 @@ pub struct SizeEstimate {
 
 /// One size of the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SizePoint {
     /// Its ratio to the present size.
     pub factor: f64,

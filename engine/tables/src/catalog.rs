@@ -24,10 +24,6 @@ mod watcher;
 pub use event::{CatalogEvent, TableSeen};
 pub use hint::HintEnd;
 pub use latest::TableFacts;
-pub use nilas_catalog_client::{
-    CatalogSession, CatalogSettings, OAuth2Settings, ProofSource, ProxySettings, RequestHeaders,
-    SigV4Settings, Trouble,
-};
 use nilas_catalog_client::{client, transport, trouble};
 pub use probe::probe;
 pub use proxy::{

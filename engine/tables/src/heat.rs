@@ -16,6 +16,7 @@ use nilas_base::{Clock, HashMap, Monotonic, UnixMillis};
 use nilas_iceberg::heat::{Counted, Ledger, LedgerUsage, Tally};
 use nilas_iceberg::mapper::{FileFact, Mapper};
 use nilas_iceberg::metadata::TableMetadata;
+use nilas_service::settings::HeatSettings;
 use tokio::sync::Semaphore;
 
 pub use publish::PublishError;
@@ -25,7 +26,6 @@ pub use residency::{Residency, TableResidency};
 use nilas_cache::object::identity::ObjectName;
 use nilas_cache::telemetry::heat_sample::{HeatSample, HeatSamples, OriginUse};
 
-use super::HeatSettings;
 use super::footers::{Footers, Keep, ParquetFile};
 use super::index::Latest;
 use super::read::blocking;

@@ -12,12 +12,12 @@ use nilas_base::HashMap;
 use nilas_cache::object::freshness::{TableRoots, Vouchers};
 use nilas_cache::port::table_index::{Announcement, TableIndexPort};
 use nilas_cache::shares::Shares;
+use nilas_catalog_client::Locations;
 use nilas_iceberg::mapper::{FooterCache, Mapper, MapperBuilder, PathHash};
 use nilas_iceberg::state::TableState;
 use nilas_shards::processor_time;
 use tokio::time::Instant;
 
-use super::Locations;
 use super::read::blocking;
 use super::registry::{Generation, Registry, TableId, Warmth};
 use crate::catalog::Catalogs;

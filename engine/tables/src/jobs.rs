@@ -10,10 +10,10 @@ use std::time::Duration;
 use nilas_base::{Clock, HashSet, UnixMillis};
 use nilas_iceberg::fault::Faults;
 use nilas_iceberg::state::TableState;
+use nilas_service::settings::WarmRule;
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
-use super::WarmRule;
 use super::faults::JobFault;
 use super::footers::Footers;
 use super::plan;

@@ -26,8 +26,10 @@ mod work;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use nilas_base::{Clock, HashSet};
+use nilas_catalog_client::Locations;
 use nilas_iceberg::mapper::{FooterCache, Mapper, PathHash, SECRET_BYTES};
 use nilas_iceberg::state::TableState;
+use nilas_service::settings::{HeatSettings, TablesSettings};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
@@ -35,8 +37,6 @@ pub use heat::{
     HeatCounts, HeatKeeper, HeatRow, PublishError, Residency, TableHeat, TableResidency,
 };
 pub use jobs::{Cause, Job, Jobs, OrderError, PrefetchCounts, WarmOrder};
-pub use nilas_catalog_client::Locations;
-pub use nilas_service::settings::{HeatSettings, Prefetch, TablesSettings, WarmRule};
 pub use registry::{RegisteredTable, Registry, TableId, Warmth};
 pub use vended::VendedKeyUpdater;
 
@@ -186,7 +186,6 @@ impl Tables {
     }
 
     /// The tables of a node that watches no catalog.
-    #[doc(hidden)]
     pub fn none() -> Tables {
         let settings = TablesSettings {
             warms: false,

@@ -12,8 +12,8 @@ use nilas_iceberg::manifest::{Content, File, FilePath, Format};
 use nilas_iceberg::metadata::{Snapshot, TableMetadata};
 use nilas_iceberg::residents::{self, Part, Resident, ResidentKind, ResidentPath};
 use nilas_iceberg::state::{TableState, Tier};
+use nilas_service::settings::WarmRule;
 
-use super::WarmRule;
 use super::reader::{Extent, Piece};
 
 /// Ranges of data that lie no further apart are read as one.

@@ -9,9 +9,9 @@ use nilas_base::{Clock, HashSet};
 use nilas_iceberg::change::{self, Commit, FileRef, is_another_table};
 use nilas_iceberg::heat::transition::{self, Heir};
 use nilas_iceberg::state::TableState;
+use nilas_service::settings::Prefetch;
 use tokio::task::AbortHandle;
 
-use super::Prefetch;
 use super::heat::HeatKeeper;
 use super::jobs::{JobHandle, Jobs};
 use super::read::blocking;

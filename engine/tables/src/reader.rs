@@ -10,10 +10,9 @@ use nilas_base::{ByteRange, Clock, Monotonic, doubled};
 use nilas_cache::port::pressure::Pressure;
 use nilas_cache::port::read::{ReadError, ReadPort, ReadRequest, ReadResponse, ResidentRanges};
 use nilas_cache::settings::DATA_SECTOR_BYTES;
+use nilas_catalog_client::Locations;
 use nilas_net::range::{RangeForm, SingleRange};
 use tokio::sync::Semaphore;
-
-use super::Locations;
 
 /// How often a read is tried that finds no place.
 const TRIES_MAX: u32 = 5;

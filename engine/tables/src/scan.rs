@@ -34,9 +34,10 @@ use std::time::Duration;
 
 use nilas_cache::object::identity::ObjectName;
 use nilas_cache::port::scan::{ScanPort, ScanQueue};
+use nilas_service::settings::TablesSettings;
 use tokio::runtime::Runtime;
 
-use crate::{Tables, TablesSettings};
+use crate::Tables;
 
 type Name = Arc<ObjectName>;
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use nilas_base::ByteRange;
-pub use nilas_catalog_client::statistics::*;
+use nilas_catalog_client::statistics::{BlobEntry, FOOTER_BYTES_MAX, blob_entries, holds_index};
 use nilas_iceberg::metadata::{StatisticsFile, TableMetadata};
 
 use crate::reader::{Extent, Piece, Reader};

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use nilas_base::HashMap;
+use nilas_catalog_client::Locations;
 use nilas_iceberg::catalog::{StorageCredential, StorageCredentials, TableFolders};
 use nilas_origin::{SigningKey, VendedKey, VendedKeys};
 use nilas_service::access::is_scoped_token;
 
-use super::Locations;
 use super::registry::TableId;
 use crate::catalog::CatalogEvent;
 

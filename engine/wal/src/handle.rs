@@ -15,7 +15,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use nilas_durable::{Local, Log, LogError, LogName, LogUser, Mailboxes, Node, StreamId, Urgency};
+use nilas_durable::{Local, Log, LogError, LogUser, Mailboxes, Node};
+use nilas_ec::placement::Urgency;
+use nilas_ec::{Durability, LogName, StreamId};
 use tokio::runtime::Handle;
 
 use self::attach::Changes;
@@ -27,7 +29,7 @@ use crate::archive::Location;
 use crate::backlog::Backlog;
 use crate::status::{Report, State, Status};
 use crate::stream::{RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN, Stream};
-use crate::{Connector, Durability, StreamSettings, relief};
+use crate::{Connector, StreamSettings, relief};
 
 const KIND: &str = "wal";
 /// How long a flush waits for the log to open, as after a restart or a takeover.

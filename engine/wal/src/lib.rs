@@ -26,7 +26,7 @@ extern crate self as nilas_wal;
 
 pub use connector::Connector;
 pub use handle::{RequestError, Wal};
-pub use nilas_durable::Durability;
+use nilas_ec::Durability;
 pub use prefetch::prefetch;
 pub use session::{Server, ServerSettings};
 pub use status::{Report, State, Status};

@@ -7,7 +7,6 @@ use nilas_shards::mutation::ENABLED;
 
 /// A planted fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Mutation {
     /// WAL is reported as flushed before the log has it.
     ReportEarly,

@@ -38,7 +38,6 @@ const PLAUSIBLE_SECONDS: Range<i64> = 1_000_000_000..10_000_000_000;
 
 /// A record whose checksum is right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Record {
     /// Its first byte.
     pub start: Lsn,
@@ -52,7 +51,6 @@ pub struct Record {
 
 /// Why a segment has no further WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Stop {
     /// WAL fills it, and its last record may continue in the next segment.
     Full,
@@ -70,7 +68,6 @@ pub enum Stop {
 
 /// The valid WAL in a file. Offsets count from the start of its segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Extent {
     /// The end of the last whole record.
     pub records_end: usize,

@@ -55,7 +55,6 @@ pub struct Status {
 
 /// A [`Status`], and the server from which the stream receives. The added fields are `None` unless it is streaming.
 #[derive(Clone, Debug, Serialize)]
-#[non_exhaustive]
 pub struct Report {
     /// Its state and positions.
     #[serde(flatten)]

@@ -44,7 +44,6 @@ const HASHES_PER_CALL_MAX: usize = 1 << 16;
 
 /// What a commit through a catalog says about its files. All are locations, such as `s3://bucket/key`.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Commit {
     /// The manifest list of each new snapshot, with the snapshot's ID.
     pub manifest_lists: Vec<(String, Option<i64>)>,

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use nilas_base::counted;
-use nilas_cache::cluster::MemberState;
 use nilas_ec::StreamId;
 use nilas_ec::partition::{Backlog, Stuck};
 use nilas_ec::placement::{Node, Presence};
+use nilas_net::peer::MemberState;
 
 use crate::service::Service;
 use crate::status::{self, ask_owner, partitions};

@@ -35,9 +35,6 @@ mod write;
 pub use commit::Commit;
 pub use handle::WriteBack;
 pub use loss::LossForecast;
-pub use nilas_durable::SYNC_BOUNDS_US;
-pub use nilas_ec::partition::{Backlog, Stuck};
-pub use nilas_ec::{Geometry, StoreId};
 pub use status::{
     Hold, HoldKind, LogStatus, Metrics, PolicyStatus, Shortfall, Status, StatusReport, StoreStatus,
     SyncLatency,

@@ -16,7 +16,6 @@ const OWNER_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// What accepting the loss of one partition or named log would do.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LossForecast {
     /// The partition or log.
     pub number: u64,

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use nilas_cache::cluster::LayoutUse;
 use nilas_cache::shard::Shard;
 use nilas_cache::source::Overlay;
 use nilas_durable::{CallFailure, Local, Log, LogUser, Patience};
 use nilas_ec::layout::{Policy, PolicyState};
 use nilas_ec::partition::{Call, Name, Reply, Selector, State};
 use nilas_ec::{StreamId, wire};
+use nilas_net::peer::LayoutUse;
 use nilas_origin::{OriginRequest, OriginResult};
 use tokio::sync::Semaphore;
 

@@ -14,7 +14,6 @@ const VALUES_MAX: usize = 1 << 21;
 
 /// An Avro value. A union is replaced by the branch that it holds.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub enum Value<'a> {
     /// A `null`.
     Null,
@@ -42,7 +41,6 @@ pub enum Value<'a> {
 
 /// One field of a record.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Field<'a> {
     /// The `field-id` in the writer's schema, if it has one.
     pub id: Option<i64>,

@@ -1,10 +1,9 @@
 //! What a key may do. It sees the tables whose location it covers, and commits to them with the mode `read_write`.
 //! Creating, dropping, renaming and moving need the mode `admin`.
 
-use nilas_config::Mode;
 use nilas_http::caller::NodeKey;
 use nilas_iceberg::catalog::{Namespace, TableName};
-use nilas_service::access::SYSTEM_NAMESPACE;
+use nilas_service::access::{Mode, SYSTEM_NAMESPACE};
 
 use crate::error::{Kind, Result, bad_request};
 use crate::location::Location;

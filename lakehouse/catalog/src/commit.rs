@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::{join, join_all};
-use nilas_config::Mode;
 use nilas_http::caller::NodeKey;
 use nilas_iceberg::catalog::TableName;
+use nilas_service::access::Mode;
 use object_store::path::Path;
 
 pub(crate) use self::locks::TableLocks;

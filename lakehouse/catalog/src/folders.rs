@@ -2,9 +2,9 @@
 //! The node knows only prefixes, so a key has rights on a namespace by covering its folder. A table must therefore
 //! neither take that folder, nor change its namespace while a key would keep or lack its rights on the table.
 
-use nilas_config::Mode;
 use nilas_http::caller::NodeKey;
 use nilas_iceberg::catalog::{Namespace, TableName};
+use nilas_service::access::Mode;
 use uuid::Uuid;
 
 use crate::access::covers;

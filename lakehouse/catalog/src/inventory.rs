@@ -11,7 +11,6 @@ use crate::Catalog;
 
 /// What the catalog's state records of a table.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct TableSummary {
     /// Its current name.
     pub name: TableName,

@@ -14,10 +14,10 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt};
-use nilas_config::Mode;
 use nilas_http::caller::NodeKey;
 use nilas_iceberg::catalog::TableName;
 use nilas_iceberg::maintenance::PriorContent;
+use nilas_service::access::Mode;
 use object_store::ObjectStore;
 use sha2::{Digest, Sha256};
 use uuid::Uuid;

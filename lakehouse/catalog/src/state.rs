@@ -14,10 +14,9 @@ mod writer;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use nilas_config::Mode;
 use nilas_iceberg::catalog::{Namespace, Properties, TableName};
 use nilas_iceberg::maintenance::PriorContent;
-use nilas_service::access::PrefixGrant;
+use nilas_service::access::{Mode, PrefixGrant};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::dropped::{DropStatus, Dropped, no_dropped_table};

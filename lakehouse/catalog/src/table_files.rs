@@ -2,9 +2,9 @@
 //! So a file is read only if it is the table's, or if the writer could read it.
 
 use bytes::Bytes;
-use nilas_config::Mode;
 use nilas_http::caller::NodeKey;
 use nilas_iceberg::manifest::INFLATED_BYTES_MAX;
+use nilas_service::access::Mode;
 use object_store::ObjectStoreExt;
 
 use crate::error::{Error, Result, bad_request, storage_failure};

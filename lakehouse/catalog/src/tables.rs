@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use nilas_config::Mode;
 use nilas_http::caller::NodeKey;
 use nilas_iceberg::catalog::TableName;
+use nilas_service::access::Mode;
 
 use crate::Catalog;
 use crate::access::{check_admin, check_new_name, check_table};

@@ -2,10 +2,9 @@
 
 use http::request::Parts;
 use nilas_base::UnixMillis;
-use nilas_config::Mode;
 use nilas_http::caller::NodeKey;
 use nilas_iceberg::catalog::Properties;
-use nilas_service::access::{PrefixGrant, ScopedSession, SessionIssuer};
+use nilas_service::access::{Mode, PrefixGrant, ScopedSession, SessionIssuer};
 
 use crate::access::covers;
 use crate::endpoint::S3Endpoint;

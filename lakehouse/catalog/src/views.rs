@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use nilas_config::Mode;
 use nilas_http::caller::NodeKey;
 use nilas_iceberg::catalog::TableName;
+use nilas_service::access::Mode;
 use uuid::Uuid;
 
 use crate::access::{check_new_folder, check_new_name, covers};

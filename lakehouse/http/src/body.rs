@@ -11,7 +11,6 @@ const DISCARD_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Why a body was not read.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum BodyError {
     /// It has more than this many bytes.
     #[error("the body exceeds {0} bytes")]

@@ -53,7 +53,6 @@ pub struct Settings {
 
 /// What a Pod is for.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Role {
     /// An attempt at a job.
     #[default]
@@ -71,7 +70,6 @@ pub type Notify = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// The part of a [`Spec`] that only Pods have.
 #[derive(Clone, Default)]
-#[non_exhaustive]
 pub struct Options {
     /// What the Pod is for.
     pub role: Role,

@@ -14,7 +14,6 @@ pub const VOLUME_FOLDER: &str = "volume";
 
 /// What to run, and what it may use besides its read-only root.
 #[derive(Clone, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Spec {
     /// Identifies it across repeated starts. Sandboxes do not need it.
     pub name: String,

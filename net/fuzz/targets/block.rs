@@ -6,10 +6,10 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use nilas_base::ByteRange;
-use nilas_block::Durability;
 use nilas_block::format::{
     ChunkMap, Folder, Head, ObjectId, PACK_CHUNKS_MAX, PackIndex, Replay, SIZE_BYTES_MAX,
 };
+use nilas_ec::Durability;
 use nilas_ec::store::checksum;
 
 pub fn run(data: &[u8]) {

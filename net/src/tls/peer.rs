@@ -8,7 +8,6 @@ use super::Session;
 
 /// See the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PeerCertificate {
     /// Its SHA-256 digest in hexadecimal.
     pub fingerprint: String,

@@ -1,9 +1,9 @@
 //! The warm requests whose cost is budgeted: what engines send for Iceberg files, in each way of signing.
 
 use nilas_base::{KIB, MIB, UnixMillis};
-use nilas_engine::metrics::Tier;
-use nilas_engine::origin::SigningKey;
+use nilas_cache::metrics::Tier;
 use nilas_net::sigv4::{PayloadHash, SigningIdentity, ToSign, presign, sign};
+use nilas_origin::SigningKey;
 
 const HOST: &str = "cache.example:9000";
 const DATA_FILE: &str =

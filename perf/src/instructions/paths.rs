@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use nilas_base::{GIB, MIB};
-use nilas_engine::metrics::Tier;
-use nilas_engine::node::assembly::DATA_SECTOR_BYTES;
+use nilas_cache::metrics::Tier;
+use nilas_cache::settings::DATA_SECTOR_BYTES;
 use nilas_net::range::{Resolved, parse_range};
 use nilas_net::tls::{RECORD_BYTES_MAX, Session};
 use nilas_shards::Parts;

@@ -9,17 +9,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nilas_base::{ByteRange, Clock, MIB, ShardId, UnixMillis};
-use nilas_engine::config::{ClientCredential, Inputs, Order, load};
-use nilas_engine::metrics::{Metrics, Tier};
-use nilas_engine::node::assembly::{Plan, ShardDisk, ShardParts};
-use nilas_engine::origin::{
+use nilas_cache::metrics::{Metrics, Tier};
+use nilas_cache::owner::disk::ShardDisk;
+use nilas_cache::telemetry::Telemetry;
+use nilas_config::{ClientCredential, Inputs, Order, load};
+use nilas_engine::node::assembly::{Plan, ShardParts};
+use nilas_net::range::{Resolved, parse_range};
+use nilas_origin::{
     AnswerBody, ORIGIN_QUEUE_MAX, OriginAnswer, OriginPort, OriginQueue, SigningKey, VendedKeys,
     build_one,
 };
-use nilas_engine::telemetry::Telemetry;
-use nilas_engine::tls::Certificates;
-use nilas_engine::{Session, SessionIssuer};
-use nilas_net::range::{Resolved, parse_range};
+use nilas_service::access::{Session, SessionIssuer};
+use nilas_service::tls::Certificates;
 use nilas_shards::disk::{AreaKind, DeviceId, Superblock};
 use nilas_shards::{Exchange, Reactor, Ring, Wait};
 

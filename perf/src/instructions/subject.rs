@@ -7,9 +7,9 @@ use std::io;
 use std::rc::Rc;
 use std::sync::Mutex;
 
-use nilas_engine::origin::SigningKey;
 use nilas_net::head::{Parsed, parse_head};
 use nilas_net::sigv4::{Credential, Credentials, Presented, Verifier};
+use nilas_origin::SigningKey;
 use nilas_shards::ring::scripted::ScriptedRing;
 use nilas_shards::{Parts, Ring};
 

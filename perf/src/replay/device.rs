@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use nilas_base::{ByteRange, HashMap, KIB, MIB};
-use nilas_engine::metrics::DiskCount;
+use nilas_cache::metrics::DiskCount;
 use nilas_shards::NetworkCondition;
 use nilas_shards::area::AreaPolicies;
 use nilas_shards::eviction::EvictionKind;

@@ -1,7 +1,7 @@
 //! What is played, and what came of it: the sizes of a node's memory, and a trace's tally. How a node reads is `player`.
 
 use nilas_base::ShardId;
-use nilas_engine::reading::Geometry;
+use nilas_cache::reading::Geometry;
 use nilas_shards::eviction::EvictionKind;
 
 use super::player::{Naming, Player};

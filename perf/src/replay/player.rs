@@ -3,7 +3,7 @@
 //! other, on one connection; the origin answers before the client has read on, and no object ever changes.
 
 use nilas_base::{ByteRange, HashMap, Monotonic, ShardId};
-use nilas_engine::reading::{
+use nilas_cache::reading::{
     Arrival, BLOCKS_AHEAD_MAX, Digest16, Era, Geometry, HomeHash, NameRef, SequentialReads,
     block_id, first_question, has_room_ahead, read_kind,
 };

@@ -172,7 +172,7 @@ pub(crate) fn is_profiling_build() -> bool {
 }
 
 fn run_cargo(profile: &str, packages: &str, binary: &str) -> Result<PathBuf> {
-    let status = nilas_checks::cargo()
+    let status = nilas_base::source_tree::cargo()
         .args(["build", "--profile", profile, packages, "--bin", binary])
         .status()
         .doing(format!("building {binary}"))?;

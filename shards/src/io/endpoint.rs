@@ -70,7 +70,6 @@ impl fmt::Display for Peer {
 
 /// How far the bytes that were sent on a connection have come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Delivery {
     /// What the peer's kernel has acknowledged over the connection's life. Its program may not have read all of that.
     pub acknowledged_bytes: u64,

@@ -12,7 +12,6 @@ use crate::sys::memory::ArenaRange;
 
 named_kinds! {
     /// A way to send or read that saves CPU time.
-    #[non_exhaustive]
     pub enum IoPath {
         /// The network card reads a send from the cache's memory.
         SendZc = "send_zc",
@@ -27,7 +26,6 @@ named_kinds! {
 
 named_kinds! {
     /// Whether a shard has a path, or why not.
-    #[non_exhaustive]
     pub enum PathState {
         /// The kernel or the I/O backend lacks it.
         Unsupported = "unsupported",

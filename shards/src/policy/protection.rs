@@ -27,7 +27,6 @@ const QUEUED_BYTES: usize = 2 * size_of::<(u64, BlockId)>();
 
 /// Why a block is protected. A later variant takes precedence over an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Protection {
     /// It was fetched ahead of a stream or a scan.
     Ahead,

@@ -101,7 +101,6 @@ fn part(fraction: f64, bytes: u64) -> u64 {
 
 /// How one tier is used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ShareUsage {
     /// What the limits are fractions of.
     pub capacity_bytes: u64,

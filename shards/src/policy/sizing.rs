@@ -36,7 +36,6 @@ const BLOCKS_KEPT: usize = BLOCKS_MAX / 8 * 7;
 
 /// The cache that is simulated.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct CacheShape {
     /// The data that it holds when it is full.
     pub capacity_bytes: u64,
@@ -87,7 +86,6 @@ pub fn sample_hash(block: BlockId) -> u64 {
 
 /// What happens to bytes of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AccessKind {
     /// A client has read them.
     Read,
@@ -124,7 +122,6 @@ impl Access {
 
 /// The estimated bytes from the origin, for the whole cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct OriginBytes {
     /// Those that the real cache fetched for the first time, as one of any size would have.
     pub first: f64,

@@ -24,7 +24,6 @@ use std::thread;
 
 use nilas_base::Clock;
 
-#[doc(hidden)]
 pub use node::run as run_node;
 pub use plan::{Plan, STEPS};
 
@@ -33,13 +32,8 @@ use count::Count;
 use rust_tests::RustTests;
 use step::Verifier;
 
-/// Runs CI's checks in the tree at `root`; `quick` leaves out what needs Python. Returns whether all passed.
-pub fn run(root: &Path, quick: bool) -> bool {
-    run_plan(root, &Plan { quick, ..Plan::default() })
-}
-
 /// Runs the steps of `plan`. Returns whether all passed.
-pub fn run_plan(root: &Path, plan: &Plan) -> bool {
+pub fn run(root: &Path, plan: &Plan) -> bool {
     machine::raise_open_files();
     let mut verifier = Verifier::new(Clock::system());
     if plan.includes("format") || plan.includes("clippy") {
@@ -143,7 +137,6 @@ fn python_steps(
     };
     if plan.includes("python-lint") {
         verifier.step("python-lint", || python_lint::check(root, &python));
-        // It is started from Python, and the length of `STEPS` is part of a released type.
         let mut lint = end_to_end::module(root, &python, "lakehouse.javascript_lint");
         verifier.step("js-lint", || step::run(&mut lint));
     }

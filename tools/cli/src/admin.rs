@@ -10,7 +10,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use nilas_base::human_duration;
-use nilas_engine::origin::{Connector, Endpoint, OriginError};
+use nilas_origin::{Connector, Endpoint, OriginError};
 use serde_json::{Value, json};
 
 use crate::exit::{Exit, Failure};
@@ -125,7 +125,7 @@ pub(crate) fn default_url() -> &'static str {
 }
 
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
-    let duration = nilas_engine::config::parse_duration(text);
+    let duration = nilas_config::parse_duration(text);
     duration
         .filter(|it| it.as_millis() >= 100)
         .ok_or("expected at least 100ms, with a unit: 500ms, 5s, 1m")

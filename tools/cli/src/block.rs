@@ -5,9 +5,10 @@ mod export;
 
 use clap::{Args, Subcommand};
 use nilas_base::counted;
-use nilas_engine::block::{Durability, Writers, split_export};
-use nilas_engine::config::parse_size;
-use nilas_engine::origin::rules;
+use nilas_block::{Writers, split_export};
+use nilas_config::parse_size;
+use nilas_ec::Durability;
+use nilas_origin::rules;
 use serde_json::{Value, json};
 
 use crate::admin::{NodeArguments, list, number, text};

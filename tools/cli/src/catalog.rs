@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use nilas_base::{Clock, Secret};
-use nilas_engine::catalog::{
+use nilas_catalog_client::{
     CatalogSession, CatalogSettings, OAuth2Settings, ProofSource, RequestHeaders, Trouble,
 };
 use nilas_iceberg::catalog::{CatalogError, Listing, ListingLimits, TableAnswer, TableName};
@@ -154,7 +154,7 @@ pub(crate) fn catalog_url(platform: &str) -> Result<String, Failure> {
     let platform = platform.trim_end_matches('/');
     let root =
         platform.strip_suffix("/catalog").filter(|it| !it.ends_with('/')).unwrap_or(platform);
-    nilas_engine::origin::Endpoint::parse(root).map_err(|it| Exit::InvalidInput.because(it))?;
+    nilas_origin::Endpoint::parse(root).map_err(|it| Exit::InvalidInput.because(it))?;
     Ok(format!("{root}/catalog"))
 }
 

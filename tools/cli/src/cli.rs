@@ -193,7 +193,7 @@ pub fn main() -> ExitCode {
     if is_wal {
         wal::abort_on_panic();
     }
-    nilas_engine::origin::use_environment();
+    nilas_origin::use_environment();
     let Arguments { json, color, command } = match parse_arguments() {
         Ok(arguments) => arguments,
         Err(error) if is_wal && error.use_stderr() => {

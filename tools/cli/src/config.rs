@@ -2,7 +2,7 @@
 //! of keys. It opens no connection; `doctor` does. Secrets are never printed.
 
 use clap::{Args, Subcommand, ValueHint};
-use nilas_engine::config::{self, Config, Inputs, Key, Order, SettingId};
+use nilas_config::{Config, Inputs, Key, Order, SettingId};
 use serde_json::{Value, json};
 
 use crate::cli::examples;
@@ -49,7 +49,7 @@ impl ConfigSource {
             variables: variables.filter(|(name, _)| !is_ignored(name)).collect(),
             cores: nilas_shards::available_cores(),
         };
-        match config::load(&inputs) {
+        match nilas_config::load(&inputs) {
             Ok(Order::Run { config, .. }) => Ok(config),
             Ok(_) => Err(vec!["only settings may follow `--`, as --section.key VALUE".to_owned()]),
             Err(errors) => Err(errors.0.iter().map(ToString::to_string).collect()),
@@ -158,7 +158,7 @@ fn explain(name: Option<&str>, source: &ConfigSource, json: bool) -> Result<Repo
 }
 
 fn find(name: Option<&str>) -> Result<Vec<SettingId>, Failure> {
-    let all = config::KeyIndex::all().map(SettingId::of);
+    let all = nilas_config::KeyIndex::all().map(SettingId::of);
     let Some(name) = name else { return Ok(all.collect()) };
     let is_meant = |key: &Key| [key.section, key.name, &key.variable()].contains(&name);
     let found: Vec<_> =
@@ -166,9 +166,9 @@ fn find(name: Option<&str>) -> Result<Vec<SettingId>, Failure> {
     if !found.is_empty() {
         return Ok(found);
     }
-    let hint = match config::nearest_setting(name) {
+    let hint = match nilas_config::nearest_setting(name) {
         Some(nearest) => format!("did you mean {nearest}?"),
-        None => format!("the sections are {}", config::sections().join(", ")),
+        None => format!("the sections are {}", nilas_config::sections().join(", ")),
     };
     Err(Exit::InvalidInput.because(format!("unknown setting {name:?}; {hint}")))
 }

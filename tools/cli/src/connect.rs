@@ -105,8 +105,7 @@ impl ConnectArguments {
         });
         let url = self.endpoint.clone().or_else(|| exported(name)).or(beside_platform);
         let url = url.as_deref().unwrap_or(default).trim_end_matches('/');
-        nilas_engine::origin::Endpoint::parse(url)
-            .map_err(|error| Exit::InvalidInput.because(error))?;
+        nilas_origin::Endpoint::parse(url).map_err(|error| Exit::InvalidInput.because(error))?;
         let mut endpoint = Endpoint { url, ca_bundle: self.ca_bundle.as_deref(), ..EXAMPLE };
         if let Some(key) = &key {
             endpoint.access_key = &key.access_key;

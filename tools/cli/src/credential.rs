@@ -13,9 +13,7 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
-use nilas_engine::config::{
-    ClientCredential, credentials_file_warnings, exposure, read_credentials_file,
-};
+use nilas_config::{ClientCredential, credentials_file_warnings, exposure, read_credentials_file};
 use nilas_engine::startup::generate_credential;
 
 use document::Document;

@@ -18,13 +18,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use nilas_base::KIB;
-use nilas_engine::catalog::{self, CatalogSettings};
-use nilas_engine::config::{Config, ConfigWarning, RingChoice, Secret};
-use nilas_engine::origin::Endpoint;
+use nilas_base::{KIB, Secret};
+use nilas_catalog_client::CatalogSettings;
+use nilas_config::{Config, ConfigWarning, drop_privileges};
 use nilas_engine::startup::diagnosis::{self, Check, Outcome};
-use nilas_engine::startup::{connect, drop_privileges, unknown_read_only};
-use nilas_shards::{Finding, Severity};
+use nilas_engine::startup::{connect, unknown_read_only};
+use nilas_origin::Endpoint;
+use nilas_shards::{Finding, RingChoice, Severity};
+use nilas_tables::catalog;
 use rustix::process::{Resource, geteuid, getrlimit};
 use serde_json::{Value, json};
 
@@ -119,11 +120,8 @@ impl DoctorArguments {
         let unmatched = unmatched.await.expect("a check does not panic");
         checks.extend(unmatched.into_iter().map(|finding| Check::found("tables", finding)));
         if !config.buckets_read_only.is_empty()
-            && let Ok(origin) = nilas_engine::origin::build(
-                config,
-                &nilas_base::Clock::system(),
-                &Default::default(),
-            )
+            && let Ok(origin) =
+                config.build_origin(&nilas_base::Clock::system(), &Default::default())
         {
             let unknown = unknown_read_only(config, &origin).await;
             checks.extend(unknown.into_iter().map(|finding| Check::found("config", finding)));
@@ -175,7 +173,7 @@ async fn running_node(config: &Config, timeout: Duration) -> Option<Value> {
 }
 
 fn admin_port(config: &Config, timeout: Duration) -> Option<AdminPort> {
-    port_at(&connect::url(config.server.admin, false), config, timeout)
+    port_at(&nilas_config::endpoint_url(config.server.admin, false), config, timeout)
 }
 
 fn port_at(url: &str, config: &Config, timeout: Duration) -> Option<AdminPort> {

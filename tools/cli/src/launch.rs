@@ -5,11 +5,9 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use clap::Args;
-
-pub use nilas_checks::cargo;
+use nilas_base::source_tree::{cargo, root};
 
 use crate::exit::Failure;
-use crate::root;
 
 #[derive(Args)]
 pub(crate) struct DemoArguments {

@@ -1,5 +1,4 @@
-//! The operators' command `nilas` (`cli`), with one module for each of its commands, and `recorder`,
-//! which counts what reaches an origin.
+//! The operators' command `nilas` (`cli`), with one module for each of its commands.
 //! Nothing that serves a client depends on this crate.
 
 mod admin;
@@ -20,7 +19,6 @@ mod object;
 mod output;
 mod progress;
 mod purge;
-pub mod recorder;
 mod session;
 mod share;
 mod sql;
@@ -32,5 +30,3 @@ mod up;
 mod wal;
 mod workers;
 mod write_back;
-
-pub use nilas_checks::{python, root, tidy, verify};

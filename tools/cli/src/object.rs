@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use clap::Args;
 use hyper::{HeaderMap, Method};
-use nilas_engine::origin::{Addressing, CredentialSource, ProfileAddress, S3Settings};
+use nilas_origin::{Addressing, CredentialSource, ProfileAddress, S3Settings};
 use serde_json::json;
 
 pub(crate) use get::GetArguments;

@@ -128,7 +128,7 @@ pub(crate) fn percent_text(share: Option<f64>) -> String {
 pub(crate) fn wrap(text: &str, indent: usize) -> String {
     let columns = rustix::termios::tcgetwinsize(io::stdout()).map(|size| usize::from(size.ws_col));
     let columns = columns.ok().filter(|it| *it > 2 * indent).unwrap_or(usize::MAX);
-    nilas_engine::config::wrapped(text, columns - indent).join(&format!("\n{:indent$}", ""))
+    nilas_config::wrapped(text, columns - indent).join(&format!("\n{:indent$}", ""))
 }
 
 /// Aligned columns under a heading: numbers to the right, text to the left. Cells may be painted.

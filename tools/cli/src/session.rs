@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use clap::Args;
 use hyper::{Method, Uri};
 use nilas_base::UnixMillis;
-use nilas_engine::origin::{OriginRequest, S3Settings, fetch_own_key};
 use nilas_net::date::iso_date;
+use nilas_origin::{OriginRequest, S3Settings, fetch_own_key};
 use nilas_service::access::{EXCHANGE_BYTES_MAX, EXCHANGE_QUERY, ExchangeKey, ExchangeRequest};
 use serde_json::json;
 

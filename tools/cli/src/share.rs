@@ -11,7 +11,7 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use hyper::Uri;
-use nilas_engine::config::ClientCredential;
+use nilas_config::ClientCredential;
 use nilas_engine::startup::connect::{Endpoint, catalog_clients};
 use serde::Deserialize;
 use serde_json::json;

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueHint};
-use nilas_engine::config::Config;
+use nilas_config::Config;
 use serde_json::json;
 
 use self::directory::{CONFIG_FILE, Directory};

@@ -18,7 +18,7 @@ use std::ffi::OsString;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use nilas_base::Clock;
-use nilas_engine::wal::archive::Location;
+use nilas_wal::archive::Location;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 

@@ -54,7 +54,7 @@ pub(crate) fn run(
     ));
     let shown = runtime.block_on(show(&mut members, &access, &origin, arguments))?;
     let survivor = &members[0].addresses;
-    access.url = connect::url(survivor.s3, false);
+    access.url = nilas_config::endpoint_url(survivor.s3, false);
     crate::finish(&shown.results()?, &access, &survivor.dashboard_url, runtime, arguments)
 }
 
@@ -142,7 +142,7 @@ peer_timeout = "5s"
         members.push(Member::start(&path)?);
     }
     let access = Access {
-        url: connect::url(members[0].addresses.s3, false),
+        url: nilas_config::endpoint_url(members[0].addresses.s3, false),
         access_key: access_key.clone(),
         secret_key: secret_key.to_owned(),
         ..Access::default()

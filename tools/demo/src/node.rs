@@ -3,8 +3,8 @@
 use std::error::Error;
 
 use nilas_base::Clock;
+use nilas_config::{Config, Inputs, Order};
 use nilas_engine::admin::{self, AdminPort, AdminState, Lifecycle, Phase};
-use nilas_engine::config::{self, Config, Inputs, Order};
 use nilas_engine::node::Node;
 use nilas_engine::startup::{self, connect};
 use tempfile::TempDir;
@@ -45,7 +45,7 @@ impl DemoNode {
         config.credentials.push(credential);
         let node = Node::start(&config, report.ring)?;
         let dashboard_url = serve_admin(&config, &node)?;
-        let url = connect::url(node.endpoint(), false);
+        let url = nilas_config::endpoint_url(node.endpoint(), false);
         let access = Access { url, access_key, secret_key, ..Access::default() };
         Ok(DemoNode { node, dashboard_url, access, _folder: folder })
     }
@@ -96,7 +96,7 @@ fn configuration(folder: &TempDir) -> Result<Config, Box<dyn Error>> {
 /// A node's configuration from flags alone, whatever the environment says.
 pub(crate) fn load_config(arguments: Vec<String>) -> Result<Config, Box<dyn Error>> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    match config::load(&Inputs { arguments, variables: Vec::new(), cores })? {
+    match nilas_config::load(&Inputs { arguments, variables: Vec::new(), cores })? {
         Order::Run { config, .. } => Ok(*config),
         _ => unreachable!("no flag asks for anything else"),
     }

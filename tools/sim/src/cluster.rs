@@ -23,9 +23,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use nilas_base::{Monotonic, Rng};
-use nilas_engine::origin::OriginQueue;
-use nilas_engine::wal::{Connector, Durability, StreamSettings};
+use nilas_ec::Durability;
+use nilas_origin::OriginQueue;
 use nilas_shards::{ClockSkew, Reactor, SimulatedWorld};
+use nilas_wal::{Connector, StreamSettings};
 use nilas_write_back::WriteBack;
 
 use crate::batch::catch_panic;
@@ -39,8 +40,6 @@ use node::{End, Machine, Process};
 use origin::Origin;
 use scenario::Scenario;
 use timeline::ProcessId;
-
-pub use nilas_cache::cluster::MEMBERS_MAX;
 
 /// The address of the clients and the origin, which no fault affects.
 const OUTSIDE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 168, 0, 1));

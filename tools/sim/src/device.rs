@@ -8,8 +8,8 @@ mod reshard;
 pub use outage::{Outages, dead};
 
 use nilas_base::ShardId;
-use nilas_engine::metrics::{DiskCount, Metrics};
-use nilas_engine::node::assembly::{DeviceAreas, ShardDisk};
+use nilas_cache::metrics::{DiskCount, Metrics};
+use nilas_cache::owner::disk::{DeviceAreas, ShardDisk};
 use nilas_shards::area::DevicePools;
 use nilas_shards::disk::{AreaKind, AreaPlace, DeviceId, Layout, SEGMENT_BYTES_MIN, Superblock};
 use nilas_shards::{File, SimulatedWorld};

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use http::{HeaderName, HeaderValue, Method};
 use nilas_base::{Clock, Rng};
-use nilas_engine::origin::{
-    Addressing, CredentialSource, OriginPort, OriginRequest, OriginSettings, RequestBody,
-    S3Settings, Signer, VendedKeys, build_one,
-};
 use nilas_net::head::{BodyLength, Parsed, RequestHead, parse_head};
 use nilas_net::hop;
 use nilas_net::percent::{Plus, decode};
+use nilas_origin::{
+    Addressing, CredentialSource, OriginPort, OriginRequest, OriginSettings, RequestBody,
+    S3Settings, Signer, VendedKeys, build_one,
+};
 use nilas_shards::{Listener, Reactor, Socket};
 use tokio::sync::Notify;
 

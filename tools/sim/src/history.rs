@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use nilas_base::{ByteRange, Clock, Monotonic};
-use nilas_engine::purge::Purge;
+use nilas_cache::object::purge_log::Purge;
 
 use crate::key::{Key, KeyId, Nature};
 

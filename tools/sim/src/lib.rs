@@ -30,13 +30,3 @@ pub mod watch;
 mod workload;
 pub mod write_back;
 mod writer;
-
-/// [`batch`] under its name in release 0.1.0.
-pub mod season {
-    pub use crate::batch::{Batch as Season, *};
-}
-
-/// [`scenario`] under its name in release 0.1.0.
-pub mod weather {
-    pub use crate::scenario::{Scenario as Weather, *};
-}

@@ -1,6 +1,6 @@
 //! The mistakes that can be planted in a simulated node: those of its stories, and those of its store on a device.
 
-use nilas_engine::mutation::Mutation;
+use nilas_cache::mutation::Mutation;
 use nilas_shards::mutation::{DiskMutation, JournalMutation};
 
 /// A mistake.
@@ -78,7 +78,7 @@ pub fn plant(mistake: Option<Mistake>) {
         Some(Mistake::WriteBack(mutation)) => write_back = Some(mutation),
         Some(Mistake::Block(mutation)) => block = Some(mutation),
     }
-    nilas_engine::mutation::plant(node);
+    nilas_cache::mutation::plant(node);
     DiskMutation::plant(disk);
     nilas_shards::mutation::plant_in_journal(journal);
     nilas_ec::mutation::plant(write_back);

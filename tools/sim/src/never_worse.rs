@@ -16,8 +16,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use nilas_base::{Monotonic, Rng};
-use nilas_engine::mutation::ReadAheadMutation;
-use nilas_engine::origin::SchedulerMutation;
+use nilas_cache::mutation::ReadAheadMutation;
+use nilas_origin::SchedulerMutation;
 use nilas_shards::mutation::free_leases_before_release;
 use nilas_shards::{Reactor, SimulatedWorld};
 
@@ -43,7 +43,6 @@ const ZERO_COPY_ONE_IN: u64 = 3;
 
 /// A bug that can be planted in the node, one for each check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Fault {
     /// See [`ReadAheadMutation::IgnoresClient`].
     ReadAheadIgnoresClient,

@@ -10,18 +10,20 @@ use nilas_block::Blocks;
 use nilas_block::nbd::NbdServer;
 use nilas_cache::cluster::Cluster;
 use nilas_cache::home::replica::HOT_READS_MIN;
+use nilas_cache::metrics::Metrics;
+use nilas_cache::owner::disk::StoreBudget;
+use nilas_cache::port::purge::PurgePort;
 use nilas_cache::shard::Shard;
 use nilas_cache::tasks;
-use nilas_engine::config::{ClientCredential, Config, Inputs, Order, WriteAllocate, load};
-use nilas_engine::metrics::Metrics;
-use nilas_engine::node::assembly::{Plan, ShardParts, StoreBudget};
-use nilas_engine::origin::{OriginPort, OriginQueue, PortLimits};
-use nilas_engine::purge::{self, PurgePort};
-use nilas_engine::wal::Wal;
+use nilas_config::{ClientCredential, Config, Inputs, Order, load};
+use nilas_engine::node::assembly::{Plan, ShardParts};
+use nilas_origin::{OriginPort, OriginQueue, PortLimits};
+use nilas_service::settings::WriteAllocate;
 use nilas_shards::area::AreaPolicies;
 use nilas_shards::eviction::EvictionKind;
 use nilas_shards::store::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX};
 use nilas_shards::{Exchange, Reactor, SimulatedHost, SimulatedWorld};
+use nilas_wal::Wal;
 use nilas_write_back::WriteBack;
 
 use crate::device::Device;
@@ -221,7 +223,7 @@ pub(crate) fn assemble_at(
             nbd.accept(&shard, listen(SocketAddr::new(placement.address.ip(), NBD_PORT)));
         }
         if let Some(orders) = orders.take() {
-            reactor.spawn(purge::serve(Rc::clone(&shard), orders));
+            reactor.spawn(nilas_cache::port::purge::serve(Rc::clone(&shard), orders));
         }
         node.watches.push(watch(shard));
         node.reactors.push(reactor);

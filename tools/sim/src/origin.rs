@@ -14,9 +14,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, Method};
 use nilas_base::{ByteRange, Rng};
-use nilas_engine::origin::{
-    OriginAnswer, OriginError, OriginQueue, OriginRequest, OriginResult, Replier,
-};
+use nilas_origin::{OriginAnswer, OriginError, OriginQueue, OriginRequest, OriginResult, Replier};
 use nilas_shards::Reactor;
 
 use crate::history::{Asker, History};
@@ -218,7 +216,7 @@ impl SimulatedOrigin {
 /// Throttling: the one 5xx response here that proves that a write never takes effect.
 pub(crate) fn slow_down() -> OriginAnswer {
     const XML: &[u8] = b"<Error><Code>SlowDown</Code></Error>";
-    let body = nilas_engine::origin::AnswerBody::whole(XML.into());
+    let body = nilas_origin::AnswerBody::whole(XML.into());
     OriginAnswer { status: 503, headers: HeaderMap::new(), body, length: Some(XML.len() as u64) }
 }
 

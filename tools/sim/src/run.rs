@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use nilas_base::Rng;
-use nilas_engine::metrics::Resource;
-use nilas_engine::purge::PurgePort;
+use nilas_cache::metrics::Resource;
+use nilas_cache::port::purge::PurgePort;
 use nilas_shards::{DiskCondition, NetworkCondition, Reactor, SimulatedWorld};
 
 use crate::device::{Device, DeviceCounts, Outages};

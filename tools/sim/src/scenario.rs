@@ -7,7 +7,7 @@ mod device;
 use std::time::Duration;
 
 use nilas_base::Rng;
-use nilas_engine::config::WriteAllocate;
+use nilas_service::settings::WriteAllocate;
 use nilas_shards::NetworkCondition;
 use nilas_shards::admission::AdmissionKind;
 use nilas_shards::area::AreaPolicies;

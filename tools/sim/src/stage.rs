@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use nilas_base::Rng;
 use nilas_cache::home::replica::HOT_READS_MIN;
-use nilas_engine::config::WriteAllocate;
+use nilas_service::settings::WriteAllocate;
 use nilas_shards::area::AreaPolicies;
 use nilas_shards::eviction::EvictionKind;
 use nilas_shards::{Reactor, SimulatedWorld};

@@ -5,7 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use nilas_base::{ByteRange, Rng};
-use nilas_engine::purge::{Purge, PurgeError, PurgeScope};
+use nilas_cache::object::purge_log::{Purge, PurgeScope};
+use nilas_cache::port::purge::PurgeError;
 
 use crate::client::Connection;
 use crate::history::{Author, Purged, VersionId};

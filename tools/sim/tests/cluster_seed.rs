@@ -21,7 +21,7 @@ fn one_seed_gives_one_run_and_another_seed_another() {
 #[cfg(any(debug_assertions, feature = "mutations"))]
 #[test]
 fn a_donor_and_its_donee_do_not_wait_for_each_other() {
-    use nilas_engine::mutation::Mutation;
+    use nilas_cache::mutation::Mutation;
     use nilas_sim::cluster::donor;
     use nilas_sim::mistake::Mistake;
 
@@ -60,7 +60,7 @@ fn a_write_costs_two_messages_per_peer_and_gossip_does_not_grow_with_the_cluster
 #[cfg(any(debug_assertions, feature = "mutations"))]
 #[test]
 fn each_planted_fault_is_found_by_the_rule_that_is_there_for_it() {
-    use nilas_engine::mutation::Mutation;
+    use nilas_cache::mutation::Mutation;
     use nilas_sim::mistake::Mistake;
 
     /// A change to the node moves the seeds, so this many are tried from the recorded one on.

@@ -2,7 +2,7 @@
 //! thousand seeds that nobody chose.
 #![cfg(any(debug_assertions, feature = "mutations"))]
 
-use nilas_engine::mutation::Mutation;
+use nilas_cache::mutation::Mutation;
 use nilas_shards::mutation::{DiskMutation, JournalMutation, ReshardMutation};
 use nilas_sim::batch::{Batch, one, one_resharding, play};
 use nilas_sim::flood::Flood;

@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use nilas_engine::origin::SchedulerMutation;
+use nilas_origin::SchedulerMutation;
 use nilas_sim::client::Pace;
 use nilas_sim::judge::Leniency;
 use nilas_sim::key::{Key, Nature};

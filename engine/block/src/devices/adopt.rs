@@ -15,7 +15,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use nilas_durable::{Condition, Durability, LogError};
+use nilas_durable::{Condition, LogError};
+use nilas_ec::Durability;
 
 use super::{Devices, Entry, Operation};
 use crate::format::{Head, Replay, adoption_key, check_name};

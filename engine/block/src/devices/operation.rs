@@ -4,8 +4,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use nilas_durable::{Durability, Log, Patience};
-use nilas_ec::wire;
+use nilas_durable::{Log, Patience};
+use nilas_ec::{Durability, wire};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 

@@ -12,7 +12,6 @@ use super::{Folder, Head, ObjectId, check_name};
 /// How many clients may have a device open.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Writers {
     /// One at a time, with any number of connections that it opens together.
     #[default]

@@ -2,7 +2,7 @@
 //! It also holds the snapshots, so a single write decides which objects are needed.
 
 use bytes::Bytes;
-use nilas_durable::Durability;
+use nilas_ec::Durability;
 use serde::{Deserialize, Serialize};
 
 use super::{

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use futures_util::FutureExt;
 use nilas_base::{ByteRange, Rng};
+use nilas_ec::Durability;
 
 use super::*;
-use crate::Durability;
 
 const CHUNK: usize = CHUNK_BYTES as usize;
 const CHUNKS: u32 = 12;

@@ -6,10 +6,10 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use nilas_cache::s3::tls::CurrentAcceptor;
 use nilas_net::nbd::Violation;
 use nilas_net::tls::{self, PeerCertificate};
 use nilas_origin::tls_socket::{Input, TlsSocket, tls_error};
+use nilas_service::tls::CurrentAcceptor;
 use nilas_shards::{Buffer, Parts, Peer, Reactor, Socket};
 
 /// What a connection holds besides its requests: the buffers below, and the state of TLS.

@@ -49,7 +49,6 @@ pub(crate) struct Profile {
 
 /// Two running nodes that are not each other's members, because one cannot connect to the other.
 #[derive(Clone, Debug, Serialize)]
-#[non_exhaustive]
 pub struct OneWayLink {
     /// The node whose connections fail.
     pub from: String,

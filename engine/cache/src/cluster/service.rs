@@ -6,8 +6,9 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use nilas_net::peer::MemberState;
 
-use super::{Cluster, MemberState, client};
+use super::{Cluster, client};
 use crate::shard::Shard;
 
 /// One shard's handler of other members' requests. It must bound the requests that it works on.

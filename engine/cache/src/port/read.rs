@@ -80,7 +80,6 @@ impl ReadResponse {
 
 /// Where the parts of an object are cached. The ranges of each list are disjoint, and in no order.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ResidentRanges {
     /// In this node's memory.
     pub in_memory: Vec<ByteRange>,

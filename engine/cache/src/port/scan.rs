@@ -25,7 +25,6 @@ const ORDERS_MAX: usize = 256;
 
 /// Why an order was not carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Skipped {
     /// There is no credit or capacity for it now.
     Declined,
@@ -35,7 +34,6 @@ pub enum Skipped {
 
 /// The end of a file.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct FileEnd {
     /// The version that was read.
     pub mapping: Arc<Mapping>,

@@ -68,7 +68,6 @@ pub struct TableIndexQueue {
 
 impl TableIndexQueue {
     /// For tests that stand in for the shards: the next announcement and its acknowledgement.
-    #[doc(hidden)]
     pub async fn next(&mut self) -> Option<(Announcement, oneshot::Sender<()>)> {
         match self.orders.recv().await? {
             Order::Announce(announcement, heard) => Some((announcement, heard)),

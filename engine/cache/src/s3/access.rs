@@ -6,10 +6,6 @@
 mod bucket_policy;
 mod link;
 
-pub use nilas_service::access::{
-    AccessDoor, AccessView, Account, Grant, LimitNumbers, Limits, Mode, Roster, Scope, Session,
-    SessionIssuer, Unproven, is_administrative,
-};
 use std::sync::Arc;
 
 use nilas_base::UnixMillis;
@@ -22,6 +18,7 @@ use nilas_net::sigv4::{
 use nilas_net::target::Target;
 use nilas_net::{Code, S3Error, sigv2};
 use nilas_origin::Signer;
+use nilas_service::access::{Grant, Roster, Scope, Unproven};
 
 use super::exchange;
 use crate::object::naming::table_folder;

@@ -11,9 +11,9 @@ use nilas_net::operation::classify;
 use nilas_net::sigv4::claimed_access_key;
 use nilas_net::target::Target;
 use nilas_origin::{OriginAnswer, is_token_error};
+use nilas_service::access::is_administrative;
 
 use crate::metrics::Tier;
-use crate::s3::access::is_administrative;
 use crate::s3::client::Client;
 use crate::s3::request::Request;
 use crate::shard::Shard;

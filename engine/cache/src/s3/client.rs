@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use nilas_base::Monotonic;
 use nilas_net::head::HEAD_BYTES_MAX;
+use nilas_service::access::Account;
+use nilas_service::settings::ClientLimits;
 use nilas_shards::{Buffer, Delivery, Parts, Peer, Received, Socket};
 
 use crate::metrics::Failure;
-use crate::s3::access::Account;
 use crate::s3::sampler::ResponseMeter;
-use crate::settings::ClientLimits;
 use crate::shard::Shard;
 
 use crate::call::Scarce;

@@ -5,12 +5,12 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use nilas_net::sigv4::Verifier;
+use nilas_service::settings::ClientLimits;
 
 use super::client::Links;
 use super::drain::Drain;
 use super::sampler::Sampler;
 use super::tls::ShardTls;
-use crate::settings::ClientLimits;
 use crate::telemetry::audit::AuditLog;
 use crate::telemetry::heat_sample::HeatSamples;
 use crate::telemetry::trace::Tracer;

@@ -7,8 +7,8 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use nilas_base::Monotonic;
+use nilas_service::tls::{CurrentAcceptor, TlsSettings};
 
-pub use nilas_service::tls::{Certificates, CurrentAcceptor, LiveCertificates, TlsSettings};
 pub(crate) use slab::{Slab, Slabs};
 
 /// Anyone can fail a handshake, so a shard warns at most this often.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crossbeam_queue::ArrayQueue;
 use nilas_base::{ByteRange, ShardId};
-pub use nilas_service::settings::SAMPLE_BYTES;
+use nilas_service::settings::SAMPLE_BYTES;
 
 use crate::object::identity::ObjectName;
 
@@ -19,7 +19,6 @@ const ORIGIN_SAMPLES_MAX: usize = 1024;
 
 /// How bytes involved the origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum OriginUse {
     /// A client had to wait for them.
     Missed,

@@ -12,9 +12,10 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use nilas_base::Rng;
 use nilas_origin::{Connector, Endpoint};
+use nilas_service::settings::{TracingSettings, parse_headers};
 
+use super::Queues;
 use super::worker::Worker;
-use super::{Queues, TracingSettings, parse_headers};
 use span::Encoder;
 
 const EXPORT_INTERVAL: Duration = Duration::from_millis(500);

@@ -22,7 +22,6 @@ const PARTITIONS_MAX: u16 = 8;
 
 /// A client's request for a range, or the start of a fill for one.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct ScanEvent {
     /// The version that is read.
     pub mapping: Arc<Mapping>,

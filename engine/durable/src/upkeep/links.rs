@@ -13,7 +13,6 @@ use super::contact::Contact;
 
 /// A live member that another one cannot reach directly.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct BrokenLink {
     /// The member whose requests do not arrive.
     pub from: String,

@@ -29,7 +29,6 @@ pub(crate) struct RollCalls(Mutex<BTreeMap<StoreId, (bool, Monotonic)>>);
 
 /// What a log would continue from if its loss were accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Remains {
     /// No copy is left.
     Nothing,

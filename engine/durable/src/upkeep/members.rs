@@ -9,9 +9,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use nilas_base::Monotonic;
-use nilas_cache::cluster::{LiveMember, MemberState};
+use nilas_cache::cluster::LiveMember;
 use nilas_ec::layout::Layout;
 use nilas_ec::placement::{Directory, Heard, Node};
+use nilas_net::peer::MemberState;
 
 use super::confirm::Confirmer;
 use super::contact::{self, Contact};

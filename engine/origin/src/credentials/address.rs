@@ -9,7 +9,6 @@ use super::profiles::Profiles;
 
 /// The part of a profile that is not about credentials.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ProfileAddress {
     /// The profile's name.
     pub name: String,

@@ -11,7 +11,6 @@ thread_local! {
 
 /// A bug in the scheduler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum SchedulerMutation {
     /// A request keeps its class when a client starts to wait for it.
     NeverPromoted,

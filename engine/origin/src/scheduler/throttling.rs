@@ -41,7 +41,6 @@ impl<'a> Feedback<'a> {
 
 /// How much the origin throttles the reads of a folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Throttling {
     /// It has refused none lately, or too few to tell.
     Unknown,

@@ -15,7 +15,6 @@ tokio::task_local! {
 
 /// Who needs a request, from the least to the most urgent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Class {
     /// Nobody yet: read-ahead and scan prefetch. It uses spare capacity, and may be dropped.
     Speculative,

@@ -8,7 +8,8 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::{get, post};
-use nilas_block::{Blocks, Durability, Error, ErrorKind, Writers};
+use nilas_block::{Blocks, Error, ErrorKind, Writers};
+use nilas_ec::Durability;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

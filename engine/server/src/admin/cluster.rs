@@ -10,8 +10,9 @@ use axum::extract::{Query, Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Json, Response};
 use nilas_base::Monotonic;
-use nilas_cache::cluster::{Cluster, MemberState, MemberStatus};
+use nilas_cache::cluster::{Cluster, MemberStatus};
 use nilas_cache::metrics::Metrics;
+use nilas_net::peer::MemberState;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

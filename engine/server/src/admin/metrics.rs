@@ -20,7 +20,6 @@ pub(crate) use block::block_text;
 pub(crate) use cluster::{cluster_text, peer_traffic_json};
 pub use family::{NodeFacts, prometheus_text};
 pub(crate) use monitoring::monitoring_text;
-pub use nilas_service::exposition::{CONTENT_TYPE, Exposition};
 pub(crate) use savings::savings_text;
 pub use stats::{stats_json, summary_json};
 pub(crate) use tables::scans_text;

@@ -13,6 +13,7 @@ use axum::{Router, http};
 use nilas_base::Secret;
 use nilas_origin::OriginSnapshot;
 use nilas_service::admin::bears;
+use nilas_service::exposition::CONTENT_TYPE;
 use serde_json::json;
 
 use super::listener::Backlogged;
@@ -22,8 +23,8 @@ use super::{
     residency, savings, sign_in, tables, trace, write_back,
 };
 use crate::admin::metrics::{
-    CONTENT_TYPE, NodeFacts, block_text, cluster_text, monitoring_text, named_logs_text,
-    prometheus_text, savings_text, scans_text, stats_json, tables_text, write_back_text,
+    NodeFacts, block_text, cluster_text, monitoring_text, named_logs_text, prometheus_text,
+    savings_text, scans_text, stats_json, tables_text, write_back_text,
 };
 
 /// The age up to which scrapes that queue behind each other share a page.

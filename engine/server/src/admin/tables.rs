@@ -10,9 +10,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json, Response};
 use nilas_base::{ByteRange, Glob};
 use nilas_iceberg::mapper::{FileFact, Mapper};
-use nilas_tables::{
-    Job, NoTable, OrderError, RegisteredTable, TableId, Tables, WarmOrder, WarmRule,
-};
+use nilas_service::settings::WarmRule;
+use nilas_tables::{Job, NoTable, OrderError, RegisteredTable, TableId, Tables, WarmOrder};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

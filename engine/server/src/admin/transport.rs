@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nilas_cache::s3::tls::CurrentAcceptor;
+use nilas_service::tls::CurrentAcceptor;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 

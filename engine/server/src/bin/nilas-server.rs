@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nilas_base::Clock;
+use nilas_config::{Config, Inputs, LogLevel, Order};
 use nilas_engine::admin::{AdminPort, AdminState, Lifecycle, Phase};
 use nilas_engine::cluster;
-use nilas_engine::config::{self, Config, Inputs, Order};
 use nilas_engine::node::Node;
 use nilas_engine::reload::{ReloadTargets, Reloader};
-use nilas_engine::startup::{self, LogLevel, connect};
+use nilas_engine::startup::{self, connect};
 use nilas_shards::{ProbeReport, available_cores};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -37,19 +37,19 @@ fn main() -> ExitCode {
 
 /// Does what the command line asks.
 fn run() -> Result<ExitCode, Failure> {
-    nilas_engine::origin::use_environment();
+    nilas_origin::use_environment();
     let inputs = inputs();
-    let (order, warnings) = config::load_with_warnings(&inputs)?;
+    let (order, warnings) = nilas_config::load_with_warnings(&inputs)?;
     match order {
         Order::Validated => {
             warnings.iter().for_each(|warning| print(&format!("warning: {warning}\n")));
             print("ok: the configuration is valid\n");
         }
-        Order::Help => print(&config::help_text()),
-        Order::Reference => print(&config::reference_markdown()),
+        Order::Help => print(&nilas_config::help_text()),
+        Order::Reference => print(&nilas_config::reference_markdown()),
         Order::Version => print(&format!("nilas-server {}\n", nilas_engine::VERSION)),
         Order::Run { config, check_only: true } => {
-            startup::drop_privileges(&config)?;
+            nilas_config::drop_privileges(&config)?;
             if !startup::check(&config, &mut io::stdout().lock())? {
                 return Ok(ExitCode::FAILURE);
             }
@@ -73,11 +73,11 @@ fn serve(mut config: Config, inputs: Inputs) -> Result<ExitCode, Failure> {
     // threads ever held: about 5 MiB of body parts for an arena of the blocking pool.
     let shards = config.server.shard_count;
     nilas_shards::limit_allocator_arenas(shards.saturating_add(startup::control_threads(shards)));
-    let log = startup::start_log(&config.log);
+    let log = nilas_config::start_log(&config.log);
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
-    startup::drop_privileges(&config)?;
+    nilas_config::drop_privileges(&config)?;
     let report = startup::probe(&config)?;
     for finding in &report.findings {
         tracing::warn!("{finding}");
@@ -109,12 +109,12 @@ async fn live(
     let admin_address = admin.address()?;
     let (node, config) = start_with_admin(config, report, admin, Arc::clone(&state)).await?;
     // Only now: the shards, which are started from here, would inherit it.
-    nilas_engine::node::give_way_to_shards();
+    nilas_cache::telemetry::give_way_to_shards();
     state.show_with_sign_in(&node);
     lifecycle.advance(Phase::Ready);
     print(&welcome(&config, &node, admin_address));
     let (catalogs, rules) = (config.catalogs.clone(), config.tables.rules.clone());
-    tokio::spawn(nilas_engine::catalog::log_unmatched(node.catalogs().clone(), catalogs, rules));
+    tokio::spawn(nilas_tables::catalog::log_unmatched(node.catalogs().clone(), catalogs, rules));
     let (started_with, origin) = (config.clone(), Arc::clone(node.origin()));
     node.control().spawn(async move {
         for finding in startup::unknown_read_only(&started_with, &origin).await {
@@ -129,7 +129,7 @@ async fn live(
         () = signals.next() => true,
     };
     lifecycle.advance(Phase::Draining);
-    startup::notify_systemd("STOPPING=1");
+    nilas_service::systemd::notify_systemd("STOPPING=1");
     let advice =
         node.write_back().map_or("", |_| "; keep the write-back store, which may be needed");
     let may_wait = Arc::new(AtomicBool::new(!is_signalled));
@@ -162,7 +162,7 @@ async fn run_until_drained(node: &Node) {
     if let Some(member) = member {
         cluster::ready(member).await;
     }
-    startup::notify_systemd("READY=1");
+    nilas_service::systemd::notify_systemd("READY=1");
     match member {
         Some(member) => cluster::drained(member).await,
         None => std::future::pending().await,
@@ -196,7 +196,7 @@ async fn start(config: Config, report: ProbeReport) -> Result<(Node, Config), Fa
 }
 
 fn welcome(config: &Config, node: &Node, admin_address: std::net::SocketAddr) -> String {
-    let url = connect::url(node.endpoint(), config.server.tls.is_some());
+    let url = nilas_config::endpoint_url(node.endpoint(), config.server.tls.is_some());
     let scheme = if config.server.admin_uses_tls { "https" } else { "http" };
     let shards = nilas_base::counted(config.server.shard_count.into(), "shard");
     let mut text = format!(

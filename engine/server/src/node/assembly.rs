@@ -22,16 +22,15 @@ use nilas_cache::object::freshness::{FreshnessJudge, FreshnessRules};
 use nilas_cache::object::identity::{Digest16, Geometry};
 use nilas_cache::object::mapping::MappingTable;
 use nilas_cache::object::permits::TablePermits;
-use nilas_cache::owner::disk::DiskTier;
+use nilas_cache::owner::disk::{DeviceAreas, DiskTier, ShardDisk};
 use nilas_cache::owner::stall::MEMORY_WAIT_MAX;
 use nilas_cache::port::pressure::Pressure;
-use nilas_cache::s3::access::AccessDoor;
 use nilas_cache::s3::buffers::NodeBuffers;
 use nilas_cache::s3::drain::Drain;
 use nilas_cache::s3::sampler::Sampler;
 use nilas_cache::s3::state::S3State;
-use nilas_cache::s3::tls::{Certificates, CurrentAcceptor, ShardTls, TlsSettings};
-use nilas_cache::settings::{ClientLimits, NodeSettings};
+use nilas_cache::s3::tls::ShardTls;
+use nilas_cache::settings::{DATA_SECTOR_BYTES, METADATA_SECTOR_BYTES, NodeSettings};
 use nilas_cache::shard::{LARGE_READS_MAX, Shard, Stores};
 use nilas_cache::shares::Shares;
 use nilas_cache::source::{OriginHealth, OriginPatience, OriginSource, Origins, Sources};
@@ -43,8 +42,12 @@ use nilas_cache::telemetry::scan_feed::ScanFeed;
 use nilas_cache::telemetry::trace::Tracer;
 use nilas_cache::upload::Uploads;
 use nilas_config::Config;
+use nilas_config::live_credentials::CredentialSource;
 use nilas_net::target::Addressing;
 use nilas_origin::{OriginPort, OriginSettings, Routes};
+use nilas_service::access::AccessDoor;
+use nilas_service::settings::ClientLimits;
+use nilas_service::tls::{Certificates, CurrentAcceptor, TlsSettings};
 use nilas_shards::area::{AreaPolicies, DevicePools};
 use nilas_shards::carry_over::CarryOverKind;
 use nilas_shards::eviction::EvictionKind;
@@ -52,12 +55,6 @@ use nilas_shards::{ExchangeSeat, Lane, Listener, LocalSemaphore, Reactor};
 use nilas_tables::Tables;
 use nilas_wal::Wal;
 use nilas_write_back::WriteBack;
-
-use crate::node::credentials::CredentialSource;
-
-pub use nilas_cache::owner::disk::{DeviceAreas, ShardDisk, StoreBudget};
-
-pub use nilas_cache::settings::{DATA_SECTOR_BYTES, METADATA_SECTOR_BYTES};
 
 /// What all shards of a node are made from.
 #[derive(Clone)]

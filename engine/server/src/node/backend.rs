@@ -6,8 +6,8 @@ use std::io;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 
-use nilas_config::{RingChoice, ServerConfig};
-use nilas_shards::{Ring, RingBody, RingOptions, go_first, open_ring, pin_to_core};
+use nilas_config::ServerConfig;
+use nilas_shards::{Ring, RingBody, RingChoice, RingOptions, go_first, open_ring, pin_to_core};
 
 use super::{StartError, placement};
 

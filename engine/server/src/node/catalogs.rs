@@ -2,11 +2,12 @@
 //! All of it runs on the control runtime.
 
 use nilas_base::{Clock, Rng};
-use nilas_cache::s3::access::SessionIssuer;
+use nilas_catalog_client::Locations;
 use nilas_config::Config;
 use nilas_origin::{OriginSettings, VendedKeys};
+use nilas_service::access::SessionIssuer;
 use nilas_tables::catalog::{CatalogEvent, Catalogs, ProxyContext, ProxyServer};
-use nilas_tables::{Locations, Tables, TablesPorts, VendedKeyUpdater};
+use nilas_tables::{Tables, TablesPorts, VendedKeyUpdater};
 use tokio::runtime::Runtime;
 
 use super::assembly::Plan;
@@ -22,7 +23,7 @@ pub(super) fn watch_tables(
     (ports, lent): (TablesPorts, VendedKeys),
 ) -> Result<(Tables, Catalogs), StartError> {
     // Of the index of files: nobody is to choose its collisions.
-    let secret = startup::random_bytes().map_err(StartError::Randomness)?;
+    let secret = nilas_base::random_bytes().map_err(StartError::Randomness)?;
     let chance = (clock, &secret);
     let tables = Tables::new(&config.tables, places(config), &ports, chance, runtime);
     tables.shares().set_rules(config.shares());

@@ -4,12 +4,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nilas_cache::metrics::Resource;
-use nilas_cache::s3::tls::{Certificates, CurrentAcceptor, LiveCertificates};
-use nilas_cache::settings::ClientLimits;
 use nilas_cache::shard::Shard;
+use nilas_config::live_credentials::{CredentialSource, LiveCredentials};
 use nilas_config::{Config, DrainConfig};
 use nilas_origin::Origin;
 use nilas_service::access::AccessDoor;
+use nilas_service::settings::ClientLimits;
+use nilas_service::tls::{Certificates, CurrentAcceptor, LiveCertificates};
 use nilas_tables::Tables;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -17,7 +18,6 @@ use tokio::sync::watch;
 use super::StartError;
 use super::assembly::Plan;
 use crate::cluster::ClusterService;
-use crate::node::credentials::{CredentialSource, LiveCredentials};
 
 /// Handles on them; clones reach the same node.
 #[derive(Clone)]

@@ -19,9 +19,9 @@ use nilas_cache::port::scan::{self, ScanQueue};
 use nilas_cache::port::table_index::{self, TableIndexQueue};
 use nilas_cache::s3::balance::BalancerSeat;
 use nilas_cache::s3::{connection, drain};
-use nilas_cache::settings::ClientLimits;
 use nilas_cache::shard::Shard;
 use nilas_cache::tasks;
+use nilas_service::settings::ClientLimits;
 use nilas_shards::{Doorbell, ExchangeSeat, Listener, Reactor, Ring};
 
 use super::assembly::{Plan, ShardParts};

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nilas_base::{Clock, random_bytes};
+use nilas_cache::cluster::Cluster;
 use nilas_config::Config;
 use nilas_tables::catalog::{CommitBarrier, CommitFiles, FileBarrier};
 use nilas_write_back::{Commit, LAYOUT_MISSING, Settings, WriteBack};
 use tokio::runtime::Handle;
 
 use super::{Node, StartError};
-use crate::cluster::Cluster;
 use crate::startup;
 
 /// How often a drained node checks whether its store is still needed, and how often it logs that it is.
@@ -87,7 +87,10 @@ impl Node {
         write_back.durable().begin_leaving();
         let drain = *self.live.drain.borrow();
         let limit = self.stop_timeout.max(drain.delay + drain.timeout) + STOP_MARGIN;
-        startup::notify_systemd(&format!("EXTEND_TIMEOUT_USEC={}", limit.as_micros()));
+        nilas_service::systemd::notify_systemd(&format!(
+            "EXTEND_TIMEOUT_USEC={}",
+            limit.as_micros()
+        ));
     }
 
     /// Waits a little for nothing to depend on the store, and returns whether that is so.

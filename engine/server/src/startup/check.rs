@@ -102,12 +102,9 @@ fn probe_origin(config: &Config) -> Result<(String, Vec<Finding>), String> {
         .map_err(|error| format!("cannot start a runtime to probe the origin: {error}"))?;
     let bucket = config.buckets_allow.iter().find_map(Glob::literal);
     let answer = runtime.block_on(async {
-        let origin = crate::origin::build(
-            config,
-            &nilas_base::Clock::system(),
-            &nilas_origin::VendedKeys::default(),
-        )
-        .map_err(|error| error.to_string())?;
+        let origin = config
+            .build_origin(&nilas_base::Clock::system(), &nilas_origin::VendedKeys::default())
+            .map_err(|error| error.to_string())?;
         let name = origin.describe();
         let told =
             |text: String| if text.contains(&name) { text } else { format!("{name}: {text}") };

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-pub use nilas_config::endpoint_url as url;
+use nilas_config::endpoint_url as url;
 use serde::{Deserialize, Serialize};
 
 /// Where clients connect, and as whom.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nilas_base::Clock;
-use nilas_engine::metrics::{Failure, Resource};
+use nilas_cache::metrics::{Failure, Resource};
 use nilas_shards::RingBody;
 
 use crate::client::TestClient;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use nilas_engine::metrics::{Failure, Resource};
+use nilas_cache::metrics::{Failure, Resource};
 use nilas_shards::RingBody;
 
 use crate::node::{BUCKET, TestNode};

@@ -1,7 +1,7 @@
 //! Bodies that break off, stand still or are of another version: the rest is asked for from where it
 //! stopped, under the same version or not at all.
 
-use nilas_engine::metrics::OriginEvent;
+use nilas_cache::metrics::OriginEvent;
 use nilas_shards::RingBody;
 
 use crate::behaviour::{Behaviour, Ending};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use nilas_engine::metrics::OriginEvent;
+use nilas_cache::metrics::OriginEvent;
 use nilas_shards::RingBody;
 
 use crate::behaviour::Behaviour;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use nilas_engine::origin::OriginOperation;
-use nilas_engine::purge::{Purge, PurgeScope};
+use nilas_cache::object::purge_log::{Purge, PurgeScope};
+use nilas_origin::OriginOperation;
 use nilas_shards::RingBody;
 
 use crate::node::{BUCKET, TestNode};

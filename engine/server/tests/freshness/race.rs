@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use nilas_base::Rng;
-use nilas_engine::purge::{Purge, PurgeScope};
+use nilas_cache::object::purge_log::{Purge, PurgeScope};
 use nilas_shards::RingBody;
 
 use crate::client::TestClient;

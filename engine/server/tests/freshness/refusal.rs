@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use nilas_engine::inner::{InnerRead, InnerReadError};
+use nilas_cache::port::read::{ReadError, ReadRequest};
 use nilas_net::range::RangeForm;
 use nilas_shards::RingBody;
 
@@ -123,7 +123,7 @@ fn the_nodes_own_reads_learn_the_status_of_a_refusal(ring: RingBody) {
     for (status, code) in [(400, "ExpiredToken"), (403, "AccessDenied"), (429, "SlowDown")] {
         origin.reject_if(move |_| Some((status, code)));
         let read = |key: &str| {
-            node.node().inner_reads().read(InnerRead {
+            node.node().inner_reads().read(ReadRequest {
                 bucket: BUCKET.to_owned(),
                 key: key.to_owned(),
                 range: RangeForm::Absent,
@@ -133,7 +133,7 @@ fn the_nodes_own_reads_learn_the_status_of_a_refusal(ring: RingBody) {
         };
         let reads = async { tokio::join!(read(KEY), read(KEY), read(partly_cached)) };
         for result in <[_; 3]>::from(node.node().control().block_on(reads)) {
-            assert_eq!(result, Err(InnerReadError::Status(status)));
+            assert_eq!(result, Err(ReadError::Status(status)));
         }
     }
 }

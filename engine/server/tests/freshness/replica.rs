@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use nilas_engine::purge::PurgeScope;
+use nilas_cache::object::purge_log::PurgeScope;
 use nilas_shards::RingBody;
 
 use crate::client::{Answer, TestClient};

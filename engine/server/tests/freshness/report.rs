@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nilas_base::Rng;
-use nilas_engine::origin::OriginOperation;
+use nilas_origin::OriginOperation;
 use nilas_shards::RingBody;
 
 use crate::node::{BUCKET, TestNode};
@@ -168,9 +168,8 @@ fn files_that_never_change_are_not_asked_about_however_often_they_are_headed(rin
             200
         );
     }
-    let heads = |counts: &nilas_engine::origin::OriginSnapshot| {
-        counts.of(OriginOperation::HeadObject).requests
-    };
+    let heads =
+        |counts: &nilas_origin::OriginSnapshot| counts.of(OriginOperation::HeadObject).requests;
     let now = node.origin_counts();
     assert_eq!((heads(&now) - heads(&before), now.requests() - before.requests()), (0, 0));
 }

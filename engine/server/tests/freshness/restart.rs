@@ -2,9 +2,9 @@
 //! node before it has seen end comes back.
 
 use nilas_base::ByteRange;
-use nilas_engine::inner::InnerRead;
-use nilas_engine::metrics::{ShardCells, Tier};
-use nilas_engine::purge::{Purge, PurgeScope};
+use nilas_cache::metrics::{ShardCells, Tier};
+use nilas_cache::object::purge_log::{Purge, PurgeScope};
+use nilas_cache::port::read::ReadRequest;
 use nilas_net::range::{RangeForm, SingleRange};
 use nilas_shards::RingBody;
 use tempfile::TempDir;
@@ -99,7 +99,7 @@ fn warming_right_after_a_restart_keeps_what_the_device_holds(ring: RingBody) {
     let house = House::read_once(ring);
     let warm = |node: &TestNode, key: &str| {
         let (bucket, key, range) = (BUCKET.to_owned(), key.to_owned(), RangeForm::Absent);
-        let what = InnerRead { bucket, key, range, tail_start: None, gives_bytes: false };
+        let what = ReadRequest { bucket, key, range, tail_start: None, gives_bytes: false };
         node.node().control().block_on(node.node().inner_reads().read(what)).expect("it is there");
     };
     let reads = || KEYS.map(|key| house.origin.reads(&target(key)));
@@ -187,7 +187,7 @@ fn with_the_origin_down_a_restarted_node_serves_the_tail_of_a_data_file(ring: Ri
     let range = RangeForm::Single(SingleRange::FromTo { first: start, last: length - 1 });
     let (bucket, key) = (BUCKET.to_owned(), key.to_owned());
     let what =
-        InnerRead { bucket, key: key.clone(), range, tail_start: Some(start), gives_bytes: true };
+        ReadRequest { bucket, key: key.clone(), range, tail_start: Some(start), gives_bytes: true };
     let read = node.node().control().block_on(node.node().inner_reads().read(what));
     assert_eq!(read.expect("it is there").bytes, bytes[start as usize..]);
     drop(node);

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use nilas_engine::metrics::OriginEvent;
+use nilas_cache::metrics::OriginEvent;
 use nilas_shards::RingBody;
 
 use crate::node::TestNode;

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use nilas_engine::metrics::WriteAllocation;
-use nilas_engine::purge::{Purge, PurgeScope};
+use nilas_cache::metrics::WriteAllocation;
+use nilas_cache::object::purge_log::{Purge, PurgeScope};
 use nilas_shards::RingBody;
 
 use crate::node::{BUCKET, TestNode};

@@ -3,8 +3,8 @@
 
 use std::sync::Barrier;
 
-use nilas_engine::origin::OriginOperation;
 use nilas_net::checksum::{Algorithm, checksum};
+use nilas_origin::OriginOperation;
 use nilas_shards::RingBody;
 
 use crate::node::{BUCKET, TestNode};
@@ -122,9 +122,8 @@ pub fn complete_a_mapping(node: &TestNode) {
         assert!(plain.body == bytes && plain.header(name).is_none(), "nobody asked");
     }
     let after = node.origin_counts();
-    let heads = |counts: &nilas_engine::origin::OriginSnapshot| {
-        counts.of(OriginOperation::HeadObject).requests
-    };
+    let heads =
+        |counts: &nilas_origin::OriginSnapshot| counts.of(OriginOperation::HeadObject).requests;
     assert_eq!(heads(&after) - heads(&before), 1);
     assert_eq!(after.requests() - before.requests(), 1);
 }

@@ -1,7 +1,7 @@
 //! The same claims with an S3 behind the node instead of a directory: another node. What is signed
 //! anew, framed anew and passed on must come to the same.
 
-use nilas_engine::origin::OriginOperation;
+use nilas_origin::OriginOperation;
 use nilas_shards::RingBody;
 
 use crate::client::TestClient;

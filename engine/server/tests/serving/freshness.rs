@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use nilas_base::Clock;
-use nilas_engine::origin::{OriginOperation, OriginSnapshot};
+use nilas_origin::{OriginOperation, OriginSnapshot};
 use nilas_shards::RingBody;
 
 use crate::node::{BUCKET, TestNode};

@@ -1,6 +1,6 @@
 //! Reads that the node asks of itself: what they bring is what clients would get, and finds later readers warm.
 
-use nilas_engine::inner::{InnerBytes, InnerRead, InnerReadError};
+use nilas_cache::port::read::{ReadError, ReadRequest, ReadResponse};
 use nilas_net::range::{RangeForm, SingleRange};
 use nilas_shards::RingBody;
 
@@ -18,8 +18,8 @@ fn read(
     key: &str,
     range: RangeForm,
     gives_bytes: bool,
-) -> Result<InnerBytes, InnerReadError> {
-    let what = InnerRead {
+) -> Result<ReadResponse, ReadError> {
+    let what = ReadRequest {
         bucket: BUCKET.to_owned(),
         key: key.to_owned(),
         range,
@@ -51,7 +51,7 @@ fn what_is_read_inside_is_warm_for_clients(ring: RingBody) {
 fn what_is_not_there_is_said_and_asked_again(ring: RingBody) {
     let node = TestNode::start(ring, &[]);
     let missing = read(&node, "t/metadata/a.avro", RangeForm::Absent, true);
-    assert_eq!(missing, Err(InnerReadError::Status(404)));
+    assert_eq!(missing, Err(ReadError::Status(404)));
     node.place("t/metadata/a.avro", b"here");
     let found = read(&node, "t/metadata/a.avro", RangeForm::Absent, true).expect("it is there");
     assert_eq!(found.bytes, b"here"[..]);

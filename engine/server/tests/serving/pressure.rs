@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use nilas_base::Rng;
-use nilas_engine::metrics::Resource;
+use nilas_cache::metrics::Resource;
 use nilas_shards::RingBody;
 
 use crate::client::TestClient;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use nilas_engine::metrics::Failure;
+use nilas_cache::metrics::Failure;
 use nilas_shards::RingBody;
 
 use crate::audit::Audited;

@@ -2,8 +2,8 @@
 //! whatever is read of the rest. Bytes are what they are, on which side of the border they lie or on both.
 
 use nilas_base::{ByteRange, Rng};
-use nilas_engine::inner::{InnerBytes, InnerRead};
-use nilas_engine::metrics::Tier;
+use nilas_cache::metrics::Tier;
+use nilas_cache::port::read::{ReadRequest, ReadResponse};
 use nilas_net::range::{RangeForm, SingleRange};
 use nilas_shards::RingBody;
 
@@ -31,9 +31,9 @@ const SMALL: [&str; 6] = [
     "1MiB",
 ];
 
-fn read_tail(node: &TestNode, key: &str, range: ByteRange, tail_start: u64) -> InnerBytes {
+fn read_tail(node: &TestNode, key: &str, range: ByteRange, tail_start: u64) -> ReadResponse {
     let (first, last) = (range.start, range.end - 1);
-    let what = InnerRead {
+    let what = ReadRequest {
         bucket: BUCKET.to_owned(),
         key: key.to_owned(),
         range: RangeForm::Single(SingleRange::FromTo { first, last }),

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use nilas_engine::metrics::Failure;
+use nilas_cache::metrics::Failure;
 use nilas_shards::RingBody;
 use tempfile::TempDir;
 

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nilas_base::{Clock, Rng, ShardId};
-use nilas_engine::config::{ClientCredential, Inputs, Order, load};
-use nilas_engine::metrics::Metrics;
+use nilas_cache::metrics::Metrics;
+use nilas_config::{ClientCredential, Inputs, Order, load};
 use nilas_engine::node::assembly::{Plan, ShardParts};
-use nilas_engine::origin::{ORIGIN_QUEUE_MAX, OriginPort};
-use nilas_engine::tls::{Certificates, TlsSettings};
 use nilas_net::tls::{Session, Trust};
+use nilas_origin::{ORIGIN_QUEUE_MAX, OriginPort};
+use nilas_service::tls::{Certificates, TlsSettings};
 use nilas_shards::ring::simulated::SimulatedWorld;
 use nilas_shards::{Exchange, RingBody};
 

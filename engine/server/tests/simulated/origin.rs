@@ -9,11 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method};
 use nilas_base::Rng;
-use nilas_engine::origin::{
+use nilas_net::range::{RangeForm, Resolved, parse_range};
+use nilas_origin::{
     AnswerBody, AnswerSender, BodyPart, OriginAnswer, OriginQueue, OriginRequest, OriginResult,
     RequestBody,
 };
-use nilas_net::range::{RangeForm, Resolved, parse_range};
 use nilas_shards::Reactor;
 
 /// The slowest first byte.

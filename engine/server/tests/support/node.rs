@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use nilas_engine::config::{Inputs, Order, load};
+use nilas_config::{Inputs, Order, load};
 use nilas_engine::node::Node;
-use nilas_engine::origin::OriginSnapshot;
+use nilas_origin::OriginSnapshot;
 use nilas_shards::RingBody;
 use tempfile::TempDir;
 
@@ -176,7 +176,7 @@ fn start_on(directory: &Path, ring: RingBody, flags: &[&str]) -> Node {
     let inputs = Inputs { arguments, variables: Vec::new(), cores: 2 };
     let order = load(&inputs).unwrap_or_else(|errors| panic!("{errors}"));
     let Order::Run { mut config, .. } = order else { panic!("the flags say to run") };
-    let own = nilas_engine::config::ClientCredential::new(ACCESS_KEY, SECRET_KEY);
+    let own = nilas_config::ClientCredential::new(ACCESS_KEY, SECRET_KEY);
     config.credentials.insert(0, own);
     Node::start(&config, ring).unwrap_or_else(|error| panic!("{error}"))
 }

@@ -17,7 +17,6 @@ pub(super) const SCOPED_TOKEN_BYTES_MAX: usize = 6 << 10;
 
 /// Access to the objects under one prefix of one bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PrefixGrant {
     /// A bucket's name, not a pattern.
     pub bucket: String,
@@ -29,7 +28,6 @@ pub struct PrefixGrant {
 
 /// The content of a scoped token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ScopedSession {
     /// To whom it was issued.
     pub subject: String,
@@ -41,7 +39,6 @@ pub struct ScopedSession {
 
 /// Why scoped credentials cannot be issued.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ScopeError {
     /// A bucket's name is empty, a pattern or a path.
     #[error("{0:?} is not a bucket name; use letters, digits, dots, hyphens and underscores")]

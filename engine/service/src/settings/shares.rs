@@ -4,7 +4,6 @@ use nilas_base::Glob;
 
 /// One item of `[[share]]`. An object belongs to the first rule that matches it.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct ShareRule {
     /// Unique among the rules.
     pub name: String,

@@ -2,11 +2,11 @@
 //! It has a client of its own, so that the watcher's schedule knows nothing of it.
 
 use bytes::Bytes;
+use nilas_catalog_client::CatalogSettings;
 use nilas_iceberg::catalog::{Question, TableAnswer, TableName};
 use nilas_iceberg::metadata::TableMetadata;
 use serde_json::{Value, json};
 
-use super::CatalogSettings;
 use super::client::Client;
 
 /// A table at its catalog. Errors are sentences for the operator.

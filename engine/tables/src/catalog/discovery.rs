@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nilas_catalog_client::CatalogSettings;
 use nilas_iceberg::catalog::{
     CatalogError, Listed, Listing, ListingLimits, Namespace, Routes, TableName,
 };
 
-use super::CatalogSettings;
 use super::client::Client;
 use super::trouble::Trouble;
 

@@ -1,8 +1,9 @@
 //! Commit hints between the members of a cluster. A hint from the admin port or the catalog proxy goes to every
 //! member. A hint from a member is applied and goes no further.
 
-use nilas_cache::cluster::{Cluster, Hint};
+use nilas_cache::cluster::Cluster;
 use nilas_iceberg::catalog::{Namespace, TableName};
+use nilas_net::peer::Hint;
 use tokio::sync::mpsc;
 
 use super::Catalogs;

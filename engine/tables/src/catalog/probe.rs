@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use nilas_base::Clock;
+use nilas_catalog_client::{CatalogSettings, ProofSource};
 use nilas_iceberg::catalog::{CatalogError, Namespace, Question, Routes};
 use nilas_shards::{Finding, Severity};
 
 use super::client::Client;
 use super::discovery;
 use super::trouble::Trouble;
-use super::{CatalogSettings, ProofSource};
 
 /// Requests with which a catalog that refuses to list namespaces is probed instead.
 const DIRECT_REQUESTS_MAX: usize = 16;

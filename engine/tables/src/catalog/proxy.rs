@@ -27,15 +27,15 @@ use http::header::{ETAG, IF_NONE_MATCH, SET_COOKIE};
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 use nilas_base::{Clock, UnixMillis};
-use nilas_cache::s3::access::SessionIssuer;
+use nilas_catalog_client::{CatalogSettings, Locations, ProxySettings};
 use nilas_iceberg::catalog::{Envelope, Resource, TableFolders, TableName};
 use nilas_origin::Connector;
+use nilas_service::access::SessionIssuer;
 
+use super::Catalogs;
 use super::client::Root;
 use super::status::CatalogStatus;
 use super::transport::{Bounds, Call, Transport};
-use super::{CatalogSettings, Catalogs, ProxySettings};
-use crate::Locations;
 use budget::{BodyError, Budget};
 use cache::{Cache, Entry};
 use message::{ProxyError, Reply};

@@ -6,11 +6,11 @@ use std::sync::{Arc, OnceLock};
 use nilas_base::{Clock, Rng, Secret};
 use nilas_cache::cluster::Cluster;
 use nilas_cache::port::pressure::Pressure;
+use nilas_catalog_client::CatalogSettings;
 use nilas_iceberg::catalog::TableName;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
 
-use super::CatalogSettings;
 use super::client::Client;
 use super::commit::OpenTable;
 use super::event::CatalogEvent;

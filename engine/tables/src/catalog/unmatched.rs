@@ -6,15 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nilas_base::{Backoff, Clock, Glob};
+use nilas_catalog_client::CatalogSettings;
 use nilas_iceberg::catalog::TableName;
+use nilas_service::settings::WarmRule;
 use nilas_shards::{Finding, Severity};
 
-use super::CatalogSettings;
 use super::client::Client;
 use super::discovery;
 use super::registry::Catalogs;
 use super::trouble::Trouble;
-use crate::{TableId, WarmRule};
+use crate::TableId;
 
 /// How often the node looks for a catalog's first complete listing; the wait doubles each time.
 const WAIT_MIN: Duration = Duration::from_millis(50);

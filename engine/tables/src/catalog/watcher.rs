@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nilas_base::{Clock, HashMap, Monotonic, Rng};
+use nilas_catalog_client::CatalogSettings;
 use nilas_iceberg::catalog::{
     Listed, LoadedTable, Routes, StorageCredentials, TableAnswer, TableName,
 };
@@ -16,7 +17,6 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::{Id, JoinError, JoinSet};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::CatalogSettings;
 use super::client::Client;
 use super::discovery;
 use super::event::{CatalogEvent, TableSeen};

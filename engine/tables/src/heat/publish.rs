@@ -10,6 +10,9 @@ use http::{HeaderMap, Method};
 use nilas_cache::object::identity::NameRef;
 use nilas_cache::port::read::INNER_READ_BYTES_MAX;
 use nilas_cache::source::object_request;
+use nilas_catalog_client::statistics::{holds_heat, holds_index, name_ending, rewrite};
+use nilas_catalog_client::statistics::{holds_heat, holds_index, name_ending, rewrite};
+use nilas_catalog_client::statistics::{holds_heat, holds_index, name_ending, rewrite};
 use nilas_iceberg::heat::checkpoint::{self, FORMAT};
 use nilas_iceberg::metadata::{Snapshot, StatisticsFile, TableMetadata};
 use nilas_iceberg::puffin::{self, Blob};
@@ -69,8 +72,8 @@ impl HeatKeeper {
             blobs.map_err(|it| Failed(format!("cannot read the table's statistics file: {it}")))?;
         blobs.retain(|blob| blob.kind != FORMAT);
         blobs.push(Blob::new(FORMAT, fields, snapshot, &heat));
-        let ending = statistics::name_ending(blobs.iter().map(|blob| blob.kind.as_str()));
-        let (file, footer_bytes) = statistics::rewrite(before.as_deref(), blobs);
+        let ending = name_ending(blobs.iter().map(|blob| blob.kind.as_str()));
+        let (file, footer_bytes) = rewrite(before.as_deref(), blobs);
         drop(before);
         let name = hex::encode(&Sha256::digest(&file)[..16]);
         let folder = metadata.metadata_folder();
@@ -87,9 +90,8 @@ impl HeatKeeper {
         catalogs.hint(&id.catalog, id.name.clone());
         // Nothing refers to a replaced file, so no expiry would ever delete this copy of the index.
         let replaced = hidden.filter(|it| it.snapshot_id == snapshot.id && *it.path != location);
-        let is_own = |path: &str| {
-            statistics::holds_index(path) && path.rsplit_once('/').map(|it| it.0) == Some(&folder)
-        };
+        let is_own =
+            |path: &str| holds_index(path) && path.rsplit_once('/').map(|it| it.0) == Some(&folder);
         if let Some(file) = replaced.filter(|file| is_own(&file.path))
             && let Err(cause) = self.send(&origin, &file.path, None).await
         {
@@ -111,7 +113,7 @@ impl HeatKeeper {
     /// Takes up what was published of a table, unless this node has heat of it. Only with the operator's leave: whoever
     /// writes the table can write that.
     pub(crate) async fn adopt(self: &Arc<Self>, metadata: &TableMetadata) {
-        let published = metadata.latest_statistics().filter(|it| statistics::holds_heat(&it.path));
+        let published = metadata.latest_statistics().filter(|it| holds_heat(&it.path));
         let Some(file) = published.filter(|_| self.settings().publishes) else { return };
         let (path, heat) = (&*file.path, self.read_heat(file).await);
         let (keeper, table) = (Arc::clone(self), metadata.identity().to_owned());

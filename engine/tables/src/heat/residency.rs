@@ -21,7 +21,6 @@ const FILE_BYTES_MAX: u64 = 256 << 30;
 
 /// A table, a partition, a column, or a column of a partition.
 #[derive(Clone, Debug, Serialize)]
-#[non_exhaustive]
 pub struct Residency {
     /// What it is called now.
     pub name: String,
@@ -48,7 +47,6 @@ pub struct Residency {
 
 /// The report of one table.
 #[derive(Clone, Debug, Serialize)]
-#[non_exhaustive]
 pub struct TableResidency {
     /// All of it.
     #[serde(flatten)]

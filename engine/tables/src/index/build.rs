@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use nilas_base::HashSet;
 use nilas_cache::port::table_index::Retired;
+use nilas_catalog_client::Locations;
 use nilas_iceberg::change::{
     Change, contradicts, has_resized_manifest, rewritten_files, rewritten_objects,
 };
@@ -15,7 +16,6 @@ use nilas_iceberg::mapper::{
 use nilas_iceberg::state::TableState;
 
 use super::News;
-use crate::Locations;
 use crate::registry::{Generation, TableId};
 
 /// Builds an index; `footers` keeps those of its files that have not been rewritten.

@@ -10,7 +10,6 @@ pub const GAP_NAME: &str = "nilas-wal-gap.json";
 
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct GapNotice {
     /// Timelines, each with a position that it has reached.
     pub reached: Vec<(u32, Lsn)>,

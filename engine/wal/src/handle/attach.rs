@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nilas_durable::{LogError, LogName};
+use nilas_durable::LogError;
+use nilas_ec::{Durability, LogName};
 use nilas_net::postgres::ConnectionString;
 use tokio::sync::Notify;
 
@@ -19,7 +20,7 @@ use super::entry::Entry;
 use super::forward::Call;
 use super::{RequestError, Streams, Wal, log_name};
 use crate::archive::Location;
-use crate::{Connector, Durability, Report, Server, StreamSettings};
+use crate::{Connector, Report, Server, StreamSettings};
 
 /// The streams that a node receives. Each holds its open segment in memory.
 const STREAMS_MAX: usize = 256;

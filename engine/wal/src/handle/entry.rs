@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use nilas_durable::{Durability, LogName};
+use nilas_ec::{Durability, LogName};
 use nilas_net::postgres::Host;
 
 use super::log_name;

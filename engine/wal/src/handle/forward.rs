@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use nilas_durable::{Patience, StreamId};
+use nilas_durable::Patience;
+use nilas_ec::StreamId;
 use serde::{Deserialize, Serialize};
 
 use super::{Entry, FLUSH_TIME_MAX, RequestError, Streams, log_name};

@@ -7,7 +7,8 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use nilas_durable::{Durability, Log, LogError, LogName, Objects, StreamId};
+use nilas_durable::{Log, LogError, Objects};
+use nilas_ec::{Durability, LogName, StreamId};
 
 use super::{Entry, Streams};
 use crate::archive::{MARKER_BYTES_MAX, MARKER_NAME, Marker};

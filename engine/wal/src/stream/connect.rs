@@ -3,17 +3,18 @@
 
 use std::time::Duration;
 
+use nilas_ec::Durability;
 use nilas_net::postgres::{Host, Target};
 
 use super::negotiate::Memory;
 use super::{RETRY_INTERVAL_MAX, Stream};
+use crate::Problem;
 use crate::archive::MARKER_NAME;
 use crate::connector::Failures;
 use crate::mutation::Mutation;
 use crate::name::Lsn;
 use crate::session::{Session, Startup};
 use crate::status::State;
-use crate::{Durability, Problem};
 
 /// The longest `wal_sender_timeout` for a `quorum` stream. An owner that loses its power or its network holds the slot
 /// for that long, and commits wait although another member has taken over.

@@ -24,7 +24,6 @@ pub struct LogStatus {
 
 /// A named log that survives fewer lost nodes than the cluster tolerates.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Shortfall {
     /// The log's kind and name.
     pub name: String,

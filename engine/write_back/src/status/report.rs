@@ -20,7 +20,6 @@ const LAYOUT_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The JSON of the admin port.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct StatusReport {
     /// Its fields appear beside the others.
     #[serde(flatten)]
@@ -49,7 +48,6 @@ pub struct StatusReport {
 
 /// A key that holds something up without being stuck.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Hold {
     /// The bucket.
     pub bucket: String,
@@ -70,7 +68,6 @@ pub struct Hold {
 /// What holds a key. Owners send it by number, so variants are only added at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum HoldKind {
     /// Its newest version waits for an unresolved attempt.
     Delayed,

@@ -9,11 +9,11 @@ use axum::response::{IntoResponse, Response};
 use http::header::CACHE_CONTROL;
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
-use nilas_config::Mode;
 use nilas_http::body::{self, BodyError};
 use nilas_http::caller::NodeKey;
 use nilas_iceberg::catalog::{Namespace, TableName};
 use nilas_iceberg::maintenance::CALLER_PARAMETER;
+use nilas_service::access::Mode;
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 

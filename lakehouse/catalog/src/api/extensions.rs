@@ -6,8 +6,8 @@ use std::sync::Arc;
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, TryStreamExt, stream};
-use nilas_config::Mode;
 use nilas_iceberg::catalog::TableName;
+use nilas_service::access::Mode;
 use object_store::ObjectStore;
 use serde_json::json;
 

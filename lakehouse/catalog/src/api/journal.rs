@@ -3,8 +3,8 @@
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
-use nilas_config::Mode;
 use nilas_iceberg::catalog::TableName;
+use nilas_service::access::Mode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -6,8 +6,8 @@ use std::num::NonZeroUsize;
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
-use nilas_config::Mode;
 use nilas_iceberg::catalog::{Namespace, Properties, TableName};
+use nilas_service::access::Mode;
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use serde_json::json;

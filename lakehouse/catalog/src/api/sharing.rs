@@ -3,8 +3,8 @@
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
-use nilas_config::Mode;
 use nilas_iceberg::catalog::Namespace;
+use nilas_service::access::Mode;
 use serde_json::json;
 
 use super::call::Call;

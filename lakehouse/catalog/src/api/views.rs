@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
-use nilas_config::Mode;
 use nilas_iceberg::maintenance::JOURNAL_CONFIG;
+use nilas_service::access::Mode;
 use serde_json::json;
 
 use super::call::{Call, no_content};

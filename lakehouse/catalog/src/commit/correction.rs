@@ -2,9 +2,9 @@
 //! Java's writers refuse to commit after a time in the future, and nothing would expire before it. Such a writer sends
 //! no commit that could repair the table, so its load does.
 
-use nilas_config::Mode;
 use nilas_http::caller::NodeKey;
 use nilas_iceberg::catalog::TableName;
+use nilas_service::access::Mode;
 
 use crate::Catalog;
 use crate::access::covers;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
-use nilas_config::Mode;
 use nilas_http::caller::NodeKey;
+use nilas_service::access::Mode;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use futures::future::try_join_all;
-use nilas_config::Mode;
 use nilas_http::caller::NodeKey;
+use nilas_service::access::Mode;
 
 use super::Event;
 use super::segments::{REQUESTS_IN_FLIGHT_MAX, Segments};

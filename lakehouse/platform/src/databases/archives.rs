@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use nilas_base::UnixMillis;
-use nilas_config::Mode;
-use nilas_service::access::{PrefixGrant, ScopedSession};
+use nilas_service::access::{Mode, PrefixGrant, ScopedSession};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 

@@ -13,8 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use nilas_config::Mode;
-use nilas_service::access::PrefixGrant;
+use nilas_service::access::{Mode, PrefixGrant};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, Semaphore};
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use nilas_base::Clock;
 use nilas_catalog_client::Locations;
-use nilas_config::{Config, Mode};
+use nilas_config::Config;
 use nilas_http::Transport;
 use nilas_iceberg::catalog::StorageCredential;
 use nilas_origin::{OriginSettings, SigningKey};
-use nilas_service::access::{SYSTEM_NAMESPACE, Session, SessionIssuer, is_scoped_token};
+use nilas_service::access::{Mode, SYSTEM_NAMESPACE, Session, SessionIssuer, is_scoped_token};
 
 use super::store::{Node, StorageKey, TableStore};
 use super::table_cache::CatalogEntry;

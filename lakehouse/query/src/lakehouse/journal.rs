@@ -1,10 +1,9 @@
 //! The built-in catalog's journal of what is expired, deleted and dropped: reading it, and adding deleted files.
 //! The catalog sees its configured identity, so requests name the caller, and the caller's rights are checked here.
 
-use nilas_config::Mode;
 use nilas_iceberg::catalog::Question;
 use nilas_iceberg::maintenance::CALLER_PARAMETER;
-use nilas_service::access::SYSTEM_NAMESPACE;
+use nilas_service::access::{Mode, SYSTEM_NAMESPACE};
 use serde::Deserialize;
 use serde_json::json;
 

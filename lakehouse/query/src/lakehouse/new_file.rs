@@ -3,7 +3,8 @@
 //! It never replaces an object: tables can import files from anywhere, so no path is known to be safe. Nor may it lie
 //! in a table's location, where maintenance would delete it, or where Nilas would take it for its own state.
 
-use nilas_config::{Config, Mode};
+use nilas_config::Config;
+use nilas_service::access::Mode;
 use object_store::list::PaginatedListOptions;
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutMode};
 

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use iceberg::spec::Schema;
-use nilas_config::Mode;
 use nilas_iceberg::catalog::{CatalogError, Namespace, Question, Routes};
 use nilas_iceberg::maintenance::JOURNAL_CONFIG;
+use nilas_service::access::Mode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

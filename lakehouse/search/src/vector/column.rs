@@ -9,7 +9,6 @@ use super::row_set::RowSet;
 use super::vectors::{Segment, Vectors};
 
 /// The vectors of one data file. Its methods fail only if the file of a [`Quantized`] cannot be read.
-#[non_exhaustive]
 pub enum Column {
     /// All in memory.
     Floats(Arc<Vectors>),

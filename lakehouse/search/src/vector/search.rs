@@ -48,7 +48,6 @@ pub struct Found {
 
 /// Why [`Index::search_parts`] failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum SearchError {
     /// The query has no distance to the indexed vectors.
     #[error(transparent)]

@@ -11,7 +11,6 @@ const STAMP_PLACE: usize = 40;
 
 /// Where a segment of some size lies, or could lie.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SegmentPlace {
     /// Its area, as divided into segments of that size.
     pub area: AreaPlace,

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use nilas_checks::tidy::{self, Weight};
 
 fn main() -> ExitCode {
-    let findings = match tidy::check(nilas_checks::root()) {
+    let findings = match tidy::check(nilas_base::source_tree::root()) {
         Ok(findings) => findings,
         Err(error) => {
             eprintln!("tidy could not read the tree: {error}");

@@ -34,8 +34,8 @@ fn main() -> ExitCode {
     let Arguments { quick, long, only, node } =
         Arguments::parse_from(std::env::args().filter(|argument| argument != "--"));
     let passed = match node {
-        Some(words) => verify::run_node(nilas_checks::root(), &words),
-        None => verify::run_plan(nilas_checks::root(), &Plan { long, quick, only }),
+        Some(words) => verify::run_node(nilas_base::source_tree::root(), &words),
+        None => verify::run(nilas_base::source_tree::root(), &Plan { long, quick, only }),
     };
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

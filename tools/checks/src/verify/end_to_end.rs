@@ -29,7 +29,7 @@ pub(super) fn prepare(root: &Path, plan: &Plan) -> io::Result<PathBuf> {
 }
 
 pub(super) fn module(root: &Path, interpreter: &Path, name: &str) -> Command {
-    let mut command = crate::without_package_variables(interpreter);
+    let mut command = nilas_base::source_tree::without_package_variables(interpreter);
     // The packages are installed without bytecode, and each process would compile them again.
     command.env_remove("PYTHONDONTWRITEBYTECODE");
     command.envs(machine::temporary_directory());
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn tests_that_call_cargo_do_not_inherit_package_variables() {
-        let command = module(crate::root(), Path::new("python3"), "pytest");
+        let command = module(nilas_base::source_tree::root(), Path::new("python3"), "pytest");
         let is_removed = |name: &str| command.get_envs().any(|it| it == (name.as_ref(), None));
         for name in ["CARGO_PKG_NAME", "CARGO_MANIFEST_DIR"] {
             assert_eq!(is_removed(name), std::env::var_os(name).is_some(), "{name}");

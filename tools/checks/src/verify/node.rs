@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn the_crates_are_those_that_the_server_depends_on() {
-        let mut tree = step::cargo_command(crate::root());
+        let mut tree = step::cargo_command(nilas_base::source_tree::root());
         tree.args(["tree", "--package=nilas-engine", "--edges=normal", "--prefix=none"]);
         let tree = String::from_utf8(tree.output().expect("running cargo").stdout).expect("text");
         let names = tree.lines().filter_map(|line| line.split(' ').next());

@@ -19,7 +19,7 @@ const CHILD_PROCESS_TEST: &str = "a_confined_child";
 
 /// Executables whose tests mostly wait for timers. The two lists take about equally long, and run side by side.
 const MOSTLY_WAITING: [&[&str]; 2] = [
-    &["engine/server/faults"],
+    &["engine/server/faults", "tools/lab/nilas_lab"],
     &[
         ORIGIN,
         TABLES,

@@ -114,14 +114,14 @@ pub(super) fn cargo(root: &Path, arguments: &[&str]) -> io::Result<Count> {
 
 /// Cargo in the tree.
 pub(super) fn cargo_command(root: &Path) -> Command {
-    let mut command = crate::cargo();
+    let mut command = nilas_base::source_tree::cargo();
     command.current_dir(root);
     command
 }
 
 /// The value of `RUSTC_WRAPPER` for a whole run.
 pub(super) fn compiler_wrapper() -> PathBuf {
-    crate::root().join(".ci/rustc")
+    nilas_base::source_tree::root().join(".ci/rustc")
 }
 
 /// Runs a command, shows what it says, and counts the tests in it. A command without tests counts

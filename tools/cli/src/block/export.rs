@@ -11,8 +11,8 @@ use futures_util::{StreamExt, stream};
 use hyper::Method;
 use hyper::header::RANGE;
 use nilas_base::ByteRange;
-use nilas_engine::block::format::Image;
-use nilas_engine::block::{Error, ErrorKind};
+use nilas_block::format::Image;
+use nilas_block::{Error, ErrorKind};
 use serde_json::json;
 
 use crate::exit::{Exit, Failure, Report, interruption};

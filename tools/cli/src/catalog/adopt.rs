@@ -2,7 +2,7 @@
 
 use clap::Args;
 use nilas_base::Clock;
-use nilas_engine::catalog::{CatalogSession, Trouble};
+use nilas_catalog_client::{CatalogSession, Trouble};
 use nilas_iceberg::catalog::{Question, TableName};
 use serde_json::json;
 

@@ -8,8 +8,8 @@ use clap::Args;
 use futures_util::{StreamExt, stream};
 use jiff::Timestamp;
 use nilas_base::{Clock, counted};
-use nilas_engine::catalog::{CatalogSession, Trouble};
-use nilas_engine::config::parse_period;
+use nilas_catalog_client::{CatalogSession, Trouble};
+use nilas_config::parse_period;
 use nilas_iceberg::catalog::{Answer, CatalogError, Question};
 use serde_json::{Value, json};
 

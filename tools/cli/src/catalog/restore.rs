@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueHint};
 use nilas_base::Clock;
-use nilas_engine::catalog::{CatalogSession, Trouble};
+use nilas_catalog_client::{CatalogSession, Trouble};
 use nilas_iceberg::catalog::{CatalogError, Question};
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! The views in the output of `nilas catalog export`.
 //! Their lines are marked, since another catalog registers them through another route than tables.
 
-use nilas_engine::catalog::{CatalogSession, Trouble};
+use nilas_catalog_client::{CatalogSession, Trouble};
 use nilas_iceberg::catalog::{CatalogError, Question};
 use serde::{Deserialize, Serialize};
 use serde_json::json;

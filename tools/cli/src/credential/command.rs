@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use nilas_engine::config::ClientCredential;
+use nilas_config::ClientCredential;
 use serde_json::json;
 
 use super::{Changed, CredentialsFile, Listed, NewItem, place};

@@ -1,7 +1,7 @@
 //! The text of a credentials file. What is not changed stays as it was written: comments, order,
 //! spelling. Nothing here reads or writes a file.
 
-use nilas_engine::config::ClientCredential;
+use nilas_config::ClientCredential;
 use serde::Serialize;
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, Value, value};
 

@@ -1,6 +1,7 @@
 //! The read-only key of `nilas connect --read-only`. A lake gets it on first use, and keeps it until it is revoked.
 
-use nilas_engine::config::{ClientCredential, Mode, read_credentials_file};
+use nilas_config::{ClientCredential, read_credentials_file};
+use nilas_service::access::Mode;
 
 use super::{CredentialsFile, NewItem};
 use crate::cli::block_on;

@@ -3,7 +3,8 @@
 use std::os::unix::fs::PermissionsExt;
 
 use clap::Parser;
-use nilas_engine::config::{Mode, read_credentials_file};
+use nilas_config::read_credentials_file;
+use nilas_service::access::Mode;
 use tempfile::TempDir;
 
 use super::command::CredentialArguments;

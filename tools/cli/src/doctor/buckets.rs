@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use hyper::Method;
 use nilas_base::Glob;
-use nilas_engine::config::Config;
-use nilas_engine::origin::{OriginSettings, Routes, S3Settings};
+use nilas_config::Config;
 use nilas_engine::startup::diagnosis::Check;
+use nilas_origin::{OriginSettings, Routes, S3Settings};
 
 use crate::object::Location;
 use crate::object::client::{Client, ErrorDocument, request};

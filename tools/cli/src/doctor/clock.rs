@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use hyper::Method;
 use nilas_base::Clock;
-use nilas_engine::config::Config;
-use nilas_engine::origin::{CloudService, OriginSettings, S3Settings};
+use nilas_config::Config;
 use nilas_engine::startup::diagnosis::Check;
 use nilas_net::date::parse_http_date;
+use nilas_origin::{CloudService, OriginSettings, S3Settings};
 use nilas_shards::{Finding, Severity};
 use tokio::task::JoinSet;
 

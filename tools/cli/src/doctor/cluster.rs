@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use nilas_base::counted;
-use nilas_engine::config::{ClusterConfig, PeerAddress};
+use nilas_config::{ClusterConfig, PeerAddress};
 use nilas_engine::startup::diagnosis::Check;
 use nilas_shards::{Finding, Severity};
 use serde_json::Value;

@@ -5,12 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use hyper::Method;
-use nilas_base::Clock;
-use nilas_engine::config::{Config, Glob};
-use nilas_engine::origin::{
-    LentKeys, OriginError, OriginSettings, Routes, S3Settings, build_one, s3_error_cure,
-};
+use nilas_base::{Clock, Glob};
+use nilas_config::Config;
 use nilas_engine::startup::diagnosis::{self, Check};
+use nilas_origin::{
+    OriginError, OriginSettings, Routes, S3Settings, VendedKeys, build_one, s3_error_cure,
+};
 use nilas_shards::Finding;
 
 use crate::object::Location;
@@ -119,7 +119,7 @@ impl Target {
 
     async fn cloud(&self) -> Result<Check, Finding> {
         let cure = format!("Check the endpoint, credentials and bucket of {}.", self.section);
-        let origin = build_one(&self.settings, &Clock::system(), &LentKeys::default());
+        let origin = build_one(&self.settings, &Clock::system(), &VendedKeys::default());
         let origin = origin.map_err(|error| finding(&error.to_string(), &cure))?;
         let summary =
             origin.probe(self.bucket.clone()).await.map_err(|cause| finding(&cause, &cure))?;

@@ -2,7 +2,7 @@
 //! It also reports workers, containers and databases that fail.
 
 use nilas_base::counted;
-use nilas_engine::config::{Config, endpoint_url};
+use nilas_config::{Config, endpoint_url};
 use nilas_engine::startup::diagnosis::Check;
 use nilas_shards::{Finding, Severity};
 use serde_json::Value;

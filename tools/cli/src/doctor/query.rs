@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use nilas_base::counted;
+use nilas_config::Config;
 use nilas_engine::admin::QueryProcess;
-use nilas_engine::config::Config;
 use nilas_engine::startup::diagnosis::Check;
 use nilas_shards::{Finding, Severity};
 use rustix::fs::{Access, access};

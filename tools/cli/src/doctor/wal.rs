@@ -2,10 +2,10 @@
 //! the problem that the running node reports for the stream.
 
 use nilas_base::Clock;
-use nilas_engine::config::{Config, WalConfig};
+use nilas_config::{Config, WalConfig};
 use nilas_engine::startup::diagnosis::Check;
-use nilas_engine::wal::{Connector, ServerSettings};
 use nilas_shards::{Finding, Reactor, RingBody, RingOptions, Severity, open_ring};
+use nilas_wal::{Connector, ServerSettings};
 use tokio::runtime::Handle;
 
 use crate::admin::{AdminPort, list};

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use nilas_engine::wal::archive::{MARKER_NAME, Marker, checked_file, unseal};
-use nilas_engine::wal::name::{FileName, Segment, SegmentSize};
+use nilas_wal::archive::{MARKER_NAME, Marker, checked_file, unseal};
+use nilas_wal::name::{FileName, Segment, SegmentSize};
 
 use super::Result;
 use super::store::{Store, damaged, missing, unless_missing};

@@ -34,7 +34,7 @@ pub(crate) struct CopyArguments {
     #[command(flatten)]
     choice: Choice,
     /// How long the destination keeps earlier backups [default: as in its last run, or 30d]
-    #[arg(long, value_name = "DURATION", value_parser = nilas_engine::config::parse_period)]
+    #[arg(long, value_name = "DURATION", value_parser = nilas_config::parse_period)]
     keep: Option<Duration>,
     /// Finish even if some tables or databases cannot be copied
     #[arg(long)]

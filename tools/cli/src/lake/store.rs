@@ -9,7 +9,7 @@ use futures_util::{Stream, TryStreamExt, stream};
 use hyper::Method;
 use hyper::header::HeaderValue;
 use jiff::fmt::rfc2822::DateTimeParser;
-use nilas_engine::origin::OriginRequest;
+use nilas_origin::OriginRequest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;

@@ -7,14 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::{HeaderMap, Method};
 use nilas_base::{Clock, human_duration};
-use nilas_engine::config::Config;
-use nilas_engine::origin::rules::{self, Encryption};
-use nilas_engine::origin::{
+use nilas_config::Config;
+use nilas_net::percent;
+use nilas_origin::rules::{self, Encryption};
+use nilas_origin::{
     Addressing, BODY_PART_BYTES_MAX, CredentialSource, LocalDirectory, Origin, OriginAnswer,
     OriginError, OriginRequest, OriginResult, OriginSettings, RequestBody, S3Relay, S3Settings,
     Signer, VendedKeys,
 };
-use nilas_net::percent;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
@@ -63,7 +63,7 @@ impl Client {
 
     /// Reaches the origins of a configuration, of any kind, as its node would.
     pub(crate) fn of_origins(config: &Config) -> Result<Client, Failure> {
-        let origin = nilas_engine::origin::build(config, &Clock::system(), &VendedKeys::default());
+        let origin = config.build_origin(&Clock::system(), &VendedKeys::default());
         let origin = origin.map_err(|error| Exit::InvalidInput.because(error.to_string()))?;
         Ok(Client { origin, repeats: true })
     }

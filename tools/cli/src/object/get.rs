@@ -10,7 +10,7 @@ use clap::Args;
 use hyper::Method;
 use hyper::header::{HeaderValue, RANGE};
 use nilas_base::Clock;
-use nilas_engine::origin::OriginAnswer;
+use nilas_origin::OriginAnswer;
 
 use super::client::request;
 use super::{EndpointArguments, Location, Transfer, header, parse_object};

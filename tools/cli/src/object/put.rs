@@ -14,7 +14,7 @@ use clap::Args;
 use hyper::Method;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use nilas_base::{Clock, GIB, MIB};
-use nilas_engine::origin::OriginRequest;
+use nilas_origin::OriginRequest;
 use serde::Deserialize;
 use tokio::task::JoinSet;
 
@@ -80,7 +80,7 @@ impl PutArguments {
 }
 
 fn parse_part_size(text: &str) -> Result<u64, &'static str> {
-    let bytes = nilas_engine::config::parse_size(text);
+    let bytes = nilas_config::parse_size(text);
     bytes.filter(|it| (5 * MIB..=5 * GIB).contains(it)).ok_or("expected a size from 5MiB to 5GiB")
 }
 

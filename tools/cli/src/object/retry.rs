@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
-use nilas_engine::origin::{
+use nilas_net::query;
+use nilas_origin::{
     BodyFraming, BodyPart, BodyStream, Origin, OriginError, OriginRequest, OriginResult,
     PayloadHash, RequestBody, rules,
 };
-use nilas_net::query;
 
 /// A body whose hash was known before it was sent, and which is therefore in memory.
 #[derive(Clone)]

@@ -11,8 +11,8 @@ use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, HOST};
 use hyper::{Request, Response, http};
 use nilas_base::Clock;
-use nilas_engine::origin::{Connector, CredentialSource, Credentials, DEFAULT_REGION, Endpoint};
 use nilas_net::sigv4::{self, PayloadHash, SigningIdentity, ToSign};
+use nilas_origin::{Connector, CredentialSource, Credentials, DEFAULT_REGION, Endpoint};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 

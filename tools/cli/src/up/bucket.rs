@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use hyper::Method;
-use nilas_engine::config::Config;
-use nilas_engine::origin::{CloudService, OriginSettings};
+use nilas_config::Config;
+use nilas_origin::{CloudService, OriginSettings};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use toml_edit::Value;

@@ -3,8 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use nilas_engine::config::Config;
-use nilas_engine::origin::OriginSettings;
+use nilas_config::Config;
+use nilas_origin::OriginSettings;
 
 use super::directory::{self, CONFIG_FILE, Directory};
 use super::probe::Key;

@@ -7,8 +7,8 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 
 use nilas_base::ReleaseWait;
-use nilas_engine::catalog::{CatalogSettings, ProofSource};
-use nilas_engine::config::{Config, SettingId, Source};
+use nilas_catalog_client::{CatalogSettings, ProofSource};
+use nilas_config::{Config, SettingId, Source};
 use tokio::net::TcpSocket;
 
 use crate::exit::Failure;

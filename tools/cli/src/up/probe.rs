@@ -10,8 +10,8 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper::header::{AUTHORIZATION, HOST};
 use hyper::{Method, Request};
 use nilas_base::{Clock, human_duration};
-use nilas_engine::config::Config;
-use nilas_engine::origin::{Connector, Endpoint, OriginError};
+use nilas_config::Config;
+use nilas_origin::{Connector, Endpoint, OriginError};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

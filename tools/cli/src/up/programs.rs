@@ -2,10 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use nilas_base::source_tree::cargo;
 use rustix::fs::{Access, access};
 
 use crate::exit::Failure;
-use crate::launch::{cargo, is_under_cargo};
+use crate::launch::is_under_cargo;
 use crate::output;
 
 /// Each depends on those before it.

@@ -5,7 +5,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, BufReader};
 use std::path::Path;
 
-use nilas_engine::config::{Config, endpoint_url};
+use nilas_config::{Config, endpoint_url};
 use serde::{Deserialize, Serialize};
 
 use super::directory::write_private;

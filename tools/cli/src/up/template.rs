@@ -173,7 +173,7 @@ fn memory_bytes() -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use nilas_engine::config::{self, Inputs, parse_size};
+    use nilas_config::{Inputs, parse_size};
 
     use super::*;
 
@@ -186,7 +186,7 @@ mod tests {
                 std::fs::write(&file, &text).unwrap();
                 let arguments = vec![file.path().display().to_string()];
                 let inputs = Inputs { arguments, variables: Vec::new(), cores };
-                assert!(config::load_with_warnings(&inputs).unwrap().1.is_empty());
+                assert!(nilas_config::load_with_warnings(&inputs).unwrap().1.is_empty());
 
                 let budgets = text.lines().filter(|line| !line.starts_with("query_memory_bytes"));
                 let sizes = budgets.filter_map(|line| line.split_once("_bytes = "));

@@ -8,8 +8,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use clap::{Args, ValueHint};
-use nilas_engine::config::Config;
-use nilas_engine::origin::{CredentialSource, DEFAULT_REGION, OriginSettings};
+use nilas_config::Config;
+use nilas_origin::{CredentialSource, DEFAULT_REGION, OriginSettings};
 
 use super::probe::{self, Attempt, Key};
 use super::running::Running;

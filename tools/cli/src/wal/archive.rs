@@ -5,10 +5,10 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use clap::Args;
-use nilas_engine::wal::archive::{
+use nilas_wal::archive::{
     Checksum, Location, MARKER_NAME, Marker, checksum_name, conflict_message, seal,
 };
-use nilas_engine::wal::name::FileName;
+use nilas_wal::name::FileName;
 
 use super::bucket::Archive;
 use crate::exit::{Exit, Failure};

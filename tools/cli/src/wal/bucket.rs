@@ -10,8 +10,8 @@ use hyper::Method;
 use hyper::header::{HeaderValue, IF_NONE_MATCH, ORIGIN};
 use jiff::Timestamp;
 use nilas_base::human_duration;
-use nilas_engine::origin::{OriginAnswer, OriginRequest};
-use nilas_engine::wal::archive::{Location, MARKER_BYTES_MAX, MARKER_NAME, Marker};
+use nilas_origin::{OriginAnswer, OriginRequest};
+use nilas_wal::archive::{Location, MARKER_BYTES_MAX, MARKER_NAME, Marker};
 
 use crate::exit::{Exit, Failure};
 use crate::object::client::{Client, request, with_body};

@@ -1,9 +1,9 @@
 //! Reads one file of an archive and checks it: against its checksum, and a segment also by its pages and records.
 //! Whether a file that ends early is the end of the WAL is for `index` to say.
 
-use nilas_engine::wal::archive::{CHECKSUM_BYTES_MAX, Checksum, Marker, checksum_name, unseal};
-use nilas_engine::wal::name::{FileName, Segment, SegmentSize};
-use nilas_engine::wal::records::{Extent, Reader, Stop, is_zero};
+use nilas_wal::archive::{CHECKSUM_BYTES_MAX, Checksum, Marker, checksum_name, unseal};
+use nilas_wal::name::{FileName, Segment, SegmentSize};
+use nilas_wal::records::{Extent, Reader, Stop, is_zero};
 
 use super::bucket::{Archive, FILE_BYTES_MAX, Source};
 use crate::exit::Failure;

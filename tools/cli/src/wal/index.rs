@@ -4,12 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use nilas_engine::wal::archive::{
-    CHECKSUM_BYTES_MAX, Contents, GAP_NAME, GapNotice, checked_file, unseal,
-};
-use nilas_engine::wal::history::History;
-use nilas_engine::wal::name::{FileName, Lsn, Segment, SegmentSize};
-use nilas_engine::wal::records::{Extent, Stop};
+use nilas_wal::archive::{CHECKSUM_BYTES_MAX, Contents, GAP_NAME, GapNotice, checked_file, unseal};
+use nilas_wal::history::History;
+use nilas_wal::name::{FileName, Lsn, Segment, SegmentSize};
+use nilas_wal::records::{Extent, Stop};
 use serde_json::Value;
 
 use super::bucket::{Archive, Listing, Source};

@@ -8,10 +8,10 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use jiff::{SignedDuration, Timestamp};
 use nilas_base::counted;
-use nilas_engine::config::parse_period;
-use nilas_engine::wal::archive::{GAP_NAME, Location, checked_file};
-use nilas_engine::wal::name::{FileName, Segment};
-use nilas_engine::wal::records::Record;
+use nilas_config::parse_period;
+use nilas_wal::archive::{GAP_NAME, Location, checked_file};
+use nilas_wal::name::{FileName, Segment};
+use nilas_wal::records::Record;
 use serde_json::json;
 
 use super::backup::{Catalog, Manifest, check_part};

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use jiff::Timestamp;
-use nilas_engine::wal::archive::Location;
+use nilas_wal::archive::Location;
 use serde_json::json;
 
 use super::AdminArguments;

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use clap::Args;
 use nilas_base::Clock;
-use nilas_engine::wal::archive::{Location, Marker};
-use nilas_engine::wal::name::FileName;
+use nilas_wal::archive::{Location, Marker};
+use nilas_wal::name::FileName;
 use serde_json::Value;
 
 use super::bucket::{Archive, Source};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use nilas_engine::wal::archive::{Gap, Location};
+use nilas_wal::archive::{Gap, Location};
 use serde_json::{Value, json};
 
 use super::backup::{Catalog, Manifest};

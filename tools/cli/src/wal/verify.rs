@@ -7,8 +7,8 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use nilas_base::counted;
-use nilas_engine::wal::archive::{Location, MARKER_NAME, Marker, checked_file, checksum_name};
-use nilas_engine::wal::name::{FileName, Lsn, Segment};
+use nilas_wal::archive::{Location, MARKER_NAME, Marker, checked_file, checksum_name};
+use nilas_wal::name::{FileName, Lsn, Segment};
 use serde_json::json;
 
 use super::backup::{Catalog, Manifest, check_part};

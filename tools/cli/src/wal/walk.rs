@@ -4,9 +4,9 @@
 use std::ops::ControlFlow;
 
 use futures_util::{StreamExt, stream};
-use nilas_engine::wal::history::History;
-use nilas_engine::wal::name::{FileName, Lsn, Segment};
-use nilas_engine::wal::records::{Reader, Record};
+use nilas_wal::history::History;
+use nilas_wal::name::{FileName, Lsn, Segment};
+use nilas_wal::records::{Reader, Record};
 
 use super::index::{Index, Lookup};
 use crate::exit::Failure;

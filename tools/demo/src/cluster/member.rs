@@ -9,7 +9,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-use nilas_engine::metrics::PeerCount;
+use nilas_cache::metrics::PeerCount;
 use nilas_engine::node::Node;
 use nilas_engine::startup;
 use serde::de::DeserializeOwned;

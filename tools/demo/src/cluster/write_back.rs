@@ -60,7 +60,7 @@ pub(crate) fn run(
     let mut demo = Demo { members, access, origin, arguments };
     let results = runtime.block_on(demo.show())?;
     let survivor = &demo.members[0].addresses;
-    demo.access.url = connect::url(survivor.s3, false);
+    demo.access.url = nilas_config::endpoint_url(survivor.s3, false);
     crate::finish(&results, &demo.access, &survivor.dashboard_url, runtime, arguments)
 }
 

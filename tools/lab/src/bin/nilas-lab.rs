@@ -8,8 +8,9 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
 use clap::Parser;
-use nilas_tools::launch::{LabArguments, cargo};
-use nilas_tools::{python, root};
+use nilas_base::source_tree::{cargo, root};
+use nilas_checks::python;
+use nilas_tools::launch::LabArguments;
 
 /// Start a local lakehouse: S3 origin, catalog, TPC-H tables, a node and nilas-query.
 #[derive(Parser)]

@@ -1,5 +1,5 @@
 //! The recorder as a process: it prints its two addresses as one line of JSON, then passes requests
-//! on until it is stopped, or plays the faults it is told to. See `nilas_tools::recorder`.
+//! on until it is stopped, or plays the faults it is told to. See `nilas_lab::recorder`.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a tool that speaks to a terminal")]
 
 use std::io;
@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use nilas_tools::recorder::{Recorder, Rule, Settings};
+use nilas_lab::recorder::{Recorder, Rule, Settings};
 
 /// A transparent proxy that records each request and can inject faults.
 #[derive(Parser)]

@@ -7,17 +7,18 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
+use nilas_cache::cluster::MEMBERS_MAX;
 use nilas_ec::mutation::{Loss, plant_loss};
-use nilas_engine::wal::mutation::{Mutation as WalMutation, plant as plant_in_wal};
 use nilas_shards::mutation::ReshardMutation;
 use nilas_sim::batch::{Batch, Tally, one, one_resharding, play_until};
-use nilas_sim::cluster::{self, MEMBERS_MAX, Size, traffic};
+use nilas_sim::cluster::{self, Size, traffic};
 use nilas_sim::device::DeviceCounts;
 use nilas_sim::mistake::Mistake;
 use nilas_sim::never_worse::{self, Fault};
 use nilas_sim::run::Outcome;
 use nilas_sim::scenario::DeviceShare;
 use nilas_sim::write_back::{self, Coverage, block, promises, wal};
+use nilas_wal::mutation::{Mutation as WalMutation, plant as plant_in_wal};
 
 /// Plays whole nodes from seeds.
 #[derive(Parser)]

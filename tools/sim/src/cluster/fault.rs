@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use nilas_base::Monotonic;
-use nilas_cache::cluster::MemberState;
+use nilas_net::peer::MemberState;
 use nilas_shards::LinkCondition;
 
 use super::Run;

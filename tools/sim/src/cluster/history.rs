@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use nilas_base::{ByteRange, Monotonic, Rng};
-use nilas_engine::purge::PurgeScope;
+use nilas_cache::object::purge_log::PurgeScope;
 
 use super::scenario::Scenario;
 use super::timeline::{NEVER, Period, ProcessId, Timeline};

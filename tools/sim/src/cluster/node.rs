@@ -12,8 +12,8 @@ use nilas_base::Glob;
 use nilas_block::Blocks;
 use nilas_block::nbd::NbdServer;
 use nilas_cache::cluster::{Cluster, ClusterSettings, MemberStatus};
-use nilas_engine::wal::Wal;
 use nilas_shards::{ClockSkew, DiskCondition, LinkCondition, SimulatedHost};
+use nilas_wal::Wal;
 use nilas_write_back::WriteBack;
 
 use super::scenario::Scenario;

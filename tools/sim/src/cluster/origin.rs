@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use nilas_base::{ByteRange, Rng};
-use nilas_engine::origin::{
+use nilas_origin::{
     AnswerBody, AnswerSender, BodyPart, OriginAnswer, OriginError, OriginQueue, OriginRequest,
     Replier, RequestBody,
 };

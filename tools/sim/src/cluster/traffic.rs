@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use nilas_base::Rng;
-use nilas_engine::metrics::PeerCount;
+use nilas_cache::metrics::PeerCount;
 
 use super::scenario::Scenario;
 use super::{AGREEMENT_TIME_MAX, FINISH_TIME_MAX, Run, Size, workload};

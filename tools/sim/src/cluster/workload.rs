@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use nilas_base::{ByteRange, Monotonic, Rng};
-use nilas_engine::purge::{Purge, PurgeScope};
+use nilas_cache::object::purge_log::{Purge, PurgeScope};
 
 use super::Scene;
 use super::history::{Purged, WRITE_HEADER};

@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use nilas_engine::metrics::PeerCount;
+use nilas_cache::metrics::PeerCount;
 
 use super::node::Process;
 use super::{FINISH_TIME_MAX, Run, workload};

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use http::Method;
 use http::header::CONTENT_LENGTH;
-use nilas_engine::origin::{AnswerBody, OriginAnswer, OriginError, OriginRequest};
+use nilas_origin::{AnswerBody, OriginAnswer, OriginError, OriginRequest};
 use nilas_shards::Socket;
 
 use super::Front;

@@ -222,7 +222,6 @@ impl Judge {
 
 /// What happened in some runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Coverage {
     /// Requests of clients.
     pub requests: u64,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method};
 use nilas_base::{ByteRange, Rng};
-use nilas_engine::origin::{
+use nilas_origin::{
     AnswerBody, BodyPart, OriginAnswer, OriginError, OriginQueue, OriginRequest, OriginResult,
     Replier, RequestBody,
 };

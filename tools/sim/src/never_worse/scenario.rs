@@ -5,7 +5,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use nilas_base::{KIB, MIB, Rng};
-use nilas_engine::config::{Config, WriteAllocate};
+use nilas_config::Config;
+use nilas_service::settings::WriteAllocate;
 use nilas_shards::NetworkCondition;
 
 use crate::node::{NodeShape, config_of_flags};

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use http::Method;
 use nilas_base::ByteRange;
-use nilas_engine::origin::OriginRequest;
+use nilas_origin::OriginRequest;
 
 use super::read::Reading;
 use super::{SimulatedOrigin, asker};

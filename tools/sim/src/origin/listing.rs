@@ -4,8 +4,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
-use nilas_engine::origin::{AnswerBody, OriginAnswer, OriginRequest, Replier};
 use nilas_net::percent::{Plus, decode};
+use nilas_origin::{AnswerBody, OriginAnswer, OriginRequest, Replier};
 
 use super::SimulatedOrigin;
 use crate::key::KeyId;

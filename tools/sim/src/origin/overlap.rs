@@ -10,8 +10,8 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use nilas_base::{ByteRange, Monotonic};
-use nilas_engine::origin::{AnswerSender, OriginRequest, OriginResult, Replier};
-use nilas_engine::purge::Purge;
+use nilas_cache::object::purge_log::Purge;
+use nilas_origin::{AnswerSender, OriginRequest, OriginResult, Replier};
 
 use super::{SimulatedOrigin, asker, header};
 use crate::history::{Asker, History};

@@ -7,9 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use nilas_base::ByteRange;
-use nilas_engine::origin::{
-    AnswerBody, AnswerSender, OriginAnswer, OriginError, OriginRequest, Replier,
-};
+use nilas_origin::{AnswerBody, AnswerSender, OriginAnswer, OriginError, OriginRequest, Replier};
 
 use super::overlap::Line;
 use super::{SimulatedOrigin, asker, header};

@@ -5,9 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, Method};
-use nilas_engine::origin::{
-    BodyPart, OriginAnswer, OriginRequest, OriginResult, Replier, RequestBody,
-};
+use nilas_origin::{BodyPart, OriginAnswer, OriginRequest, OriginResult, Replier, RequestBody};
 
 use super::{LATE_MS_MAX, SimulatedOrigin, header};
 use crate::client::WRITE_MARK;
@@ -65,7 +63,7 @@ impl SimulatedOrigin {
         );
         let deletes = request.method == Method::DELETE;
         if !self.take_body(write, request.body).await || is_gone {
-            let aborted = nilas_engine::origin::OriginError::BodyAborted;
+            let aborted = nilas_origin::OriginError::BodyAborted;
             return Some(Err(aborted));
         }
         self.delay().await;

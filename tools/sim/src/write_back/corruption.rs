@@ -6,8 +6,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use nilas_base::Rng;
+use nilas_cache::object::purge_log::{Purge, PurgeScope};
 use nilas_ec::Geometry;
-use nilas_engine::purge::{Purge, PurgeScope};
 
 use super::client::Client;
 use super::history::Content;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::Method;
 use nilas_base::{Monotonic, Rng};
 use nilas_ec::layout::Layout;
-use nilas_engine::origin::{
+use nilas_origin::{
     AnswerBody, BodyPart, OriginAnswer, OriginError, OriginQueue, OriginRequest, Replier,
     RequestBody,
 };

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use nilas_base::{Monotonic, Rng};
 use nilas_ec::Durability;
-use nilas_engine::wal::archive::Location;
-use nilas_engine::wal::{Connector, Server, State, StreamSettings};
 use nilas_net::postgres::ConnectionString;
+use nilas_wal::archive::Location;
+use nilas_wal::{Connector, Server, State, StreamSettings};
 
 use super::scenario::{Scenario, draw_nodes};
 use super::{FleetCoverage, Simulation, fault, store};
@@ -37,7 +37,6 @@ const WRITES: u64 = 40;
 
 /// What runs have exercised, so that a batch without violations also shows that it tested something.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Coverage {
     /// Reports that acknowledged more WAL.
     pub acknowledgements: u64,

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nilas_engine::metrics::Tier;
+use nilas_cache::metrics::Tier;
 use nilas_sim::client::answer::Answer;
 use nilas_sim::client::{Ask, Connection, Pace};
 use nilas_sim::judge::Leniency;

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use nilas_base::Rng;
-use nilas_engine::origin::OriginRequest;
+use nilas_origin::OriginRequest;
 use nilas_sim::client::{Ask, Connection, Pace};
 use nilas_sim::judge::Leniency;
 use nilas_sim::key::{Key, Nature};

@@ -21,7 +21,7 @@ fn one_seed_gives_one_run_of_a_wal_stream() {
 #[cfg(any(debug_assertions, feature = "mutations"))]
 #[test]
 fn each_planted_fault_of_wal_streams_is_found() {
-    use nilas_engine::wal::mutation::{Mutation, plant};
+    use nilas_wal::mutation::{Mutation, plant};
 
     /// A change to the node moves the seeds, so this many are tried from the recorded one on.
     const SEEDS_MORE_MAX: u64 = 300;

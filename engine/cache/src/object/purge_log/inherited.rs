@@ -11,7 +11,6 @@ use crate::object::identity::{HomeHash, NameRef};
 
 /// The keys that are at home on one of so many shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Home {
     pub(crate) shard: u16,
     pub(crate) shards: u16,

@@ -7,9 +7,9 @@ use nilas_net::sigv2::{Link, SESSION_TOKEN};
 use nilas_net::sigv4::{Credentials, claimed_access_key, claimed_payload};
 use nilas_net::target::Target;
 use nilas_net::{Code, S3Error, query};
-use nilas_service::access::is_issued_token;
+use nilas_service::access::{Roster, Unproven, is_issued_token};
 
-use super::{Admitted, Roster, Sender, Unproven};
+use super::{Admitted, Sender};
 use crate::shard::Shard;
 
 /// Verifies a link. The head of the request that it stands for is written to `memory`.

@@ -11,13 +11,13 @@ use std::task::Poll;
 use std::time::Duration;
 
 use nilas_base::Monotonic;
+use nilas_service::settings::ClientLimits;
 use nilas_shards::{Alarm, Parts, Reactor, Socket};
 
 use super::tls::TlsLayer;
 use crate::call::Scarce;
 use crate::metrics::Failure;
 use crate::s3::balance::Balancer;
-use crate::settings::ClientLimits;
 
 /// What a client must take of a send to be one that goes on: fewer bytes are none.
 const PROGRESS_BYTES_MIN: u64 = 4 << 10;

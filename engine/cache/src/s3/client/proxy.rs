@@ -2,11 +2,11 @@
 //! begin with it, whole and in time, is closed without an answer: whatever it sends is no request of anybody.
 
 use nilas_net::proxy::{ProxyParsed, parse_proxy};
+use nilas_service::settings::ProxyTrust;
 use nilas_shards::{Peer, Socket, Transport};
 
 use super::Client;
 use crate::metrics::Failure;
-use crate::settings::ProxyTrust;
 
 /// Whether a connection may come from where it comes from.
 pub fn is_trusted(trust: Option<&ProxyTrust>, socket: &Socket) -> bool {

@@ -7,11 +7,12 @@ use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
 use nilas_net::tls::{self, RECORD_PLAINTEXT_BYTES_MAX, Session};
+use nilas_service::tls::CurrentAcceptor;
 use nilas_shards::{Parts, Socket, Transport};
 
 use super::{Client, LINGER_MAX};
 use crate::metrics::Failure;
-use crate::s3::tls::{CurrentAcceptor, ShardTls, Slab};
+use crate::s3::tls::{ShardTls, Slab};
 
 /// Why a connection did not become a TLS connection.
 #[derive(Debug, PartialEq, Eq)]

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use nilas_net::operation::Operation;
 use nilas_origin::{OriginAnswer, Signer};
+use nilas_service::settings::WriteAllocate;
 
 use crate::call::Brought;
 use crate::home::open::{FIRST_BODY_BYTES_MAX, class_of};
@@ -15,7 +16,6 @@ use crate::object::identity::NameRef;
 use crate::object::mapping::{StoreClass, strong_etag};
 use crate::s3::buffers::OfShare;
 use crate::s3::request::Request;
-use crate::settings::WriteAllocate;
 use crate::shard::Shard;
 use crate::upload::headers::allows_caching;
 

@@ -18,9 +18,9 @@ use nilas_net::form::{
 };
 use nilas_net::{Code, S3Error};
 use nilas_origin::{BodyFraming, BodyStream, OriginForm, OriginRequest, RequestBody, Signer};
+use nilas_service::access::Grant;
 
 use crate::home::invalidate::Touched;
-use crate::s3::access::Grant;
 use crate::s3::client::Client;
 use crate::s3::client::body::{BodyError, PIECE_BYTES_MAX};
 use crate::s3::put::{Upload, UploadError};

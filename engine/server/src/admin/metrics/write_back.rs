@@ -1,7 +1,8 @@
 //! The Prometheus families of write-back. They describe this node: its requests, its store and the partitions
 //! that it owns. The numbers of unavailable partitions and of named logs cover the whole cluster.
 
-use nilas_write_back::{Metrics, SYNC_BOUNDS_US};
+use nilas_durable::SYNC_BOUNDS_US;
+use nilas_write_back::Metrics;
 
 use nilas_service::exposition::Exposition;
 

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
+use nilas_catalog_client::Locations;
 use nilas_iceberg::catalog::Resource;
 use nilas_origin::BoxFuture;
 use serde::Deserialize;
-
-use crate::Locations;
 
 /// How long the node's barrier waits before it fails.
 pub(super) const TIME_MAX: Duration = Duration::from_secs(30);

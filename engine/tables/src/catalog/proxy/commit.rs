@@ -31,7 +31,6 @@ pub type FileBarrier =
 
 /// What a commit says about its files. All are locations, such as `s3://bucket/key`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CommitFiles {
     /// The manifest list of each new snapshot, with the snapshot's ID.
     pub manifest_lists: Vec<(String, Option<i64>)>,

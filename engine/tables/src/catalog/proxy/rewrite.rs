@@ -4,15 +4,14 @@
 use std::time::Duration;
 
 use nilas_base::Clock;
-use nilas_cache::s3::access::{Session, SessionIssuer};
+use nilas_catalog_client::Locations;
 use nilas_iceberg::catalog::{CatalogError, Envelope, Properties, StorageCredential, TableFolders};
 use nilas_iceberg::location::{Location, Scheme};
 use nilas_origin::Routes;
-use nilas_service::access::is_scoped_token;
+use nilas_service::access::{Session, SessionIssuer, is_scoped_token};
 
 use super::ProxyContext;
 use super::delegation::{DEFAULT_HEADER, DEFAULT_VALUE};
-use crate::Locations;
 
 /// Lifetime of a session whose vended key states none: the longest of an AWS role session.
 const SESSION_LIFETIME_DEFAULT: Duration = Duration::from_secs(12 * 3600);

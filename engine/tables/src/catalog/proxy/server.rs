@@ -10,13 +10,13 @@ use http_body_util::Full;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use nilas_catalog_client::{CatalogSettings, ProxySettings};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
 use super::{FileBarrier, Proxy, ProxyContext, barrier};
 use crate::catalog::status::CatalogStatus;
-use crate::catalog::{CatalogSettings, ProxySettings};
 
 /// Open connections, and so requests in flight; more wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 256;

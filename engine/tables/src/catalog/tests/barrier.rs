@@ -1,14 +1,14 @@
 //! The proxy's commit barrier, between a real connection and a scripted catalog.
 
-use nilas_cache::s3::access::SessionIssuer;
+use nilas_catalog_client::Locations;
 use nilas_origin::Routes;
+use nilas_service::access::SessionIssuer;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::Locations;
 
 const TABLE: &str = "/v1/namespaces/db/tables/t";
 

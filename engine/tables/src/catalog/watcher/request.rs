@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use nilas_catalog_client::CatalogSettings;
 use nilas_iceberg::catalog::{
     CatalogError, Listed, Routes, StorageCredentials, TableAnswer, TableName, credentials_answer,
 };
 
-use crate::catalog::CatalogSettings;
 use crate::catalog::client::Client;
 use crate::catalog::discovery;
 use crate::catalog::schedule::Ended;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use nilas_base::{Backoff, doubled};
-use nilas_config::Mode;
+use nilas_service::access::Mode;
 use object_store::ObjectStoreExt;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;

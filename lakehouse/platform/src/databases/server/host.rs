@@ -2,7 +2,7 @@
 //! It only carries out what `claim` has decided.
 
 use async_trait::async_trait;
-use nilas_config::Mode;
+use nilas_service::access::Mode;
 
 use super::instance::Instance;
 use super::{CHECK_INTERVAL, CopySource};

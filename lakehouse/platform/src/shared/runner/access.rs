@@ -8,10 +8,9 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use http::Uri;
 use nilas_base::UnixMillis;
-use nilas_config::Mode;
 use nilas_launcher::sandbox::{Mount, Spec};
 use nilas_origin::SigningKey;
-use nilas_service::access::{PrefixGrant, ScopedSession, bearer_string};
+use nilas_service::access::{Mode, PrefixGrant, ScopedSession, bearer_string};
 
 use crate::shared::error::{ErrorKind, Result};
 use crate::shared::record::{Folder, Network, Placement, Record};

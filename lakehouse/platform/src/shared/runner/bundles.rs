@@ -11,10 +11,9 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use jiff::Timestamp;
-use nilas_config::Mode;
 use nilas_launcher::kubernetes::{Options, Role, START_TIME_MAX};
 use nilas_launcher::{Spec, Usage};
-use nilas_service::access::PrefixGrant;
+use nilas_service::access::{Mode, PrefixGrant};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use serde_json::json;

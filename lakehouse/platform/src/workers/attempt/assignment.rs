@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nilas_config::Mode;
 use nilas_launcher::{Spec, kubernetes};
-use nilas_service::access::bearer_string;
+use nilas_service::access::{Mode, bearer_string};
 use serde_json::json;
 
 use super::keys::DirectWrites;

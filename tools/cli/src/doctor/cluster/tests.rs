@@ -1,6 +1,6 @@
 //! The findings for each state that a node can report.
 
-use nilas_engine::metrics::PeerRefusal;
+use nilas_cache::metrics::PeerRefusal;
 use serde_json::json;
 
 use super::*;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use nilas_engine::wal::archive::{Checksum, seal, unseal};
-use nilas_engine::wal::name::{Lsn, Segment, SegmentSize};
+use nilas_wal::archive::{Checksum, seal, unseal};
+use nilas_wal::name::{Lsn, Segment, SegmentSize};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

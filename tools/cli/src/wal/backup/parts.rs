@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, stream};
-use nilas_engine::wal::archive::Checksum;
+use nilas_wal::archive::Checksum;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use nilas_base::human_duration;
-use nilas_engine::wal::name::Lsn;
+use nilas_wal::name::Lsn;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};

@@ -4,9 +4,9 @@
 //! `--timeline`, or for good by taking a backup on the newer one.
 
 use jiff::Timestamp;
-use nilas_engine::wal::history::History;
-use nilas_engine::wal::name::{FileName, Lsn, Segment};
-use nilas_engine::wal::records::Reader;
+use nilas_wal::history::History;
+use nilas_wal::name::{FileName, Lsn, Segment};
+use nilas_wal::records::Reader;
 
 use super::super::backup::{Catalog, Manifest};
 use super::super::index::Index;

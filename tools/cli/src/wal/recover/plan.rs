@@ -5,9 +5,9 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 use jiff::Timestamp;
-use nilas_engine::wal::history::History;
-use nilas_engine::wal::name::Lsn;
-use nilas_engine::wal::records::Reader;
+use nilas_wal::history::History;
+use nilas_wal::name::Lsn;
+use nilas_wal::records::Reader;
 use serde_json::Value;
 
 use super::super::backup::{Catalog, Manifest};

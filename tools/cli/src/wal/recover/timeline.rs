@@ -4,7 +4,7 @@
 use std::ops::ControlFlow;
 
 use jiff::{SignedDuration, Timestamp};
-use nilas_engine::wal::name::FileName;
+use nilas_wal::name::FileName;
 
 use super::super::index::Index;
 use super::super::walk::{Ending, Walk};

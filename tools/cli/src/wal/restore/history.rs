@@ -1,8 +1,8 @@
 //! Finds a history file for `restore`. Postgres asks for them in order until one is missing, both to find the newest
 //! timeline and to number its own. So a number that never reached the archive gets a stand-in if a later one did.
 
-use nilas_engine::wal::history::History;
-use nilas_engine::wal::name::FileName;
+use nilas_wal::history::History;
+use nilas_wal::name::FileName;
 use serde_json::Value;
 
 use super::super::index::{Index, timeline_of};

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use nilas_engine::wal::name::{FileName, Segment};
+use nilas_wal::name::{FileName, Segment};
 use serde_json::json;
 use tokio::task::JoinHandle;
 

@@ -5,10 +5,10 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use nilas_engine::wal::archive::{Marker, SEGMENT_HEADER_BYTES};
-use nilas_engine::wal::history::History;
-use nilas_engine::wal::name::{FileName, Lsn, Segment, SegmentSize};
-use nilas_engine::wal::records::{Extent, Reader};
+use nilas_wal::archive::{Marker, SEGMENT_HEADER_BYTES};
+use nilas_wal::history::History;
+use nilas_wal::name::{FileName, Lsn, Segment, SegmentSize};
+use nilas_wal::records::{Extent, Reader};
 
 use super::super::file::SegmentFile;
 use super::super::recover::{CHECKED_NOTE, SETTINGS_FILE_NAME};

@@ -4,7 +4,6 @@ use std::fmt;
 
 /// What is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum FleetCount {
     /// Disks that were erased after an orderly stop.
     ErasingStops,

@@ -20,7 +20,6 @@ const NODES: usize = 3;
 
 /// The only fault of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Focus {
     /// An owner crashes while the origin holds up its upload.
     CrashDuringUpload,

@@ -2,7 +2,7 @@
 //! that a node has reported as flushed, and no file may hold anything else than that timeline's WAL.
 
 use bytes::Bytes;
-use nilas_engine::wal::name::{FileName, SegmentSize};
+use nilas_wal::name::{FileName, SegmentSize};
 
 use super::database::{Database, SEGMENT_BYTES};
 use super::location;

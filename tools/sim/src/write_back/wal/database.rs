@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use nilas_base::Rng;
 use nilas_ec::Durability;
-use nilas_engine::wal::name::Lsn;
+use nilas_wal::name::Lsn;
 use tokio::sync::Notify;
 
 use super::Coverage;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use nilas_base::Monotonic;
-use nilas_engine::wal::name::Lsn;
 use nilas_shards::{Buffer, ClockSkew, Peer, Reactor, SimulatedWorld, Socket};
+use nilas_wal::name::Lsn;
 
 use super::database::{Database, SERVER_IPS, ServerState};
 use crate::write_back::Event;

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use nilas_net::form::{FormHead, FormProof};
 use nilas_net::sigv4::Credentials;
 use nilas_net::{Code, S3Error};
-
-use crate::s3::access::{Grant, Roster, Unproven};
+use nilas_service::access::{Grant, Roster, Unproven};
 
 /// A form that is somebody's, or is left to the origin as nobody's.
 pub(super) enum Proved {
