@@ -11,8 +11,6 @@ use nilas_cache::object::identity::NameRef;
 use nilas_cache::port::read::INNER_READ_BYTES_MAX;
 use nilas_cache::source::object_request;
 use nilas_catalog_client::statistics::{holds_heat, holds_index, name_ending, rewrite};
-use nilas_catalog_client::statistics::{holds_heat, holds_index, name_ending, rewrite};
-use nilas_catalog_client::statistics::{holds_heat, holds_index, name_ending, rewrite};
 use nilas_iceberg::heat::checkpoint::{self, FORMAT};
 use nilas_iceberg::metadata::{Snapshot, StatisticsFile, TableMetadata};
 use nilas_iceberg::puffin::{self, Blob};
