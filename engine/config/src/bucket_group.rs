@@ -1,8 +1,11 @@
 //! Each item of `[[bucket_group]]`. Its keys are checked and read by the code of `[origin]`, but it inherits
 //! no value from there: credentials never reach an endpoint that they were not written for.
 
-use nilas_origin::BucketGroup;
+use std::sync::Arc;
+
+use nilas_base::Clock;
 use nilas_origin::rules::Encryption;
+use nilas_origin::{BucketGroup, Origin, OriginSetupError, VendedKeys};
 
 use super::build::{encryption_of, origin_of};
 use super::item::Item;
@@ -68,9 +71,9 @@ impl Config {
     /// Makes the clients of the default origin and of the bucket groups, as one origin.
     pub fn build_origin(
         &self,
-        clock: &nilas_base::Clock,
-        vended: &nilas_origin::VendedKeys,
-    ) -> Result<std::sync::Arc<dyn nilas_origin::Origin>, nilas_origin::OriginSetupError> {
+        clock: &Clock,
+        vended: &VendedKeys,
+    ) -> Result<Arc<dyn Origin>, OriginSetupError> {
         nilas_origin::build(
             &self.origin.settings,
             &self.bucket_groups,

@@ -22,7 +22,7 @@ use nilas_base::{KIB, Secret};
 use nilas_catalog_client::CatalogSettings;
 use nilas_config::{Config, ConfigWarning, drop_privileges};
 use nilas_engine::startup::diagnosis::{self, Check, Outcome};
-use nilas_engine::startup::{connect, unknown_read_only};
+use nilas_engine::startup::unknown_read_only;
 use nilas_origin::Endpoint;
 use nilas_shards::{Finding, RingChoice, Severity};
 use nilas_tables::catalog;

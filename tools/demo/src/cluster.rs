@@ -14,7 +14,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use nilas_base::Clock;
-use nilas_engine::startup::{self, connect};
+use nilas_engine::startup;
 use tokio::runtime::Runtime;
 
 use crate::access::Access;

@@ -6,7 +6,7 @@ use nilas_base::Clock;
 use nilas_config::{Config, Inputs, Order};
 use nilas_engine::admin::{self, AdminPort, AdminState, Lifecycle, Phase};
 use nilas_engine::node::Node;
-use nilas_engine::startup::{self, connect};
+use nilas_engine::startup;
 use tempfile::TempDir;
 
 use crate::access::Access;

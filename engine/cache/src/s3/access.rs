@@ -18,7 +18,7 @@ use nilas_net::sigv4::{
 use nilas_net::target::Target;
 use nilas_net::{Code, S3Error, sigv2};
 use nilas_origin::Signer;
-use nilas_service::access::{Grant, Roster, Scope, Unproven};
+use nilas_service::access::{Grant, Roster, Unproven};
 
 use super::exchange;
 use crate::object::naming::table_folder;
@@ -235,6 +235,8 @@ const SIGV2_REFUSED: &str = "Signature version 2 is not enabled. Please use AWS4
 
 #[cfg(test)]
 mod tests {
+    use nilas_service::access::Scope;
+
     use super::*;
     use crate::home::invalidate::Touched;
 

@@ -13,7 +13,6 @@ use tokio::runtime::Runtime;
 use super::assembly::Plan;
 use super::{StartError, write_back};
 use crate::cluster::ClusterService;
-use crate::startup;
 
 /// Starts to watch the catalogs, and to work on their tables, where any are configured.
 pub(super) fn watch_tables(

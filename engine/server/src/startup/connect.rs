@@ -3,7 +3,6 @@
 
 use std::fmt;
 
-use nilas_config::endpoint_url as url;
 use serde::{Deserialize, Serialize};
 
 /// Where clients connect, and as whom.
@@ -195,7 +194,9 @@ mod tests {
 
     #[test]
     fn an_unspecified_address_is_told_as_loopback() {
-        let url = |address: &str, is_tls| url(address.parse().expect("an address"), is_tls);
+        let url = |address: &str, is_tls| {
+            nilas_config::endpoint_url(address.parse().expect("an address"), is_tls)
+        };
         assert_eq!(url("0.0.0.0:9000", false), "http://127.0.0.1:9000");
         assert_eq!(url("[::]:9000", true), "https://[::1]:9000");
         assert_eq!(url("10.1.2.3:80", false), "http://10.1.2.3:80");

@@ -11,6 +11,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nilas_base::{Clock, Glob, Rng};
+use nilas_catalog_client::{
+    CatalogSettings, OAuth2Settings, ProofSource, ProxySettings, RequestHeaders, SigV4Settings,
+};
 use nilas_iceberg::catalog::TableName;
 use serde_json::json;
 use tokio::runtime::Handle;

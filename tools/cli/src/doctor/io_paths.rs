@@ -33,7 +33,6 @@ fn of_path(path: IoPath, report: &Value) -> Option<Check> {
         IoPath::Splice => ("splicing", "sends"),
         IoPath::RegisteredRead => ("registration", "reads"),
         IoPath::PolledRead => ("polling", "reads"),
-        _ => return None,
     };
     let shards = |state: PathState| number(&report["shards"][state.name()]);
     if shards(PathState::NoDevice) > 0 {

@@ -11,7 +11,6 @@ use std::path::Path;
 use iceberg::spec::DataFile;
 use iceberg::{Catalog, table::Table};
 use nilas_base::Clock;
-use nilas_engine::startup::connect;
 use tokio::runtime::Runtime;
 
 use super::member::Member;
