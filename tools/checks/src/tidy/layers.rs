@@ -16,7 +16,6 @@ const LAYERS: &[(&str, u8)] = &[
     ("nilas-net", 2),
     ("nilas-iceberg", 2),
     ("nilas-ec", 2),
-    ("nilas-search", 2),
     ("nilas-origin", 3),
     ("nilas-service", 4),
     ("nilas-catalog-client", 4),
@@ -37,8 +36,9 @@ const LAYERS: &[(&str, u8)] = &[
     ("nilas-sim", SIMULATOR),
 ];
 
-/// The packages of the other processes, which are built without the node.
-const BESIDE_THE_NODE: &[(&str, u8)] = &[
+/// The packages in `lakehouse/`, which are built without the node, as the node is without them.
+const LAKEHOUSE: &[(&str, u8)] = &[
+    ("nilas-search", 2),
     ("nilas-http", NODE),
     ("nilas-query", 7),
     ("nilas-catalog", 7),
@@ -77,30 +77,35 @@ fn check_package(package: &Value, root: &str) -> Vec<Finding> {
     let inner = dependencies.iter().filter(|dependency| dependency["path"].is_string());
     let wrong = inner.filter_map(|dependency| {
         let used = dependency["name"].as_str().unwrap_or("");
-        // A crate may test itself through a dev-dependency on itself.
-        let lower = used == name
-            || layer_of(used).is_some_and(|below| {
-                below < layer
-                    && (below < NODE
-                        || used == DASHBOARD
-                        || is_beside_the_node(used) == is_beside_the_node(name))
-            });
-        (!lower)
-            .then(|| format!("`{name}` must not depend on `{used}`, which is not in a lower layer"))
+        let reason = refusal(name, layer, used)?;
+        Some(format!("`{name}` must not depend on `{used}`, which {reason}"))
     });
     wrong.map(|text| Finding::failure(path, 0, text)).collect()
 }
 
-fn is_beside_the_node(name: &str) -> bool {
-    BESIDE_THE_NODE.iter().any(|(package, _)| *package == name)
+/// Why the package `name`, of this layer, may not depend on `used`.
+fn refusal(name: &str, layer: u8, used: &str) -> Option<&'static str> {
+    // A crate may test itself through a dev-dependency on itself.
+    if used == name {
+        return None;
+    }
+    let Some(below) = layer_of(used).filter(|below| *below < layer) else {
+        return Some("is not in a lower layer");
+    };
+    let is_shared = below < NODE || used == DASHBOARD;
+    match (is_lakehouse(name), is_lakehouse(used)) {
+        (true, false) if !is_shared => Some("is part of the node"),
+        (false, true) if !is_shared || layer < TOOLS => Some("is part of the lakehouse"),
+        _ => None,
+    }
+}
+
+fn is_lakehouse(name: &str) -> bool {
+    LAKEHOUSE.iter().any(|(package, _)| *package == name)
 }
 
 fn layer_of(name: &str) -> Option<u8> {
-    LAYERS
-        .iter()
-        .chain(BESIDE_THE_NODE)
-        .find(|(package, _)| *package == name)
-        .map(|(_, layer)| *layer)
+    LAYERS.iter().chain(LAKEHOUSE).find(|(package, _)| *package == name).map(|(_, layer)| *layer)
 }
 
 /// Finds `unsafe` outside those modules, or inside them without a comment that says why it is sound.

@@ -201,6 +201,8 @@ fn a_crate_knows_only_lower_layers() {
         ("nilas-shards", "nilas-engine"),
         ("nilas-engine", "nilas-tools"),
         ("nilas-query", "nilas-cache"),
+        ("nilas-engine", "nilas-search"),
+        ("nilas-engine", "nilas-catalog"),
         ("nilas-config", "nilas-cache"),
         ("nilas-demo", "nilas-tools"),
     ] {
