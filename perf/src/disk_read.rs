@@ -15,7 +15,7 @@ use nilas_base::MIB;
 
 use crate::error::{Error, Result};
 use crate::latency::Latencies;
-use crate::load::{Burst, BurstPlan, Pace, run_paced_burst};
+use crate::load::{Burst, BurstPlan, Pace, run_burst};
 use crate::processor::pin_to;
 use crate::statistic::{median, minimum, paired_ratio};
 
@@ -217,7 +217,7 @@ fn burst_of(
     };
     let (asked, hits) = (held.node.origin_requests()?, held.device_hits()?);
     let time = || held.node.processor_time();
-    let burst = run_paced_burst(held.node.address, &held.next_targets()?, (&plan, pace), &time)?;
+    let burst = run_burst(held.node.address, &held.next_targets()?, &plan, pace, &time)?;
     held.advance(burst.next);
     let asked = held.node.origin_requests()? - asked;
     let hits = held.device_hits()? - hits;

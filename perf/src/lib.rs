@@ -2,7 +2,6 @@
 //! A figure is only ever a ratio between servers of the same run. Nothing depends on this crate.
 
 pub mod answer;
-pub mod bake_off;
 pub mod bare;
 pub mod bars;
 pub mod baseline;
@@ -24,8 +23,6 @@ pub mod link;
 pub mod load;
 pub mod load_test;
 pub mod machine;
-pub mod mapper;
-pub mod matrix;
 pub mod object;
 mod option;
 pub mod paths;
@@ -44,16 +41,13 @@ pub mod run;
 mod search;
 pub mod server;
 pub mod statistic;
-pub mod suite;
 pub mod table;
-pub mod tables;
 mod testbed;
 pub mod throttling;
 pub mod time_row;
 pub mod tls;
 pub mod upload;
 mod wal;
-pub mod warm_get;
 pub mod wave;
 pub mod workload;
 pub mod write_back;

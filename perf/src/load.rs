@@ -352,21 +352,12 @@ pub fn fetch_each(to: impl Into<Destination>, targets: &[Target]) -> Result<()> 
     Stream::of_targets(to, targets).run_each(targets.len() as u64)
 }
 
-/// Saturates the server with `targets` in a cycle; `server_time` tells what it has used.
+/// Requests `targets` in a cycle; `server_time` returns the CPU time that the server has used.
 pub fn run_burst(
     to: impl Into<Destination>,
     targets: &[Target],
     plan: &BurstPlan,
-    server_time: &dyn Fn() -> Result<ProcessorTime>,
-) -> Result<Burst> {
-    run_paced_burst(to, targets, (plan, Pace::Saturate), server_time)
-}
-
-/// The same at any pace.
-pub fn run_paced_burst(
-    to: impl Into<Destination>,
-    targets: &[Target],
-    (plan, pace): (&BurstPlan, Pace),
+    pace: Pace,
     server_time: &dyn Fn() -> Result<ProcessorTime>,
 ) -> Result<Burst> {
     let &BurstPlan { connections, warm_up, measured, discard } = plan;

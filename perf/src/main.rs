@@ -7,7 +7,6 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use nilas_base::Clock;
-use nilas_perf::bake_off::{self, serve_runtime};
 use nilas_perf::bare::{self, BareOptions};
 use nilas_perf::cleanup;
 use nilas_perf::cold_read::{self, ColdReadOptions, serve_origin};
@@ -20,19 +19,16 @@ use nilas_perf::keep::Keep;
 use nilas_perf::large_node;
 use nilas_perf::link::Link;
 use nilas_perf::machine::machine_facts;
-use nilas_perf::mapper::{self, MapperOptions, mapper_table};
 use nilas_perf::paths::{self, PathsOptions};
+use nilas_perf::peers::serve_runtime;
 use nilas_perf::platform::PlatformCommand;
 use nilas_perf::record::{Record, RecordRow};
 use nilas_perf::recovery::{self, RecoveryOptions, RecoveryOutcome, recovery_table};
 use nilas_perf::replay::{self, ReplayOptions, device_table, replay_table};
 use nilas_perf::server::Runtime;
-use nilas_perf::suite::{Outcome, RunOptions};
-use nilas_perf::table::{rows_table, time_rows_table};
-use nilas_perf::tables::{self, TablesOptions, TablesOutcome, tables_table};
+use nilas_perf::table::time_rows_table;
 use nilas_perf::time_row::{TimeOutcome, TimeRow, missed_aims};
 use nilas_perf::upload::{self, UploadOptions, serve_uploads};
-use nilas_perf::warm_get::{self, WarmGetOptions};
 
 /// Measures Nilas beside others in the same run.
 #[derive(Debug, Parser)]
@@ -79,18 +75,6 @@ enum Action {
     /// Generates the load of one round, for `paths`.
     #[command(hide = true)]
     PathsLoad,
-    /// Signed warm GETs through nilas-server beside nginx serving the same files unsigned.
-    ServeMatrix {
-        #[command(flatten)]
-        options: WarmGetOptions,
-        #[command(flatten)]
-        run: RunOptions,
-        #[command(flatten)]
-        keep: Keep,
-        /// Fail when an aim is missed.
-        #[arg(long)]
-        gate: bool,
-    },
     /// Instructions, atomics and allocations of warm requests, by callgrind, against their budgets.
     Instructions(InstructionOptions),
     /// Cold reads through nilas-server, beside reading directly and nginx's slice cache.
@@ -133,40 +117,10 @@ enum Action {
         #[arg(long)]
         gate: bool,
     },
-    /// Lookups in the index of a lakehouse's files, its memory and its builds, beside a map of paths.
-    Mapper {
-        #[command(flatten)]
-        options: MapperOptions,
-        #[command(flatten)]
-        keep: Keep,
-        /// Fail when an aim is missed.
-        #[arg(long)]
-        gate: bool,
-    },
-    /// What watched catalogs cost warm GETs: unchanged, down, slow, wrong, flooding, and one with a large table.
-    Tables {
-        #[command(flatten)]
-        options: TablesOptions,
-        #[command(flatten)]
-        keep: Keep,
-        /// Fail when an aim is missed.
-        #[arg(long)]
-        gate: bool,
-    },
     /// What each eviction policy misses of the same reads, beside the least that any could.
     Replay {
         #[command(flatten)]
         options: ReplayOptions,
-        #[command(flatten)]
-        keep: Keep,
-    },
-    /// The same minimal GET server on each runtime that is built in, beside nginx.
-    BakeOff {
-        /// Runtimes to measure; all that are built in by default.
-        #[arg(long, value_delimiter = ',')]
-        runtimes: Vec<Runtime>,
-        #[command(flatten)]
-        run: RunOptions,
         #[command(flatten)]
         keep: Keep,
     },
@@ -193,9 +147,9 @@ enum Action {
     /// Serves ranges of a folder's objects with the least work, for `bars`.
     #[command(hide = true)]
     BareServer(BareOptions),
-    /// Serves a folder's objects from memory on one runtime, for `bake-off`.
+    /// Serves a folder's objects from memory on one runtime, for `peers`.
     #[command(hide = true)]
-    BakeOffServer {
+    RuntimeServer {
         #[arg(long)]
         runtime: Runtime,
         #[arg(long)]
@@ -232,13 +186,6 @@ fn run(action: Action) -> Result<()> {
         Action::Throttling { arguments } => nilas_perf::throttling::run(&arguments),
         Action::Paths { options, keep } => paths::run(&options, &keep),
         Action::PathsLoad => paths::generate_load(),
-        Action::ServeMatrix { options, run, keep, gate } => {
-            let facts = machine_facts(&Clock::system());
-            let outcome = warm_get::measure(&options, &run, &mut stderr())?;
-            let missed = warm_get::missed_aims(&outcome.rows);
-            finish(outcome, facts, &keep)?;
-            judge(missed, gate)
-        }
         Action::Instructions(options) => instructions::run(&options, &mut stdout()),
         Action::ColdRead { options, keep, gate } => {
             let facts = machine_facts(&Clock::system());
@@ -262,28 +209,11 @@ fn run(action: Action) -> Result<()> {
             let words = (disk_read_table(&rows), disk_read::missed_aims(&rows));
             finish_suite(disk_read::SUITE, (machine, facts, rows), words, (&keep, gate))
         }
-        Action::Mapper { options, keep, gate } => {
-            let machine = machine_facts(&Clock::system());
-            let rows = mapper::measure(&options, &mut stderr());
-            let words = (mapper_table(&rows), mapper::missed_aims(&rows));
-            finish_suite(mapper::SUITE, (machine, Vec::new(), rows), words, (&keep, gate))
-        }
-        Action::Tables { options, keep, gate } => {
-            let machine = machine_facts(&Clock::system());
-            let TablesOutcome { facts, rows } = tables::measure(&options, &mut stderr())?;
-            let words = (tables_table(&rows), tables::missed_aims(&rows));
-            finish_suite(tables::SUITE, (machine, facts, rows), words, (&keep, gate))
-        }
         Action::Replay { options, keep } => run_replay(&options, &keep),
-        Action::BakeOff { runtimes, run, keep } => {
-            let facts = machine_facts(&Clock::system());
-            let outcome = bake_off::measure(&runtimes, &run, &mut stderr())?;
-            finish(outcome, facts, &keep)
-        }
         Action::UploadOrigin { address, discard, link } => serve_uploads(address, link, discard),
         Action::ColdOrigin { address, root, link } => serve_origin(address, &root, link),
         Action::BareServer(options) => bare::serve(&options),
-        Action::BakeOffServer { runtime, address, root } => serve_runtime(runtime, address, &root),
+        Action::RuntimeServer { runtime, address, root } => serve_runtime(runtime, address, &root),
     }
 }
 
@@ -324,14 +254,7 @@ fn judge(missed: Option<String>, gate: bool) -> Result<()> {
     }
 }
 
-/// Prints the table and keeps the record.
-fn finish(outcome: Outcome, machine: Vec<(String, String)>, keep: &Keep) -> Result<()> {
-    say(&rows_table(&outcome.rows, outcome.reference, warm_get::aim));
-    let facts = machine.into_iter().chain(outcome.facts).collect();
-    keep_record(outcome.suite, &Record { facts, rows: outcome.rows }, keep)
-}
-
-/// The same for a suite of whole workloads, and what its missed aims mean.
+/// Prints the table of a suite of whole workloads, keeps its record and checks its aims.
 fn finish_workloads(
     outcome: TimeOutcome,
     machine: Vec<(String, String)>,

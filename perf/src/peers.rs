@@ -2,6 +2,7 @@
 //! The caches stand before the same origin, whose byte count proves that they were warm.
 
 mod mount;
+mod runtime;
 
 use std::path::PathBuf;
 
@@ -16,6 +17,7 @@ use crate::server::{self, NodeOrigin, NodePlan, Runtime};
 use crate::testbed::{NodeOptions, Rounds, Testbed, not_warm, progress, shuffled};
 
 use mount::Mount;
+pub use runtime::serve_runtime;
 
 /// GETs of whole objects, which every peer can serve.
 const CASES: [&str; 4] = ["get-4k-c16", "get-64k-c16", "get-1m-c16", "get-64k-5000rps"];
@@ -55,7 +57,7 @@ pub struct PeersOptions {
 impl PeersOptions {
     fn includes(&self, peer: Peer) -> bool {
         let is_built = |runtime: Runtime| {
-            let is_built = Runtime::built().contains(&runtime);
+            let is_built = runtime.is_built();
             if !is_built {
                 progress(&format!("{0} is left out: build with --features {0}", runtime.name()));
             }

@@ -3,11 +3,9 @@
 
 use crate::disk_read::DiskReadRow;
 use crate::error::{Error, Result};
-use crate::mapper::MapperRow;
-use crate::record::{Record, RecordRow, Row};
+use crate::record::{Record, RecordRow};
 use crate::recovery::RecoveryRow;
 use crate::replay::{DeviceRow, ReplayRow};
-use crate::tables::TablesRow;
 use crate::time_row::TimeRow;
 
 /// What became of one row of the older record.
@@ -40,12 +38,9 @@ pub fn compare_texts(before: &str, after: &str) -> Result<Vec<Comparison>> {
         compare_as::<DiskReadRow>(before, after)
     } else if Record::<DeviceRow>::is_told_by(before) {
         compare_as::<DeviceRow>(before, after)
-    } else if Record::<MapperRow>::is_told_by(before) {
-        compare_as::<MapperRow>(before, after)
-    } else if Record::<TablesRow>::is_told_by(before) {
-        compare_as::<TablesRow>(before, after)
     } else {
-        compare_as::<Row>(before, after)
+        let known = "cold-read, upload, disk-read, recovery or replay";
+        Err(Error::Failed(format!("the older CSV record is not one of {known}")))
     }
 }
 
@@ -83,33 +78,37 @@ pub fn check_comparisons(comparisons: &[Comparison], tolerance: f64) -> Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::tests::row;
+    use crate::time_row;
 
-    fn record(rows: Vec<Row>) -> Record {
+    fn row(workload: &str, time_ratio: f64) -> TimeRow {
+        time_row::tests::row("nilas", "30 ms", workload, time_ratio)
+    }
+
+    fn record(rows: Vec<TimeRow>) -> Record<TimeRow> {
         Record { facts: Vec::new(), rows }
     }
 
     #[test]
     fn a_ratio_may_grow_as_far_as_the_tolerance() {
-        let before = record(vec![row("nilas", 4096, 0.8)]);
-        let comparisons = compare_records(&before, &record(vec![row("nilas", 4096, 0.87)]));
+        let before = record(vec![row("ranges", 0.8)]);
+        let comparisons = compare_records(&before, &record(vec![row("ranges", 0.87)]));
         assert!(check_comparisons(&comparisons, 0.1).is_ok());
         assert!(check_comparisons(&comparisons, 0.05).is_err());
     }
 
     #[test]
     fn slower_absolutes_with_the_same_ratio_are_no_regression() {
-        let before = record(vec![row("nilas", 4096, 0.8)]);
-        let slower = Row { cpu_us_min: 99.0, cpu_us_median: 99.0, ..row("nilas", 4096, 0.8) };
+        let before = record(vec![row("ranges", 0.8)]);
+        let slower = TimeRow { seconds_min: 99.0, seconds_median: 99.0, ..row("ranges", 0.8) };
         assert!(check_comparisons(&compare_records(&before, &record(vec![slower])), 0.0).is_ok());
     }
 
     #[test]
     fn a_row_that_went_missing_is_a_regression() {
-        let before = record(vec![row("nilas", 4096, 0.8), row("nilas", 65_536, 1.1)]);
-        let after = record(vec![row("nilas", 4096, 0.8)]);
+        let before = record(vec![row("ranges", 0.8), row("object", 1.1)]);
+        let after = record(vec![row("ranges", 0.8)]);
         let error = check_comparisons(&compare_records(&before, &after), 0.1).expect_err("missing");
-        assert!(error.to_string().contains("65536 bytes"), "{error}");
+        assert!(error.to_string().contains("object at 30 ms"), "{error}");
     }
 
     #[test]

@@ -17,7 +17,7 @@ pub struct TimeOutcome {
 }
 
 /// What one server did with one workload over one link.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct TimeRow {
     /// What was measured: `cold-read` or `upload`.
     pub suite: String,
@@ -120,7 +120,8 @@ pub fn missed_aims(rows: &[TimeRow], aim: impl Fn(&TimeRow) -> Option<f64>) -> O
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::record::{Record, Row};
+    use crate::record::Record;
+    use crate::recovery::RecoveryRow;
     use crate::regression::{check_comparisons, compare_texts};
 
     pub(crate) fn row(server: &str, link: &str, workload: &str, time_ratio: f64) -> TimeRow {
@@ -154,7 +155,7 @@ pub(crate) mod tests {
     #[test]
     fn a_record_of_cold_reads_is_read_back_as_written() {
         let text = text(0.987);
-        assert!(Record::<TimeRow>::is_told_by(&text) && !Record::<Row>::is_told_by(&text));
+        assert!(Record::<TimeRow>::is_told_by(&text) && !Record::<RecoveryRow>::is_told_by(&text));
         let record = Record::<TimeRow>::from_csv(&text).expect("own text");
         assert_eq!(record.to_csv(), text);
         assert_eq!(record.rows, [row("nilas", "30 ms", "ranges", 0.987)]);
@@ -170,7 +171,7 @@ pub(crate) mod tests {
 
     #[test]
     fn records_of_different_suites_are_not_compared() {
-        let other = Record::<Row> { facts: Vec::new(), rows: Vec::new() }.to_csv();
+        let other = Record::<RecoveryRow> { facts: Vec::new(), rows: Vec::new() }.to_csv();
         assert!(compare_texts(&text(0.9), &other).is_err());
     }
 

@@ -10,11 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{Args, FromArgMatches};
 use nilas_base::{ByteRange, UnixMillis};
-use nilas_perf::load::{BurstPlan, fetch_each, ring_body, run_burst};
+use nilas_perf::load::{fetch_each, ring_body};
 use nilas_perf::object::{Object, make_objects, write_objects};
-use nilas_perf::processor::ProcessorTime;
-use nilas_perf::record::{Record, Row};
-use nilas_perf::request::{Access, Requester, make_targets};
+use nilas_perf::record::Record;
+use nilas_perf::request::{Access, Requester};
+use nilas_perf::time_row::TimeRow;
 use nilas_perf::workload::{Workload, WorkloadOptions};
 use nilas_shards::RingBody;
 
@@ -46,39 +46,6 @@ fn start_server(arguments: &[&str], root: &Path) -> (Running, SocketAddr) {
         std::thread::park_timeout(Duration::from_millis(10));
     }
     panic!("{arguments:?} did not listen");
-}
-
-fn a_server_answers_truly(runtime: &str) {
-    let root = tempfile::tempdir().expect("a temporary folder");
-    let objects: Vec<Object> =
-        [make_objects(4096, 2), make_objects(1 << 20, 2)].into_iter().flatten().collect();
-    write_objects(root.path(), &objects).expect("a writable folder");
-    let (running, address) = start_server(&["bake-off-server", "--runtime", runtime], root.path());
-    let targets = make_targets(&Access::Open, address, &objects, UnixMillis(0)).expect("unsigned");
-    fetch_each(address, &targets).expect("every byte is right");
-    let plan = BurstPlan {
-        connections: 8,
-        warm_up: Duration::from_millis(20),
-        measured: Duration::from_millis(100),
-        discard: false,
-    };
-    let time = || ProcessorTime::of_server(running.0.id());
-    let burst = run_burst(address, &targets, &plan, &time).expect("every answer is right");
-    assert!(burst.requests > 0 && burst.server_ns > 0);
-}
-
-#[test]
-fn the_reactor_on_epoll_answers_truly() {
-    a_server_answers_truly("reactor-epoll");
-}
-
-#[test]
-fn the_reactor_on_io_uring_answers_truly_where_it_is_allowed() {
-    let options = nilas_shards::RingOptions::default();
-    match nilas_shards::open_ring(RingBody::IoUring, options) {
-        Ok(_) => a_server_answers_truly("reactor"),
-        Err(error) => println!("skipped: io_uring is not to be had here ({error})"),
-    }
 }
 
 #[test]
@@ -152,22 +119,14 @@ fn the_load_of_paths_takes_its_job_on_standard_input_and_pauses_around_the_measu
     assert!(report["figures"]["requests"].as_f64() > Some(0.0), "{report}");
 }
 
-fn record_with_ratio(folder: &Path, name: &str, cpu_ratio: f64) -> String {
-    let row = Row {
-        suite: "warm-get".to_owned(),
+fn record_with_ratio(folder: &Path, name: &str, time_ratio: f64) -> String {
+    let row = TimeRow {
+        suite: "cold-read".to_owned(),
         server: "nilas".to_owned(),
-        version: "0".to_owned(),
-        size_bytes: 4096,
-        connections: 16,
-        rounds: 1,
-        requests: 1,
-        requests_per_second: 1.0,
-        p50_us: 1.0,
-        p99_us: 1.0,
-        cpu_us_min: 1.0,
-        cpu_us_median: 1.0,
-        cpu_ratio,
-        client_busy: 0.5,
+        link: "30 ms".to_owned(),
+        workload: "ranges".to_owned(),
+        time_ratio,
+        ..TimeRow::default()
     };
     let path = folder.join(name);
     let record = Record { facts: Vec::new(), rows: vec![row] };
@@ -189,5 +148,5 @@ fn a_regression_is_an_exit_code_and_a_name() {
     let worse = compare(&before, &after);
     assert!(!worse.status.success());
     let said = String::from_utf8_lossy(&worse.stderr);
-    assert!(said.contains("warm-get nilas, 4096 bytes, 16 connections"), "{said}");
+    assert!(said.contains("cold-read nilas, ranges at 30 ms"), "{said}");
 }

@@ -79,7 +79,7 @@ fn burst(manner: Manner, size_bytes: usize, discard: bool) -> Result<Burst> {
         discard,
     };
     let own_time = || ProcessorTime::of_server(std::process::id());
-    run_burst(address, &targets(&objects, address), &plan, &own_time)
+    run_burst(address, &targets(&objects, address), &plan, Pace::Saturate, &own_time)
 }
 
 #[test]
