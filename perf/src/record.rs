@@ -1,23 +1,20 @@
 //! A record: one dated run as CSV, facts of the machine and of the run as `# name: value` lines
 //! before it. Records are kept under `perf/record/` and compared by ratio, never by absolutes.
 //!
-//! A suite's rows name their columns; a figure has three decimals; the reference's own ratio is 1.
+//! The reference's own ratio is 1.
 
 use std::fmt::Write;
-use std::str::FromStr;
+
+use serde::de::DeserializeOwned;
+use serde::{Serialize, Serializer};
 
 use crate::error::{Error, Result};
 
 /// A row of a record: what one server did in one cell.
-pub trait RecordRow: Sized {
-    /// Its columns, separated by commas.
+pub trait RecordRow: Serialize + DeserializeOwned {
+    /// Its columns, separated by commas. They are read and written by position, in the order of
+    /// the fields, and those of a nested struct take its place.
     const COLUMNS: &'static str;
-
-    /// Writes its line.
-    fn write_to(&self, text: &mut String);
-
-    /// Reads it back from the fields of a line, as many as there are columns.
-    fn from_fields(fields: &[&str]) -> std::result::Result<Self, String>;
 
     /// What it is a row of, for people; no other row of the record has this name.
     fn name(&self) -> String;
@@ -48,56 +45,58 @@ impl<R: RecordRow> Record<R> {
             let _ = writeln!(text, "# {name}: {}", value.replace('\n', " "));
         }
         let _ = writeln!(text, "{}", R::COLUMNS);
+        let mut writer = csv::WriterBuilder::new().has_headers(false).from_writer(Vec::new());
         for row in &self.rows {
-            row.write_to(&mut text);
+            writer.serialize(row).expect("a row has only text and numbers");
         }
-        text
+        text + &String::from_utf8_lossy(&writer.into_inner().expect("a vector takes any bytes"))
     }
 
     /// Reads back what [`Record::to_csv`] wrote.
     pub fn from_csv(text: &str) -> Result<Record<R>> {
-        let mut record = Record { facts: Vec::new(), rows: Vec::new() };
-        let mut columns_seen = false;
-        for (index, line) in text.lines().enumerate() {
-            let failed = |cause: String| Error::Record { line: index + 1, cause };
-            if let Some(fact) = line.strip_prefix("# ") {
-                let (name, value) =
-                    fact.split_once(": ").ok_or_else(|| failed("a fact without value".into()))?;
-                record.facts.push((name.to_owned(), value.to_owned()));
-            } else if columns_seen {
-                record.rows.push(row_of::<R>(line).map_err(failed)?);
-            } else if line == R::COLUMNS {
-                columns_seen = true;
-            } else {
-                return Err(failed(format!("the columns must be: {}", R::COLUMNS)));
-            }
+        let mut facts = Vec::new();
+        for fact in text.lines().map_while(|line| line.strip_prefix("# ")) {
+            let (name, value) = fact.split_once(": ").ok_or_else(|| Error::Record {
+                line: facts.len() + 1,
+                cause: "a fact without value".to_owned(),
+            })?;
+            facts.push((name.to_owned(), value.to_owned()));
         }
-        Ok(record)
+        if !Self::is_told_by(text) {
+            let cause = format!("the columns must be: {}", R::COLUMNS);
+            return Err(Error::Record { line: facts.len() + 1, cause });
+        }
+        let failed = |error: csv::Error| Error::Record {
+            line: error.position().map_or(0, |position| position.line() as usize),
+            cause: error.to_string(),
+        };
+        let mut reader = csv::ReaderBuilder::new().comment(Some(b'#')).from_reader(text.as_bytes());
+        let rows = reader.records().map(|fields| fields?.deserialize(None));
+        Ok(Record { facts, rows: rows.collect::<csv::Result<_>>().map_err(failed)? })
     }
 }
 
-fn row_of<R: RecordRow>(line: &str) -> std::result::Result<R, String> {
-    let fields: Vec<&str> = line.split(',').collect();
-    let count = R::COLUMNS.split(',').count();
-    if fields.len() != count {
-        return Err(format!("{} fields in place of {count}", fields.len()));
-    }
-    R::from_fields(&fields)
+/// Writes a name with spaces for its commas. Rows are matched by name, and existing records spell
+/// their names in this way.
+pub(crate) fn plain<S: Serializer>(name: &str, to: S) -> std::result::Result<S::Ok, S::Error> {
+    to.serialize_str(&name.replace([',', '\n'], " "))
 }
 
-/// A field without what would end it.
-pub(crate) fn plain(field: &str) -> String {
-    field.replace([',', '\n'], " ")
-}
-
-/// A field's number.
-pub(crate) fn number<T: FromStr>(field: &str) -> std::result::Result<T, String> {
-    field.parse().map_err(|_| format!("`{field}` is no number"))
+/// Writes a figure with `COUNT` decimals.
+pub(crate) fn decimals<const COUNT: usize, S: Serializer>(
+    figure: &f64,
+    to: S,
+) -> std::result::Result<S::Ok, S::Error> {
+    to.serialize_str(&format!("{figure:.COUNT$}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::disk_read::DiskReadRow;
+    use crate::keep::RECORD_FOLDER;
+    use crate::recovery::RecoveryRow;
+    use crate::replay::ReplayRow;
     use crate::time_row::TimeRow;
     use crate::time_row::tests::row;
     use proptest::prelude::*;
@@ -118,6 +117,28 @@ mod tests {
         assert!(matches!(Record::<TimeRow>::from_csv(&short), Err(Error::Record { line: 3, .. })));
         let other = text.replace("suite,", "suit,");
         assert!(matches!(Record::<TimeRow>::from_csv(&other), Err(Error::Record { line: 2, .. })));
+    }
+
+    fn check_committed_records<R: RecordRow>(suite: &str) {
+        let entries = std::fs::read_dir(RECORD_FOLDER).expect("the folder of records");
+        let paths: Vec<_> = entries
+            .map(|entry| entry.expect("an entry").path())
+            .filter(|path| path.to_string_lossy().ends_with(&format!("Z-{suite}.csv")))
+            .collect();
+        assert!(!paths.is_empty(), "{suite} has no record");
+        for path in paths {
+            let text = std::fs::read_to_string(&path).expect("text");
+            let record = Record::<R>::from_csv(&text).expect("a committed record");
+            assert_eq!(record.to_csv(), text, "{}", path.display());
+        }
+    }
+
+    #[test]
+    fn committed_records_are_read_and_written_back_unchanged() {
+        check_committed_records::<TimeRow>("cold-read");
+        check_committed_records::<DiskReadRow>("disk-read");
+        check_committed_records::<RecoveryRow>("recovery");
+        check_committed_records::<ReplayRow>("replay");
     }
 
     proptest! {

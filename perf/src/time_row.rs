@@ -1,9 +1,9 @@
 //! One line of the record of a suite that takes whole workloads' time: how long one took through one
 //! server, and its ratio to the reference's time in the same rounds. See `cold_read` and `upload`.
 
-use std::fmt::Write;
+use serde::{Deserialize, Serialize};
 
-use crate::record::{RecordRow, number, plain};
+use crate::record::{RecordRow, decimals, plain};
 
 /// What a suite of whole workloads gives back.
 #[derive(Clone, Debug)]
@@ -17,7 +17,7 @@ pub struct TimeOutcome {
 }
 
 /// What one server did with one workload over one link.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 pub struct TimeRow {
     /// What was measured: `cold-read` or `upload`.
     pub suite: String,
@@ -26,8 +26,10 @@ pub struct TimeRow {
     /// Its version.
     pub version: String,
     /// The way to the origin.
+    #[serde(serialize_with = "plain")]
     pub link: String,
     /// What was read or written.
+    #[serde(serialize_with = "plain")]
     pub workload: String,
     /// Connections of the client.
     pub connections: usize,
@@ -38,20 +40,27 @@ pub struct TimeRow {
     /// Its requests in a round.
     pub requests: usize,
     /// The best round, seconds.
+    #[serde(serialize_with = "decimals::<3, _>")]
     pub seconds_min: f64,
     /// The median round, seconds.
+    #[serde(serialize_with = "decimals::<3, _>")]
     pub seconds_median: f64,
     /// Median latency of all answers to their last byte, ms.
+    #[serde(serialize_with = "decimals::<3, _>")]
     pub p50_ms: f64,
     /// 99th percentile of them, ms.
+    #[serde(serialize_with = "decimals::<3, _>")]
     pub p99_ms: f64,
     /// The server's processor time in the median round, seconds; zero where it is not known.
+    #[serde(serialize_with = "decimals::<3, _>")]
     pub cpu_seconds: f64,
     /// What the origin sent by what the client read, or received by what the client wrote, median.
+    #[serde(serialize_with = "decimals::<3, _>")]
     pub origin_bytes_ratio: f64,
     /// The server whose time is 1.
     pub reference: String,
     /// Median over the rounds of this server's time by the reference's.
+    #[serde(serialize_with = "decimals::<3, _>")]
     pub time_ratio: f64,
 }
 
@@ -59,40 +68,6 @@ impl RecordRow for TimeRow {
     const COLUMNS: &'static str = "suite,server,version,link,workload,connections,rounds,bytes,\
 requests,seconds_min,seconds_median,p50_ms,p99_ms,cpu_seconds,origin_bytes_ratio,reference,\
 time_ratio";
-
-    fn write_to(&self, text: &mut String) {
-        let names = [&self.suite, &self.server, &self.version, &self.link, &self.workload];
-        names.iter().for_each(|name| text.push_str(&(plain(name) + ",")));
-        let TimeRow { connections, rounds, bytes, requests, .. } = self;
-        let _ = write!(text, "{connections},{rounds},{bytes},{requests}");
-        let times = [self.seconds_min, self.seconds_median, self.p50_ms, self.p99_ms];
-        for figure in times.into_iter().chain([self.cpu_seconds, self.origin_bytes_ratio]) {
-            let _ = write!(text, ",{figure:.3}");
-        }
-        let _ = writeln!(text, ",{},{:.3}", plain(&self.reference), self.time_ratio);
-    }
-
-    fn from_fields(fields: &[&str]) -> Result<TimeRow, String> {
-        Ok(TimeRow {
-            suite: fields[0].to_owned(),
-            server: fields[1].to_owned(),
-            version: fields[2].to_owned(),
-            link: fields[3].to_owned(),
-            workload: fields[4].to_owned(),
-            connections: number(fields[5])?,
-            rounds: number(fields[6])?,
-            bytes: number(fields[7])?,
-            requests: number(fields[8])?,
-            seconds_min: number(fields[9])?,
-            seconds_median: number(fields[10])?,
-            p50_ms: number(fields[11])?,
-            p99_ms: number(fields[12])?,
-            cpu_seconds: number(fields[13])?,
-            origin_bytes_ratio: number(fields[14])?,
-            reference: fields[15].to_owned(),
-            time_ratio: number(fields[16])?,
-        })
-    }
 
     fn name(&self) -> String {
         let TimeRow { suite, server, link, workload, .. } = self;

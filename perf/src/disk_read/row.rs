@@ -3,32 +3,43 @@
 
 use std::fmt::Write;
 
-use crate::record::{RecordRow, number, plain};
+use serde::{Deserialize, Serialize};
+
+use crate::record::{RecordRow, decimals, plain};
 
 /// What the node did of one kind.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 pub struct DiskReadRow {
     /// `disk-read`.
     pub suite: String,
     /// Nilas's version.
     pub version: String,
     /// Of what kind.
+    #[serde(serialize_with = "plain")]
     pub what: String,
     /// What the next two figures are.
+    #[serde(serialize_with = "plain")]
     pub unit: String,
     /// fio's, or the node's alone.
+    #[serde(serialize_with = "decimals::<2, _>")]
     pub reference: f64,
     /// The node's.
+    #[serde(serialize_with = "decimals::<2, _>")]
     pub nilas: f64,
     /// The second by the first, burst by burst.
+    #[serde(serialize_with = "decimals::<3, _>")]
     pub ratio: f64,
     /// Processor time of the server, µs a request, or a MiB where it fills; 0 where it was not asked.
+    #[serde(serialize_with = "decimals::<2, _>")]
     pub server_us: f64,
     /// The median latency, µs.
+    #[serde(serialize_with = "decimals::<1, _>")]
     pub p50_us: f64,
     /// The 99th percentile, µs.
+    #[serde(serialize_with = "decimals::<1, _>")]
     pub p99_us: f64,
     /// The part of the time in which the load's thread ran: near 1, it was the bottleneck.
+    #[serde(serialize_with = "decimals::<2, _>")]
     pub client_busy: f64,
 }
 
@@ -68,31 +79,6 @@ impl Aim {
 impl RecordRow for DiskReadRow {
     const COLUMNS: &'static str =
         "suite,version,what,unit,reference,nilas,ratio,server_us,p50_us,p99_us,client_busy";
-
-    fn write_to(&self, text: &mut String) {
-        let names = [&self.suite, &self.version, &self.what, &self.unit];
-        names.iter().for_each(|name| text.push_str(&(plain(name) + ",")));
-        let _ = write!(text, "{:.2},{:.2},{:.3}", self.reference, self.nilas, self.ratio);
-        let _ = write!(text, ",{:.2},{:.1},{:.1}", self.server_us, self.p50_us, self.p99_us);
-        let _ = writeln!(text, ",{:.2}", self.client_busy);
-    }
-
-    fn from_fields(fields: &[&str]) -> Result<DiskReadRow, String> {
-        let figure = |at: usize| number(fields[at]);
-        Ok(DiskReadRow {
-            suite: fields[0].to_owned(),
-            version: fields[1].to_owned(),
-            what: fields[2].to_owned(),
-            unit: fields[3].to_owned(),
-            reference: figure(4)?,
-            nilas: figure(5)?,
-            ratio: figure(6)?,
-            server_us: figure(7)?,
-            p50_us: figure(8)?,
-            p99_us: figure(9)?,
-            client_busy: figure(10)?,
-        })
-    }
 
     fn name(&self) -> String {
         format!("{} {}", self.suite, self.what)
@@ -141,6 +127,7 @@ pub fn missed_aims(rows: &[DiskReadRow]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::record::Record;
 
     fn row(what: &str, ratio: f64) -> DiskReadRow {
         DiskReadRow {
@@ -155,12 +142,9 @@ mod tests {
 
     #[test]
     fn a_row_is_read_back_as_it_was_written() {
-        let mut text = String::new();
         let written = DiskReadRow { server_us: 20.5, p99_us: 900.0, ..row("fills", 0.75) };
-        written.write_to(&mut text);
-        let fields: Vec<&str> = text.trim_end().split(',').collect();
-        assert_eq!(fields.len(), DiskReadRow::COLUMNS.split(',').count());
-        assert_eq!(DiskReadRow::from_fields(&fields), Ok(written));
+        let record = Record { facts: Vec::new(), rows: vec![written] };
+        assert_eq!(Record::from_csv(&record.to_csv()).expect("own text"), record);
     }
 
     #[test]

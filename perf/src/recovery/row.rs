@@ -4,8 +4,9 @@
 use std::fmt::Write;
 
 use nilas_base::{GIB, MIB};
+use serde::{Deserialize, Serialize};
 
-use crate::record::{RecordRow, number, plain};
+use crate::record::{RecordRow, decimals, plain};
 
 /// 256 MiB of cache are found in less.
 const SMALL_BYTES: u64 = 256 * MIB;
@@ -15,13 +16,14 @@ const RATE_AIM: f64 = 1.0;
 const RATE_BYTES: f64 = 1e11;
 
 /// How long one device took.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 pub struct RecoveryRow {
     /// `recovery`.
     pub suite: String,
     /// Nilas's version.
     pub version: String,
     /// What it was filled with, and how its shards had ended.
+    #[serde(serialize_with = "plain")]
     pub filling: String,
     /// Bytes of segments with records.
     pub cache_bytes: u64,
@@ -36,22 +38,29 @@ pub struct RecoveryRow {
     /// Records that were found.
     pub records: u64,
     /// The best round: from the beginning on all shards to the end on the last, ms.
+    #[serde(serialize_with = "decimals::<3, _>")]
     pub ms_min: f64,
     /// The median round, ms.
+    #[serde(serialize_with = "decimals::<3, _>")]
     pub ms_median: f64,
     /// Processor time of all shards together, the median round, ms.
+    #[serde(serialize_with = "decimals::<3, _>")]
     pub cpu_ms_median: f64,
     /// Plain reads of the same pages, the median round, ms.
+    #[serde(serialize_with = "decimals::<3, _>")]
     pub floor_ms_median: f64,
     /// Starts of a real node.
     pub node_rounds: usize,
     /// How long the node looked, as it says itself, median, ms.
+    #[serde(serialize_with = "decimals::<3, _>")]
     pub node_ms: f64,
     /// From the start of the node's process to its first answer's last byte, median, ms.
+    #[serde(serialize_with = "decimals::<3, _>")]
     pub first_answer_ms: f64,
     /// Starts in which that answer came while the node still looked.
     pub answered_before_its_end: usize,
     /// Median over the rounds of the time by that of the plain reads before it.
+    #[serde(serialize_with = "decimals::<3, _>")]
     pub floor_ratio: f64,
 }
 
@@ -84,42 +93,6 @@ impl RecordRow for RecoveryRow {
     const COLUMNS: &'static str = "suite,version,filling,cache_bytes,shards,rounds,segments,\
 unsealed,records,ms_min,ms_median,cpu_ms_median,floor_ms_median,node_rounds,node_ms,first_answer_ms,\
 answered_before_its_end,floor_ratio";
-
-    fn write_to(&self, text: &mut String) {
-        let names = [&self.suite, &self.version, &self.filling];
-        names.iter().for_each(|name| text.push_str(&(plain(name) + ",")));
-        let RecoveryRow { cache_bytes, shards, rounds, segments, unsealed, records, .. } = self;
-        let _ = write!(text, "{cache_bytes},{shards},{rounds},{segments},{unsealed},{records}");
-        for figure in [self.ms_min, self.ms_median, self.cpu_ms_median, self.floor_ms_median] {
-            let _ = write!(text, ",{figure:.3}");
-        }
-        let (rounds, node, first) = (self.node_rounds, self.node_ms, self.first_answer_ms);
-        let _ = write!(text, ",{rounds},{node:.3},{first:.3}");
-        let _ = writeln!(text, ",{},{:.3}", self.answered_before_its_end, self.floor_ratio);
-    }
-
-    fn from_fields(fields: &[&str]) -> Result<RecoveryRow, String> {
-        Ok(RecoveryRow {
-            suite: fields[0].to_owned(),
-            version: fields[1].to_owned(),
-            filling: fields[2].to_owned(),
-            cache_bytes: number(fields[3])?,
-            shards: number(fields[4])?,
-            rounds: number(fields[5])?,
-            segments: number(fields[6])?,
-            unsealed: number(fields[7])?,
-            records: number(fields[8])?,
-            ms_min: number(fields[9])?,
-            ms_median: number(fields[10])?,
-            cpu_ms_median: number(fields[11])?,
-            floor_ms_median: number(fields[12])?,
-            node_rounds: number(fields[13])?,
-            node_ms: number(fields[14])?,
-            first_answer_ms: number(fields[15])?,
-            answered_before_its_end: number(fields[16])?,
-            floor_ratio: number(fields[17])?,
-        })
-    }
 
     fn name(&self) -> String {
         format!("{} {}, {} MiB", self.suite, self.filling, self.cache_bytes / MIB)

@@ -56,7 +56,7 @@ pub struct DeviceShape {
 }
 
 /// What became of a trace's reads.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 pub struct DeviceTally {
     /// Reads.
     pub requests: u64,

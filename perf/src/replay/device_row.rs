@@ -3,17 +3,20 @@
 
 use std::fmt::Write;
 
+use serde::{Deserialize, Serialize};
+
 use super::device::DeviceTally;
-use crate::record::{RecordRow, number, plain};
+use crate::record::{RecordRow, plain};
 
 /// What one node made of one trace.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 pub struct DeviceRow {
     /// `replay-device`.
     pub suite: String,
     /// Nilas's version.
     pub version: String,
     /// The trace's name.
+    #[serde(serialize_with = "plain")]
     pub trace: String,
     /// `cache.eviction`.
     pub eviction: String,
@@ -33,45 +36,6 @@ impl RecordRow for DeviceRow {
     const COLUMNS: &'static str = "suite,version,trace,eviction,admission,carry_over,share,\
 device_share,requests,origin_reads,device_reads,bytes,origin_bytes,device_bytes,origin_requests,\
 fetched_bytes,written_bytes,admitted_bytes";
-
-    fn write_to(&self, text: &mut String) {
-        let names = [&self.suite, &self.version, &self.trace, &self.eviction, &self.admission];
-        names.iter().for_each(|name| text.push_str(&(plain(name) + ",")));
-        let DeviceRow { carry_over, share, device_share, tally, .. } = self;
-        let _ = write!(text, "{},{share},{device_share}", plain(carry_over));
-        let DeviceTally { requests, origin_reads, device_reads, bytes, .. } = tally;
-        let _ = write!(text, ",{requests},{origin_reads},{device_reads},{bytes}");
-        let DeviceTally { origin_bytes, device_bytes, origin_requests, .. } = tally;
-        let _ = write!(text, ",{origin_bytes},{device_bytes},{origin_requests}");
-        let DeviceTally { fetched_bytes, written_bytes, admitted_bytes, .. } = tally;
-        let _ = writeln!(text, ",{fetched_bytes},{written_bytes},{admitted_bytes}");
-    }
-
-    fn from_fields(fields: &[&str]) -> Result<DeviceRow, String> {
-        let name = |place: usize| fields[place].to_owned();
-        Ok(DeviceRow {
-            suite: name(0),
-            version: name(1),
-            trace: name(2),
-            eviction: name(3),
-            admission: name(4),
-            carry_over: name(5),
-            share: number(fields[6])?,
-            device_share: number(fields[7])?,
-            tally: DeviceTally {
-                requests: number(fields[8])?,
-                origin_reads: number(fields[9])?,
-                device_reads: number(fields[10])?,
-                bytes: number(fields[11])?,
-                origin_bytes: number(fields[12])?,
-                device_bytes: number(fields[13])?,
-                origin_requests: number(fields[14])?,
-                fetched_bytes: number(fields[15])?,
-                written_bytes: number(fields[16])?,
-                admitted_bytes: number(fields[17])?,
-            },
-        })
-    }
 
     fn name(&self) -> String {
         let DeviceRow { suite, trace, eviction, admission, carry_over, share, .. } = self;

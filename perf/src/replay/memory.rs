@@ -39,7 +39,7 @@ impl MemoryShape {
 }
 
 /// What became of a trace's reads.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 pub struct Tally {
     /// Reads.
     pub requests: u64,

@@ -3,17 +3,20 @@
 
 use std::fmt::Write;
 
+use serde::{Deserialize, Serialize};
+
 use super::memory::Tally;
-use crate::record::{RecordRow, number, plain};
+use crate::record::{RecordRow, decimals, plain};
 
 /// What one policy made of one trace in one memory.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 pub struct ReplayRow {
     /// `replay`.
     pub suite: String,
     /// Nilas's version.
     pub version: String,
     /// The trace's name.
+    #[serde(serialize_with = "plain")]
     pub trace: String,
     /// The policy's name.
     pub policy: String,
@@ -24,42 +27,13 @@ pub struct ReplayRow {
     /// What became of the reads.
     pub tally: Tally,
     /// Missed bytes by those of the bound.
+    #[serde(serialize_with = "decimals::<3, _>")]
     pub to_bound: f64,
 }
 
 impl RecordRow for ReplayRow {
     const COLUMNS: &'static str = "suite,version,trace,policy,share,budget_mib,requests,\
 missed_requests,bytes,missed_bytes,origin_requests,origin_bytes,to_bound";
-
-    fn write_to(&self, text: &mut String) {
-        let names = [&self.suite, &self.version, &self.trace, &self.policy];
-        names.iter().for_each(|name| text.push_str(&(plain(name) + ",")));
-        let Tally { requests, missed_requests, bytes, missed_bytes, .. } = self.tally;
-        let Tally { origin_requests, origin_bytes, .. } = self.tally;
-        let _ = write!(text, "{},{},{requests},{missed_requests}", self.share, self.budget_mib);
-        let _ = write!(text, ",{bytes},{missed_bytes},{origin_requests},{origin_bytes}");
-        let _ = writeln!(text, ",{:.3}", self.to_bound);
-    }
-
-    fn from_fields(fields: &[&str]) -> Result<ReplayRow, String> {
-        Ok(ReplayRow {
-            suite: fields[0].to_owned(),
-            version: fields[1].to_owned(),
-            trace: fields[2].to_owned(),
-            policy: fields[3].to_owned(),
-            share: number(fields[4])?,
-            budget_mib: number(fields[5])?,
-            tally: Tally {
-                requests: number(fields[6])?,
-                missed_requests: number(fields[7])?,
-                bytes: number(fields[8])?,
-                missed_bytes: number(fields[9])?,
-                origin_requests: number(fields[10])?,
-                origin_bytes: number(fields[11])?,
-            },
-            to_bound: number(fields[12])?,
-        })
-    }
 
     fn name(&self) -> String {
         let ReplayRow { suite, trace, policy, share, .. } = self;
