@@ -29,8 +29,6 @@ pub use log::{Log, NotConfirmed};
 pub use mailbox::Mailboxes;
 pub use named::LogError;
 pub use node::{Node, Settings};
-pub use objects::{
-    Condition, Listed, Object, ObjectError, Objects, decode_name, etag_of, node_request,
-};
+pub use objects::{Condition, Listed, Object, ObjectError, Objects, decode_name, etag_of};
 pub use transport::{CallFailure, Patience};
 pub use upkeep::{BrokenLink, LayoutError, Remains};

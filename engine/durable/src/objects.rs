@@ -6,7 +6,6 @@ mod digest;
 mod listing;
 mod origin;
 
-pub(crate) use listing::encode;
 pub use listing::{Listed, decode_name};
 pub(crate) use origin::is_rate_limited;
 
@@ -14,14 +13,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ETAG, IF_MATCH, IF_NONE_MATCH, RANGE};
-use http::{HeaderMap, HeaderValue, Method};
+use http::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
+use http::{HeaderValue, Method};
 use nilas_base::ByteRange;
-use nilas_cache::object::identity::NameRef;
 use nilas_cache::object::mapping::content_range;
-use nilas_cache::source::object_request;
 use nilas_net::checksum::{Algorithm, Checksum, checksum};
-use nilas_origin::{AnswerBody, OriginAnswer, OriginError, OriginRequest, RequestBody, Signer};
+use nilas_origin::{AnswerBody, OriginAnswer, OriginError, OriginRequest, RequestBody};
 use tokio::runtime::Handle;
 
 use crate::Local;
@@ -68,18 +65,6 @@ pub struct Object {
 /// The bucket of a named log need not have passed that one.
 pub fn etag_of(content: impl AsRef<[u8]>) -> String {
     format!("\"{}\"", checksum(Algorithm::Md5, content.as_ref()).hex())
-}
-
-/// A request for an object under the node's own identity.
-pub fn node_request(method: Method, bucket: &str, key: &str, query_raw: String) -> OriginRequest {
-    let name = NameRef { bucket, key }.to_name();
-    OriginRequest { query_raw, ..object_request(method, &name, Signer::Node, HeaderMap::new()) }
-}
-
-/// A GET of a bucket under the node's own identity.
-pub(crate) fn bucket_request(bucket: &str, query_raw: String) -> OriginRequest {
-    let request = node_request(Method::GET, bucket, "", query_raw);
-    OriginRequest { key: None, path_raw: format!("/{bucket}"), ..request }
 }
 
 /// Gives a request a body, its digest and a condition.
@@ -173,11 +158,8 @@ impl Objects {
         range: Option<ByteRange>,
         bytes_max: usize,
     ) -> Result<Option<(Object, Option<ByteRange>)>, ObjectError> {
-        let mut request = node_request(Method::GET, &self.bucket, key, String::new());
-        if let Some(ByteRange { start, end }) = range {
-            let text = format!("bytes={start}-{}", end.saturating_sub(1));
-            request.headers.insert(RANGE, text.try_into().expect("digits are valid in headers"));
-        }
+        let request = OriginRequest::for_object(Method::GET, &self.bucket, key)
+            .with_range(range.map(|it| it.start..it.end));
         let mut answer = self.send(request, 0).await?;
         match (answer.status, range, etag_header(&answer)) {
             (200, None, Some(etag)) | (206, Some(_), Some(etag)) => {
@@ -201,7 +183,7 @@ impl Objects {
 
     /// The length and ETag of an object; `None` if the key or the bucket does not exist.
     pub async fn head(&self, key: &str) -> Result<Option<(u64, String)>, ObjectError> {
-        let request = node_request(Method::HEAD, &self.bucket, key, String::new());
+        let request = OriginRequest::for_object(Method::HEAD, &self.bucket, key);
         let answer = self.send(request, 0).await?;
         match (answer.status, answer.length.zip(etag_header(&answer))) {
             (200, Some(found)) => Ok(Some(found)),
@@ -231,7 +213,7 @@ impl Objects {
 
     /// Deletes an object, if it exists.
     pub async fn delete(&self, key: &str) -> Result<(), ObjectError> {
-        let request = node_request(Method::DELETE, &self.bucket, key, String::new());
+        let request = OriginRequest::for_object(Method::DELETE, &self.bucket, key);
         let answer = self.send(request, 0).await?;
         match answer.status {
             200 | 204 | 404 => Ok(()),
@@ -249,7 +231,7 @@ impl Objects {
     ) -> Result<OriginAnswer, ObjectError> {
         let mut tries = 0;
         loop {
-            let mut request = node_request(Method::PUT, &self.bucket, key, String::new());
+            let mut request = OriginRequest::for_object(Method::PUT, &self.bucket, key);
             set_body(&mut request, body.clone(), md5, condition);
             let answer = self.send(request, body.len() as u64).await?;
             tries += 1;

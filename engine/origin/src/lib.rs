@@ -10,6 +10,7 @@ mod counters;
 mod credentials;
 mod error;
 mod latency;
+mod listing;
 mod local_directory;
 mod meter;
 mod observed;
@@ -43,6 +44,7 @@ pub use counters::{
 pub use credentials::{Credentials, ProfileAddress, fetch_own_key};
 pub use error::OriginError;
 pub use latency::Latency;
+pub use listing::{ListEntry, ListPage};
 pub use local_directory::LocalDirectory;
 pub use observed::Observed;
 pub use port::{Dequeued, ShardPort};

@@ -1,6 +1,8 @@
 //! What is asked of an origin. The path, the query and the headers are kept as the client sent
 //! them, so that a relay can pass on what it does not understand.
 
+mod builders;
+
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderMap, Method};
+use http::Method;
 use nilas_base::{Clock, Glob, UnixMillis};
 use nilas_net::Code;
 use nilas_net::copy_source::parse_copy_source;
@@ -20,8 +20,8 @@ use super::s3_api::failure::{
     Outcome, not_implemented, refused_because, require_node_identity, settle,
 };
 use super::{
-    BoxFuture, Origin, OriginAnswer, OriginRequest, OriginResult, OriginSettings, RequestBody,
-    Routes, S3Relay, Signer,
+    BoxFuture, Origin, OriginAnswer, OriginRequest, OriginResult, OriginSettings, Routes, S3Relay,
+    Signer,
 };
 
 /// How long an origin may take to list its buckets.
@@ -74,16 +74,7 @@ impl Member {
 
     /// Names and creation times; `None` where it cannot or will not tell.
     async fn buckets(&self) -> Option<Vec<(String, UnixMillis)>> {
-        let request = OriginRequest {
-            method: Method::GET,
-            bucket: String::new(),
-            key: None,
-            path_raw: "/".to_owned(),
-            query_raw: String::new(),
-            signer: Signer::Node,
-            headers: HeaderMap::new(),
-            body: RequestBody::Empty,
-        };
+        let request = OriginRequest::for_bucket(Method::GET, "");
         read_buckets(self.ask(request).await.ok()?).await
     }
 }

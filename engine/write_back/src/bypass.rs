@@ -91,7 +91,8 @@ pub(crate) async fn put(
 /// An origin that hangs or returns server errors would otherwise show that only after a PUT's last bytes.
 fn probe(service: &Rc<Service>, name: &Name) -> impl Future<Output = bool> + use<> {
     let query = request::part_query("nilas-probe", 1);
-    let request = request::object(Method::PUT, &name.bucket, &name.key, query);
+    let request =
+        OriginRequest::for_object(Method::PUT, &name.bucket, &name.key).with_raw_query(query);
     let ((sender, verdict), probing) = (oneshot::channel(), Rc::clone(service));
     service.shard.spawn(async move {
         let result =
@@ -110,8 +111,7 @@ pub(crate) async fn create(
     if !applies(service, name) {
         return None;
     }
-    let creating =
-        multipart::create(service, name, request::with_body(request, RequestBody::Empty));
+    let creating = multipart::create(service, name, request.copy_with_body(RequestBody::Empty));
     match service.shard.reactor.timeout(SILENCE_MAX, Box::pin(creating)).await {
         Ok(Ok(answer)) if answer.status == 200 => Some(answer),
         _ => {

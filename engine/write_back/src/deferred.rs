@@ -221,7 +221,7 @@ async fn repeat_completion(
     request: &OriginRequest,
     completion: &Completion,
 ) -> Handled {
-    let mut head = request::object(Method::HEAD, &name.bucket, &name.key, String::new());
+    let mut head = OriginRequest::for_object(Method::HEAD, &name.bucket, &name.key);
     head.signer = request.signer.clone();
     request::set_header(&mut head.headers, "x-amz-checksum-mode", "ENABLED");
     let found = route_object(service, name, head, Operation::HeadObject, false).await?;

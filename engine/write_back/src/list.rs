@@ -18,8 +18,8 @@ use nilas_ec::mutation::Mutation;
 use nilas_net::{Code, S3Error};
 use nilas_origin::{OriginAnswer, OriginError, OriginRequest, OriginResult, RequestBody};
 
+use crate::response;
 use crate::service::Service;
-use crate::{request, response};
 use merge::{Page, Source, Stop, Window};
 use page::Envelope;
 use query::Query;
@@ -153,8 +153,8 @@ impl Listing<'_> {
     /// Reads one page from the origin.
     async fn fetch(&self, window: Window) -> Result<Page, Stop> {
         let query_raw = self.query.for_origin(&window);
-        let mut request = request::object(http::Method::GET, &self.request.bucket, "", query_raw);
-        request.key = None;
+        let mut request = OriginRequest::for_bucket(http::Method::GET, &self.request.bucket)
+            .with_raw_query(query_raw);
         request.path_raw.clone_from(&self.request.path_raw);
         // The client may lack the right to list inside a common prefix, so the node checks those itself.
         let is_for_client = window.prefix == self.query.window.prefix;

@@ -250,7 +250,7 @@ pub(crate) async fn abort(service: &Rc<Service>, name: &Name, request: OriginReq
     if matches!(answer.status, 200..300 | 404)
         && service.call(name, &Call::DropUpload(name.clone(), id)).await? == Reply::Refused
     {
-        let gone = request::object(http::Method::DELETE, &name.bucket, &name.key, String::new());
+        let gone = OriginRequest::for_object(http::Method::DELETE, &name.bucket, &name.key);
         return Ok(response::error(&S3Error::new(Code::NoSuchUpload), &gone));
     }
     Ok(answer)

@@ -49,7 +49,8 @@ pub(crate) async fn read(
             .await
             .ok();
         if early.is_none()
-            && let Ok(answer) = service.forward(copy(&request), is_own).await
+            && let Ok(answer) =
+                service.forward(request.copy_with_body(RequestBody::Empty), is_own).await
             && answer.status < 400
         {
             return Ok(answer);
@@ -107,16 +108,6 @@ fn wanted(request: &OriginRequest, range: RangeForm) -> Wanted {
         RangeForm::Single(SingleRange::From { first }) => Wanted::Range(first, u64::MAX),
         RangeForm::Single(SingleRange::Last { length }) => Wanted::Last(length),
         RangeForm::Absent | RangeForm::Other => Wanted::Range(0, u64::MAX),
-    }
-}
-
-fn copy(request: &OriginRequest) -> OriginRequest {
-    let key = request.key.as_deref().unwrap_or_default();
-    OriginRequest {
-        path_raw: request.path_raw.clone(),
-        signer: request.signer.clone(),
-        headers: request.headers.clone(),
-        ..request::object(request.method.clone(), &request.bucket, key, request.query_raw.clone())
     }
 }
 

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use nilas_cache::object::is_table_metadata;
 use nilas_cache::shard::Shard;
-pub(crate) use nilas_durable::node_request as object;
 use nilas_ec::partition::Headers;
 use nilas_net::checksum::{Algorithm, Checksum};
 use nilas_net::head::{Parsed, parse_head};
@@ -229,20 +228,6 @@ pub(crate) async fn read_body(
         }
     }
     Ok(Some(all.into()))
-}
-
-/// The same request with another body.
-pub(crate) fn with_body(request: &OriginRequest, body: RequestBody) -> OriginRequest {
-    OriginRequest {
-        method: request.method.clone(),
-        bucket: request.bucket.clone(),
-        key: request.key.clone(),
-        path_raw: request.path_raw.clone(),
-        query_raw: request.query_raw.clone(),
-        signer: request.signer.clone(),
-        headers: request.headers.clone(),
-        body,
-    }
 }
 
 /// Puts back what was read of a body: its data, and perhaps its trailer and end. The permit is held until they are read.

@@ -19,7 +19,7 @@ use nilas_origin::{Addressing, CredentialSource, ProfileAddress, S3Settings};
 use serde_json::json;
 
 pub(crate) use get::GetArguments;
-pub(crate) use list::{Entry, ListArguments, list_objects, list_page};
+pub(crate) use list::{ListArguments, list_objects, list_page};
 pub(crate) use put::{PutArguments, Upload};
 
 use crate::exit::{Exit, Failure, Report};

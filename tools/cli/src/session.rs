@@ -70,10 +70,7 @@ impl SessionArguments {
 }
 
 async fn exchange(client: &Client, asked: &ExchangeRequest) -> Result<ExchangeKey, Failure> {
-    let request = OriginRequest {
-        query_raw: EXCHANGE_QUERY.to_owned(),
-        ..client::request(Method::POST, &Location::default(), &[])
-    };
+    let request = OriginRequest::for_bucket(Method::POST, "").with_raw_query(EXCHANGE_QUERY);
     let body = serde_json::to_vec(asked).expect("strings and a number");
     let response = client.exchange(client::with_body(request, body.into())).await?;
     let exit = match response.status {

@@ -196,7 +196,8 @@ impl OriginSource {
     async fn hedged(&self, request: &OriginRequest, prefix: &Prefix, is_own: bool) -> OriginResult {
         // While nobody waits for a request, its time in the queue counts for no timeout, hedge or circuit breaker.
         let place = self.port.defer(request).await?;
-        let mut first = pin!(self.once(copy(request), place, prefix, is_own));
+        let mut first =
+            pin!(self.once(request.copy_with_body(RequestBody::Empty), place, prefix, is_own));
         // Nobody waits for the node's own reads, and their bytes have a budget.
         let Some(delay) = self.hedge_delay(request).filter(|_| !is_own) else { return first.await };
         let waited = self.reactor.timeout(delay, first.as_mut()).await;
@@ -209,7 +210,8 @@ impl OriginSource {
             return first.await;
         }
         self.counters.origin_event(OriginEvent::Hedge);
-        let mut second = pin!(self.once(copy(request), None, prefix, is_own));
+        let mut second =
+            pin!(self.once(request.copy_with_body(RequestBody::Empty), None, prefix, is_own));
         // In a fixed order, so that a simulated run can be repeated.
         let (answer, is_second) = tokio::select! {
             biased;
@@ -323,20 +325,6 @@ impl OriginSource {
         }
         let pause = backoff(&mut self.rng.borrow_mut(), tries, is_slow_down);
         Some(pause.max(asked_wait.unwrap_or_default()))
-    }
-}
-
-/// The same read again.
-fn copy(request: &OriginRequest) -> OriginRequest {
-    OriginRequest {
-        method: request.method.clone(),
-        bucket: request.bucket.clone(),
-        key: request.key.clone(),
-        path_raw: request.path_raw.clone(),
-        query_raw: request.query_raw.clone(),
-        signer: request.signer.clone(),
-        headers: request.headers.clone(),
-        body: RequestBody::Empty,
     }
 }
 

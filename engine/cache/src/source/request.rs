@@ -1,7 +1,7 @@
 //! Builds the requests that the node itself sends to the origin for an object.
 
 use http::{HeaderMap, HeaderName, Method};
-use nilas_origin::{OriginRequest, RequestBody, Signer};
+use nilas_origin::{OriginRequest, Signer};
 
 use crate::object::identity::ObjectName;
 
@@ -16,22 +16,5 @@ pub fn object_request(
     mut headers: HeaderMap,
 ) -> OriginRequest {
     let signer = signer.apply_terms(&mut headers).clone();
-    OriginRequest {
-        method,
-        bucket: name.bucket.to_string(),
-        key: Some(name.key.to_string()),
-        path_raw: path_of(name),
-        query_raw: String::new(),
-        signer,
-        headers,
-        body: RequestBody::Empty,
-    }
-}
-
-fn path_of(name: &ObjectName) -> String {
-    let mut path = b"/".to_vec();
-    nilas_net::percent::encode_path(name.bucket.as_bytes(), &mut path);
-    path.push(b'/');
-    nilas_net::percent::encode_path(name.key.as_bytes(), &mut path);
-    String::from_utf8(path).expect("what is percent-encoded is ASCII")
+    OriginRequest { signer, headers, ..OriginRequest::for_object(method, &name.bucket, &name.key) }
 }

@@ -11,8 +11,8 @@ use nilas_net::checksum::{Algorithm, checksum};
 use nilas_origin::{OriginError, OriginRequest};
 
 use crate::document::Element;
-use crate::objects::{bucket_request, is_rate_limited, quoted, set_body};
-use crate::{Condition, Local, LogError as Error, node_request};
+use crate::objects::{is_rate_limited, quoted, set_body};
+use crate::{Condition, Local, LogError as Error};
 
 const REPLY_BYTES_MAX: usize = 64 << 10;
 /// Tries for each request that cleans up.
@@ -149,11 +149,11 @@ impl<'a> Client<'a> {
     }
 
     pub fn request(&self, method: Method, key: &str, query_raw: String) -> OriginRequest {
-        node_request(method, self.bucket, key, query_raw)
+        OriginRequest::for_object(method, self.bucket, key).with_raw_query(query_raw)
     }
 
     pub fn bucket_request(&self, query_raw: &str) -> OriginRequest {
-        bucket_request(self.bucket, query_raw.to_owned())
+        OriginRequest::for_bucket(Method::GET, self.bucket).with_raw_query(query_raw)
     }
 
     pub async fn put(&self, key: &str, body: &str, when: Condition<'_>) -> Result<Reply, Error> {

@@ -6,7 +6,6 @@ use http::Method;
 use nilas_net::checksum::{Algorithm, checksum};
 
 use super::client::{Client, Reply};
-use crate::objects::encode;
 use crate::{Condition, LogError as Error, etag_of};
 
 /// An upload of one part, ready to be completed.
@@ -45,7 +44,8 @@ async fn start(client: &Client<'_>, key: &str) -> Result<Upload, Error> {
     client.require_success(&reply, "CreateMultipartUpload")?;
     let id = reply.field("UploadId").filter(|id| !id.is_empty());
     let id = id.ok_or_else(|| client.unsuitable("CreateMultipartUpload returned no upload ID"))?;
-    let query_raw = format!("uploadId={}", encode(&id));
+    let abort = client.request(Method::DELETE, key, String::new()).with_query(&[("uploadId", &id)]);
+    let query_raw = abort.query_raw;
     client.delete_later(key, query_raw.clone());
 
     let body = client.new_body();

@@ -15,13 +15,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Method;
 use nilas_net::checksum::{Algorithm, checksum};
-use nilas_origin::{OriginAnswer, OriginError, OriginResult};
+use nilas_origin::{OriginAnswer, OriginError, OriginRequest, OriginResult};
 use serde::{Deserialize, Serialize};
 
 use crate::objects::{is_rate_limited, set_body};
 use crate::probe::fixed_key;
 use crate::transport::v2;
-use crate::{Condition, Local, Objects, node_request};
+use crate::{Condition, Local, Objects};
 
 const TICK: Duration = Duration::from_millis(250);
 /// The pause after a test that has found nothing, and between the tests of an impaired node.
@@ -219,7 +219,7 @@ impl Local {
     async fn send_test(&self, bucket: &str, key: &str) -> OriginResult {
         let md5 = checksum(Algorithm::Md5, &TEST_CONTENT);
         loop {
-            let mut request = node_request(Method::PUT, bucket, key, String::new());
+            let mut request = OriginRequest::for_object(Method::PUT, bucket, key);
             let content = Bytes::from_static(&TEST_CONTENT);
             set_body(&mut request, content, &md5, Condition::Matches(IMPOSSIBLE_ETAG));
             match self.ask_origin(request).await {

@@ -75,22 +75,11 @@ fn creates_object(request: &OriginRequest) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use http::HeaderMap;
-
     use super::*;
     use crate::Signer;
 
     fn request(method: Method, query: &str) -> OriginRequest {
-        OriginRequest {
-            method,
-            bucket: "lake".to_owned(),
-            key: Some("a".to_owned()),
-            path_raw: "/lake/a".to_owned(),
-            query_raw: query.to_owned(),
-            signer: Signer::Node,
-            headers: HeaderMap::new(),
-            body: RequestBody::Empty,
-        }
+        OriginRequest::for_object(method, "lake", "a").with_raw_query(query)
     }
 
     fn is_encrypted(mut request: OriginRequest) -> bool {

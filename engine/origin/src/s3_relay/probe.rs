@@ -1,26 +1,20 @@
 //! Whether an S3 origin can be used: one request, and a sentence on what came of it.
 
-use http::{HeaderMap, Method};
+use http::Method;
 
 use super::S3Relay;
 use super::exchange::ControlTransport;
 use crate::s3_api::failure::error_code;
-use crate::{Origin, OriginRequest, RequestBody, Signer, is_token_error};
+use crate::{Origin, OriginRequest, is_token_error};
 
 /// Bytes of an error's XML that are looked at.
 const ERROR_BYTES_MAX: usize = 16 * 1024;
 
 /// Asks for the bucket's first key, or for the buckets.
 pub(super) async fn probe(relay: &S3Relay, bucket: Option<&str>) -> Result<String, String> {
-    let request = OriginRequest {
-        method: Method::GET,
-        bucket: bucket.unwrap_or_default().to_owned(),
-        key: None,
-        path_raw: format!("/{}", bucket.unwrap_or_default()),
-        query_raw: bucket.map_or("", |_| "list-type=2&max-keys=1").to_owned(),
-        signer: Signer::Node,
-        headers: HeaderMap::new(),
-        body: RequestBody::Empty,
+    let request = match bucket {
+        Some(bucket) => OriginRequest::listing(bucket, &[("max-keys", "1")]),
+        None => OriginRequest::for_bucket(Method::GET, ""),
     };
     let origin = relay.describe();
     let what = bucket.map_or("the list of buckets".to_owned(), |name| format!("bucket {name:?}"));

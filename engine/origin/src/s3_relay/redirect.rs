@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderMap, Method};
+use http::Method;
 
 use super::S3Relay;
 use super::exchange::Transport;
@@ -13,8 +13,7 @@ use super::head::{Head, Signing};
 use super::region::{Location, Verdict};
 use super::replay::Replay;
 use crate::{
-    AnswerBody, OriginAnswer, OriginError, OriginRequest, OriginResult, RequestBody, Signer,
-    SigningKey,
+    AnswerBody, OriginAnswer, OriginError, OriginRequest, OriginResult, RequestBody, SigningKey,
 };
 
 /// Memory for the copies of all first writes in flight.
@@ -184,15 +183,8 @@ fn creates_or_deletes_bucket(request: &OriginRequest) -> bool {
 
 /// Needs no permission: a wrong region is reported before access is checked.
 fn lookup_request(method: Method, bucket: &str) -> OriginRequest {
-    let is_listing = method == Method::GET && !bucket.is_empty();
-    OriginRequest {
-        method,
-        bucket: bucket.to_owned(),
-        key: None,
-        path_raw: format!("/{bucket}"),
-        query_raw: if is_listing { "list-type=2&max-keys=1" } else { "" }.to_owned(),
-        signer: Signer::Node,
-        headers: HeaderMap::new(),
-        body: RequestBody::Empty,
+    if method == Method::GET && !bucket.is_empty() {
+        return OriginRequest::listing(bucket, &[("max-keys", "1")]);
     }
+    OriginRequest::for_bucket(method, bucket)
 }

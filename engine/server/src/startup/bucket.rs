@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{HeaderMap, Method};
+use axum::http::Method;
 use nilas_base::Glob;
 use nilas_config::Config;
-use nilas_origin::{Origin, OriginRequest, RequestBody, Signer};
+use nilas_origin::{Origin, OriginRequest};
 use nilas_shards::{Finding, Severity};
 
 /// A purge or a check must not wait long for an origin that is down.
@@ -23,18 +23,7 @@ pub(crate) async fn why_unknown(
     if !allowed.iter().any(|glob| glob.matches(bucket)) {
         return Some(format!("buckets.allow does not include the bucket {bucket:?}"));
     }
-    let mut path = b"/".to_vec();
-    nilas_net::percent::encode_path(bucket.as_bytes(), &mut path);
-    let request = OriginRequest {
-        method: Method::HEAD,
-        bucket: bucket.to_owned(),
-        key: None,
-        path_raw: String::from_utf8(path).ok()?,
-        query_raw: String::new(),
-        signer: Signer::Node,
-        headers: HeaderMap::new(),
-        body: RequestBody::Empty,
-    };
+    let request = OriginRequest::for_bucket(Method::HEAD, bucket);
     let response = tokio::time::timeout(ORIGIN_TIME_MAX, Arc::clone(origin).handle(request));
     (response.await.ok()?.ok()?.status == 404)
         .then(|| format!("the origin has no bucket {bucket:?}"))

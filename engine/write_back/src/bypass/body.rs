@@ -43,7 +43,7 @@ impl KeptBody {
             origin,
             permit,
         };
-        Some((kept, request::with_body(request, RequestBody::Stream(stream))))
+        Some((kept, request.copy_with_body(RequestBody::Stream(stream))))
     }
 
     /// Whether the origin may have the last bytes.

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::Method;
 use nilas_ec::partition::Name;
-use nilas_origin::{BodyPart, OriginError, RequestBody};
+use nilas_origin::{BodyPart, OriginError, OriginRequest, RequestBody};
 use tokio::sync::SemaphorePermit;
 
 use crate::service::Service;
@@ -30,7 +30,7 @@ pub(super) async fn fetch<'a>(service: &'a Rc<Service>, name: &Name) -> Held<'a>
     {
         return (None, None);
     }
-    let request = request::object(Method::GET, &name.bucket, &name.key, String::new());
+    let request = OriginRequest::for_object(Method::GET, &name.bucket, &name.key);
     let answer = match service.is_managed(&name.bucket, &name.key) {
         true => Box::pin(read::read(service, name, request, true)).await.ok(),
         false => service.forward(request, true).await.ok(),

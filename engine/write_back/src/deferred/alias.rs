@@ -18,7 +18,7 @@ const ID_BYTES_MAX: usize = 4096;
 fn request_for(service: &Service, method: Method, file: &str) -> OriginRequest {
     let settings = &service.shared.settings;
     let key = format!("{}.uploads/{file}", settings.layout_key);
-    request::object(method, &settings.layout_bucket, &key, String::new())
+    OriginRequest::for_object(method, &settings.layout_bucket, &key)
 }
 
 /// It includes the key, so that a request for another key cannot reach the alias.

@@ -59,7 +59,7 @@ fn put_request(
     headers: &Headers,
     part: &Part,
 ) -> OriginRequest {
-    let mut put = request::object(Method::PUT, &name.bucket, &name.key, String::new());
+    let mut put = OriginRequest::for_object(Method::PUT, &name.bucket, &name.key);
     for (header, value) in &completion.headers {
         if !header.as_str().starts_with("x-amz-") && !request::is_stored(header.as_str()) {
             put.headers.append(header, value.clone());

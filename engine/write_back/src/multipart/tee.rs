@@ -100,7 +100,7 @@ impl Tee {
         let (body, stream) = BodyStream::channel(Some(length), incoming.framing.clone());
         let request = OriginRequest {
             body: RequestBody::Stream(stream),
-            ..request::object(Method::PUT, &name.bucket, &name.key, String::new())
+            ..OriginRequest::for_object(Method::PUT, &name.bucket, &name.key)
         };
         let (queue, queued) = mpsc::unbounded_channel();
         let piece_bytes = service.shared.settings.chunk_bytes as usize;

@@ -12,6 +12,7 @@ use futures_util::{StreamExt, stream};
 use http::Method;
 use nilas_base::Monotonic;
 use nilas_ec::partition::{Name, Part, Record, Reply, Selector};
+use nilas_origin::OriginRequest;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::flush::Flushing;
@@ -190,7 +191,8 @@ impl Partition {
         }
         let query = request::part_query(id, part.number);
         *sent = None;
-        let request = request::object(Method::PUT, &name.bucket, &name.key, query);
+        let request =
+            OriginRequest::for_object(Method::PUT, &name.bucket, &name.key).with_raw_query(query);
         let result = self.scheduled(work, pin!(self.send_part(name, request, &part, false))).await;
         self.service.gate(&name.bucket).note_origin(result != Err(SendFailure::Down));
         *sent = result.is_ok().then_some(part.md5);

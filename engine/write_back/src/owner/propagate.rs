@@ -517,12 +517,8 @@ fn attempt_request(
         Some((object, Body::Whole(_))) => (Method::PUT, Some(&object.headers)),
         Some((_, Body::Parts { headers, .. })) => (Method::POST, Some(headers)),
     };
-    let mut request = request::object(
-        method,
-        &name.bucket,
-        &name.key,
-        upload_id.map(request::upload_query).unwrap_or_default(),
-    );
+    let mut request = OriginRequest::for_object(method, &name.bucket, &name.key)
+        .with_raw_query(upload_id.map(request::upload_query).unwrap_or_default());
     request::set_headers(&mut request.headers, headers.into_iter().flatten());
     match action {
         _ if Mutation::UnconditionalUpload.is_planted() => {}

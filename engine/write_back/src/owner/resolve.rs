@@ -13,6 +13,7 @@ use std::time::Duration;
 use http::Method;
 use nilas_base::doubled;
 use nilas_ec::partition::{Action, Attempt, Name, Record, Timer, Version};
+use nilas_origin::OriginRequest;
 
 use super::Partition;
 use crate::deferred::is_deferred;
@@ -139,7 +140,8 @@ impl Partition {
 /// Sends one AbortMultipartUpload.
 pub(super) async fn abort(service: &Service, name: &Name, upload_id: &str) -> Abort {
     let query = request::upload_query(upload_id);
-    let request = request::object(Method::DELETE, &name.bucket, &name.key, query);
+    let request =
+        OriginRequest::for_object(Method::DELETE, &name.bucket, &name.key).with_raw_query(query);
     let Ok(mut answer) = service.forward(request, true).await else { return Abort::Failed };
     match answer.status {
         200..300 => Abort::Gone,

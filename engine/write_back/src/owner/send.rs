@@ -62,7 +62,7 @@ pub(super) type Sent<T> = Result<T, SendFailure>;
 impl Partition {
     /// The key's ETag at the origin; `None` if it does not exist.
     pub(super) async fn head(&self, name: &Name) -> Sent<Option<String>> {
-        let request = request::object(Method::HEAD, &name.bucket, &name.key, String::new());
+        let request = OriginRequest::for_object(Method::HEAD, &name.bucket, &name.key);
         match self.service.forward(request, true).await {
             Ok(answer) if answer.status == 404 => Ok(None),
             result => Ok(Some(etag_of(&succeeded(result).map_err(without_effect)?))),
@@ -133,8 +133,8 @@ impl Partition {
 
     /// Creates an upload, and returns its ID.
     pub(super) async fn create_upload(&self, name: &Name, headers: &Headers) -> Sent<String> {
-        let mut request =
-            request::object(Method::POST, &name.bucket, &name.key, "uploads".to_owned());
+        let mut request = OriginRequest::for_object(Method::POST, &name.bucket, &name.key)
+            .with_raw_query("uploads");
         request::set_headers(&mut request.headers, headers);
         self.send_for_document(name, request)
             .await

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use hyper::Method;
-use hyper::header::RANGE;
 use nilas_base::ByteRange;
 use nilas_block::format::Image;
 use nilas_block::{Error, ErrorKind};
@@ -105,11 +104,7 @@ async fn download(
     object: Location,
     range: Option<ByteRange>,
 ) -> Result<Option<Bytes>, Error> {
-    let mut request = request(Method::GET, &object, &[]);
-    if let Some(ByteRange { start, end }) = range {
-        let value = format!("bytes={start}-{}", end - 1).parse();
-        request.headers.insert(RANGE, value.expect("digits are a valid header value"));
-    }
+    let request = request(Method::GET, &object, &[]).with_range(range.map(|it| it.start..it.end));
     let body = async {
         Ok::<_, Failure>(client.send(request).await?.body.collect(OBJECT_BYTES_MAX).await?)
     };

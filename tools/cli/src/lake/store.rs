@@ -119,10 +119,7 @@ impl Store {
     }
 
     async fn get_once(&self, path: &str, range: Option<Range<u64>>) -> Result<Stored<Vec<u8>>> {
-        let mut get = request(Method::GET, &locate(path)?, &[]);
-        if let Some(Range { start, end }) = range {
-            get = with_header(get, "range", &format!("bytes={start}-{}", end - 1));
-        }
+        let get = request(Method::GET, &locate(path)?, &[]).with_range(range);
         let response = unless_missing(self.client.send(get).await)?.ok_or_else(|| missing(path))?;
         let etag = header(&response.headers, "etag").unwrap_or_default();
         let length = FILE_BYTES_MAX.min(response.length.unwrap_or(0) as usize);
@@ -251,7 +248,7 @@ impl Store {
                     if let Some(name) = entry.name.strip_prefix(&root).filter(|_| !is_folder_marker)
                     {
                         let (bytes, etag) =
-                            (entry.size.unwrap_or(0), entry.e_tag.unwrap_or_default());
+                            (entry.size.unwrap_or(0), entry.etag.unwrap_or_default());
                         page.push(Ok::<_, Failure>(Listed { name: name.to_owned(), bytes, etag }));
                     }
                     Ok(())
@@ -302,8 +299,7 @@ fn locate(path: &str) -> Result<Location> {
 }
 
 fn with_header(mut request: OriginRequest, name: &'static str, value: &str) -> OriginRequest {
-    let value =
-        HeaderValue::from_str(value).expect("it is a number, an ID or another header's value");
+    let value = HeaderValue::from_str(value).expect("it is an ID or another header's value");
     request.headers.insert(name, value);
     request
 }

@@ -1,19 +1,18 @@
 //! The S3 client of the command line. Signing, TLS, credential lookup, pooling and timeouts are the
 //! engine's `S3Relay`; this adds request building, and errors with exit codes.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::{HeaderMap, Method};
+use hyper::Method;
 use nilas_base::{Clock, human_duration};
 use nilas_config::Config;
-use nilas_net::percent;
 use nilas_origin::rules::{self, Encryption};
 use nilas_origin::{
     Addressing, BODY_PART_BYTES_MAX, CredentialSource, LocalDirectory, Origin, OriginAnswer,
-    OriginError, OriginRequest, OriginResult, OriginSettings, RequestBody, S3Relay, S3Settings,
-    Signer, VendedKeys,
+    OriginError, OriginRequest, OriginResult, OriginSettings, S3Relay, S3Settings, VendedKeys,
 };
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -125,25 +124,11 @@ impl Client {
 
 /// A request without a body.
 pub(crate) fn request(method: Method, at: &Location, query: &[(&str, &str)]) -> OriginRequest {
-    let encode = |how: fn(&[u8], &mut Vec<u8>), text: &str| {
-        let mut encoded = Vec::new();
-        how(text.as_bytes(), &mut encoded);
-        String::from_utf8(encoded).expect("percent-encoding is ASCII")
+    let request = match at.key.as_str() {
+        "" => OriginRequest::for_bucket(method, &at.bucket),
+        key => OriginRequest::for_object(method, &at.bucket, key),
     };
-    let slash = if at.key.is_empty() { "" } else { "/" };
-    let pairs = query
-        .iter()
-        .map(|(name, value)| format!("{name}={}", encode(percent::encode_query, value)));
-    OriginRequest {
-        method,
-        bucket: at.bucket.clone(),
-        key: Some(at.key.clone()).filter(|key| !key.is_empty()),
-        path_raw: encode(percent::encode_path, &format!("/{}{slash}{}", at.bucket, at.key)),
-        query_raw: pairs.collect::<Vec<_>>().join("&"),
-        signer: Signer::Node,
-        headers: HeaderMap::new(),
-        body: RequestBody::Empty,
-    }
+    request.with_query(query)
 }
 
 /// Adds a body. The signature covers its SHA-256, so the server verifies it.
@@ -161,8 +146,16 @@ pub(crate) fn with_body(mut request: OriginRequest, bytes: Bytes) -> OriginReque
 
 /// Parses an XML body. S3 may report an error there after a 200.
 pub(crate) async fn document<T: DeserializeOwned>(response: OriginAnswer) -> Result<T, Failure> {
+    parse_body(response, |body| quick_xml::de::from_reader(body)).await
+}
+
+/// Where `parse` fails, the failure quotes the S3 error in the body, if there is one.
+pub(super) async fn parse_body<T, E: Display>(
+    response: OriginAnswer,
+    parse: impl FnOnce(&[u8]) -> Result<T, E>,
+) -> Result<T, Failure> {
     let body = response.body.collect(DOCUMENT_BYTES_MAX).await?;
-    quick_xml::de::from_reader(&body[..]).map_err(|error| {
+    parse(&body).map_err(|error| {
         Failure::from(match quick_xml::de::from_reader(&body[..]) {
             Ok(ErrorDocument { code, message }) => format!("{code}: {message}"),
             Err(_) => format!("the response is not S3's XML ({error}); check --endpoint"),

@@ -4,10 +4,11 @@
 use clap::Args;
 use hyper::Method;
 use nilas_net::percent::{self, Plus};
+use nilas_origin::{ListEntry, ListPage, OriginRequest};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::client::{Client, document, request};
+use super::client::{Client, document, parse_body, request};
 use super::{EndpointArguments, Location};
 use crate::exit::{Exit, Failure, Report};
 use crate::output::{Style, escape, size_text, write_line};
@@ -28,18 +29,6 @@ pub(crate) struct ListArguments {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Page {
-    is_truncated: bool,
-    next_continuation_token: Option<String>,
-    encoding_type: Option<String>,
-    #[serde(default)]
-    contents: Vec<Entry>,
-    #[serde(default)]
-    common_prefixes: Vec<Entry>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
 struct BucketList {
     buckets: Buckets,
 }
@@ -47,19 +36,14 @@ struct BucketList {
 #[derive(Deserialize)]
 struct Buckets {
     #[serde(default, rename = "Bucket")]
-    entries: Vec<Entry>,
+    entries: Vec<Bucket>,
 }
 
-/// An object, a common prefix or a bucket.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Entry {
-    #[serde(alias = "Key", alias = "Prefix")]
-    pub(crate) name: String,
-    #[serde(alias = "CreationDate")]
-    pub(crate) last_modified: Option<String>,
-    pub(crate) size: Option<u64>,
-    pub(crate) e_tag: Option<String>,
+struct Bucket {
+    name: String,
+    creation_date: Option<String>,
 }
 
 impl ListArguments {
@@ -69,12 +53,16 @@ impl ListArguments {
             let page_size = self.page_size.to_string();
             let mut options = vec![("max-keys", &page_size[..])];
             options.extend((!self.recursive).then_some(("delimiter", "/")));
-            let print = |kind: &str, entry: Entry| write_line(&entry.line(kind, json));
+            let print = |kind: &str, entry: ListEntry| write_line(&line(&entry, kind, json));
             list_objects(&client, location, &options, print).await?;
         } else {
             let response = client.send(request(Method::GET, &Location::default(), &[])).await?;
             let list: BucketList = document(response).await?;
-            list.buckets.entries.iter().try_for_each(|it| write_line(&it.line("bucket", json)))?;
+            for Bucket { name, creation_date } in list.buckets.entries {
+                let entry =
+                    ListEntry { name, last_modified: creation_date, ..ListEntry::default() };
+                write_line(&line(&entry, "bucket", json))?;
+            }
         }
         Ok(String::new().into())
     }
@@ -85,7 +73,7 @@ pub(crate) async fn list_objects(
     client: &Client,
     at: &Location,
     options: &[(&str, &str)],
-    mut visit: impl FnMut(&str, Entry) -> Result<(), Failure>,
+    mut visit: impl FnMut(&str, ListEntry) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut token = None;
     loop {
@@ -102,40 +90,42 @@ pub(crate) async fn list_page(
     at: &Location,
     options: &[(&str, &str)],
     token: Option<String>,
-    mut visit: impl FnMut(&str, Entry) -> Result<(), Failure>,
+    mut visit: impl FnMut(&str, ListEntry) -> Result<(), Failure>,
 ) -> Result<Option<String>, Failure> {
-    let bucket = Location { bucket: at.bucket.clone(), key: String::new() };
     // XML cannot carry every key unless it is URL-encoded.
-    let mut query = vec![("list-type", "2"), ("encoding-type", "url"), ("prefix", &at.key)];
+    let mut query = vec![("encoding-type", "url"), ("prefix", &at.key)];
     query.extend(options);
     query.extend(token.as_deref().map(|token| ("continuation-token", token)));
-    let page: Page = document(client.send(request(Method::GET, &bucket, &query)).await?).await?;
-    for (kind, entries) in [("prefix", page.common_prefixes), ("object", page.contents)] {
+    let response = client.send(OriginRequest::listing(&at.bucket, &query)).await?;
+    let page = parse_body(response, |body| match ListPage::parse(body) {
+        Ok(page) if page.is_truncated.is_none() => Err("missing field `IsTruncated`".into()),
+        result => result,
+    })
+    .await?;
+    for (kind, entries) in [("prefix", page.prefixes), ("object", page.objects)] {
         for mut entry in entries {
-            if page.encoding_type.as_deref() == Some("url") {
+            if page.is_url_encoded {
                 entry.name = decode(entry.name);
             }
             visit(kind, entry)?;
         }
     }
-    match page.next_continuation_token {
-        _ if !page.is_truncated => Ok(None),
+    match page.next_token {
+        _ if page.is_truncated == Some(false) => Ok(None),
         Some(next) if token.as_ref() != Some(&next) => Ok(Some(next)),
         _ => Err(Exit::Failed.because("the listing is truncated without a new continuation token")),
     }
 }
 
-impl Entry {
-    fn line(&self, kind: &str, json: bool) -> String {
-        let Entry { name, last_modified, size, e_tag } = self;
-        if json {
-            return json!({"type": kind, "name": name, "size": size, "last_modified": last_modified, "etag": e_tag}).to_string();
-        }
-        let time = escape(last_modified.as_deref().unwrap_or_default()).replace('T', " ");
-        match size {
-            Some(size) => format!("{time:19.19}  {:>10}  {}", size_text(*size), escape(name)),
-            None => format!("{time:19.19}  {kind:>10}  {}", Style::Cyan.paint(&escape(name))),
-        }
+fn line(entry: &ListEntry, kind: &str, json: bool) -> String {
+    let ListEntry { name, last_modified, size, etag } = entry;
+    if json {
+        return json!({"type": kind, "name": name, "size": size, "last_modified": last_modified, "etag": etag}).to_string();
+    }
+    let time = escape(last_modified.as_deref().unwrap_or_default()).replace('T', " ");
+    match size {
+        Some(size) => format!("{time:19.19}  {:>10}  {}", size_text(*size), escape(name)),
+        None => format!("{time:19.19}  {kind:>10}  {}", Style::Cyan.paint(&escape(name))),
     }
 }
 

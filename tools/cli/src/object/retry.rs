@@ -56,16 +56,8 @@ pub(super) async fn send(origin: &Arc<dyn Origin>, mut request: OriginRequest) -
     };
     let mut pauses = rules::RETRY_PAUSES.into_iter();
     loop {
-        let attempt = OriginRequest {
-            method: request.method.clone(),
-            bucket: request.bucket.clone(),
-            key: request.key.clone(),
-            path_raw: request.path_raw.clone(),
-            query_raw: request.query_raw.clone(),
-            signer: request.signer.clone(),
-            headers: request.headers.clone(),
-            body: body.clone().map_or(RequestBody::Empty, WholeBody::stream),
-        };
+        let attempt =
+            request.copy_with_body(body.clone().map_or(RequestBody::Empty, WholeBody::stream));
         let mut result = Arc::clone(origin).handle(attempt).await;
         if let Ok(response) = &mut result {
             response.read_error_code().await;

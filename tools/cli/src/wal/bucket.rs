@@ -10,7 +10,7 @@ use hyper::Method;
 use hyper::header::{HeaderValue, IF_NONE_MATCH, ORIGIN};
 use jiff::Timestamp;
 use nilas_base::human_duration;
-use nilas_origin::{OriginAnswer, OriginRequest};
+use nilas_origin::{ListEntry, OriginAnswer, OriginRequest};
 use nilas_wal::archive::{Location, MARKER_BYTES_MAX, MARKER_NAME, Marker};
 
 use crate::exit::{Exit, Failure};
@@ -164,7 +164,7 @@ impl Archive {
 
     async fn list(&self, prefix: &str, options: &[(&str, &str)]) -> Result<Listing, Failure> {
         let (folder, mut listing) = (self.location.key(""), Listing::new());
-        let add = |_: &str, entry: object::Entry| {
+        let add = |_: &str, entry: ListEntry| {
             if let (Some(name), Some(bytes)) = (entry.name.strip_prefix(&folder), entry.size) {
                 let modified = entry.last_modified.and_then(|text| text.parse().ok());
                 listing.insert(name.to_owned(), Listed { bytes, modified });

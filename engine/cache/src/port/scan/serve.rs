@@ -136,10 +136,9 @@ impl Job {
             [folder].into_iter().chain(partitions).find(may_list).ok_or(Skipped::Failed)?;
         self.pay(name, LISTING_COST_BYTES)?;
         let page = list_page(&self.shard, name.as_ref(), folder, LISTED_KEYS_MAX, &self.signer);
-        let mut keys = page.await.map_err(|_| Skipped::Failed)?.keys;
-        keys.truncate(LISTED_KEYS_MAX);
-        keys.retain(|key| is_parquet(key));
-        Ok(keys)
+        let objects = page.await.map_err(|_| Skipped::Failed)?.objects;
+        let keys = objects.into_iter().take(LISTED_KEYS_MAX).map(|it| it.name);
+        Ok(keys.filter(|key| is_parquet(key)).collect())
     }
 
     /// Pays for the sectors of a range that are not in memory, on the device or on their way.

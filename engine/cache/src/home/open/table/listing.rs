@@ -3,9 +3,7 @@
 
 use std::time::Duration;
 
-use http::{HeaderMap, Method};
-use nilas_origin::{OriginRequest, RequestBody, Signer, is_token_error};
-use quick_xml::events::Event;
+use nilas_origin::{ListPage, OriginRequest, Signer, is_token_error};
 
 use crate::object::identity::NameRef;
 use crate::object::naming::{metadata_prefix, table_root_of_metadata};
@@ -31,14 +29,14 @@ pub(super) async fn holds_table_metadata(shard: &Shard, bucket: &str, root: &str
             Err(NoPage::Refused) => return Some(false),
             Err(NoPage::Unavailable) => return None,
         };
-        if page.keys.iter().any(|key| table_root_of_metadata(key) == Some(root)) {
+        if page.objects.iter().any(|it| table_root_of_metadata(&it.name) == Some(root)) {
             return Some(true);
         }
         // A page may be shorter than was asked for and still not be the last.
-        if !page.is_truncated && page.keys.len() < LISTING_KEYS_MAX {
+        if page.is_truncated != Some(true) && page.objects.len() < LISTING_KEYS_MAX {
             return Some(false);
         }
-        after = page.keys.last()?.clone();
+        after = page.objects.last()?.name.clone();
     }
     Some(false)
 }
@@ -56,7 +54,7 @@ pub(crate) async fn list_page(
     prefix: &str,
     keys_max: usize,
     signer: &Signer,
-) -> Result<Page, NoPage> {
+) -> Result<ListPage, NoPage> {
     let request = listing(after.bucket, prefix, after.key, keys_max, signer);
     let answer = shard.origin.of(after.bucket).ask_for(request, true).await;
     let answer = answer.map_err(|_| NoPage::Unavailable)?;
@@ -67,7 +65,7 @@ pub(crate) async fn list_page(
         _ => return Err(NoPage::Refused),
     }
     match shard.reactor.timeout(PAGE_TIME_MAX, answer.body.collect(LISTING_BYTES_MAX)).await {
-        Ok(Ok(xml)) => Page::read(&xml).ok_or(NoPage::Unavailable),
+        Ok(Ok(xml)) => ListPage::parse(&xml).map_err(|_| NoPage::Unavailable),
         _ => Err(NoPage::Unavailable),
     }
 }
@@ -79,107 +77,10 @@ pub(crate) fn listing(
     keys_max: usize,
     signer: &Signer,
 ) -> OriginRequest {
-    let mut query = format!("list-type=2&max-keys={keys_max}&prefix=").into_bytes();
-    nilas_net::percent::encode_query(prefix.as_bytes(), &mut query);
+    let keys_max = keys_max.to_string();
+    let mut parameters = vec![("max-keys", keys_max.as_str()), ("prefix", prefix)];
     if !after.is_empty() {
-        query.extend_from_slice(b"&start-after=");
-        nilas_net::percent::encode_query(after.as_bytes(), &mut query);
+        parameters.push(("start-after", after));
     }
-    OriginRequest {
-        method: Method::GET,
-        bucket: bucket.to_owned(),
-        key: None,
-        path_raw: format!("/{bucket}"),
-        query_raw: String::from_utf8(query).expect("what is percent-encoded is ASCII"),
-        signer: signer.clone(),
-        headers: HeaderMap::new(),
-        body: RequestBody::Empty,
-    }
-}
-
-/// What one page of a listing says.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Page {
-    pub(crate) keys: Vec<String>,
-    is_truncated: bool,
-}
-
-impl Page {
-    /// Reads a ListBucketResult; nothing where it is not whole: what it lacks may be what it was asked for.
-    fn read(xml: &[u8]) -> Option<Page> {
-        let mut reader = quick_xml::Reader::from_reader(xml);
-        let (mut page, mut open, mut text) = (Page::default(), 0_usize, String::new());
-        loop {
-            match reader.read_event().ok()? {
-                Event::Start(_) => {
-                    open += 1;
-                    text.clear();
-                }
-                Event::End(tag) => {
-                    open -= 1;
-                    page.note(tag.local_name().as_ref(), std::mem::take(&mut text));
-                    if open == 0 {
-                        return Some(page);
-                    }
-                }
-                Event::Text(more) => text.push_str(&more.decode().ok()?),
-                Event::GeneralRef(entity) => text.push(entity_char(&entity)?),
-                Event::Empty(_) if open == 0 => return Some(page),
-                Event::Eof => return None,
-                _ => {}
-            }
-        }
-    }
-
-    fn note(&mut self, tag: &[u8], text: String) {
-        match tag {
-            b"Key" => self.keys.push(text),
-            b"IsTruncated" => self.is_truncated = text.trim() == "true",
-            _ => {}
-        }
-    }
-}
-
-fn entity_char(entity: &quick_xml::events::BytesRef<'_>) -> Option<char> {
-    if let Some(character) = entity.resolve_char_ref().ok()? {
-        return Some(character);
-    }
-    match entity.decode().ok()?.as_ref() {
-        "amp" => Some('&'),
-        "lt" => Some('<'),
-        "gt" => Some('>'),
-        "quot" => Some('"'),
-        "apos" => Some('\''),
-        _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keys_are_read_out_of_a_listing_with_their_entities() {
-        let xml = b"<?xml version=\"1.0\"?><ListBucketResult><Name>b</Name>\
-            <IsTruncated>false</IsTruncated>\
-            <Contents><Key>t/metadata/a&amp;b.metadata.json</Key><Size>1</Size></Contents>\
-            <Contents><Key>t/metadata/&#233;</Key></Contents></ListBucketResult>";
-        let keys = ["t/metadata/a&b.metadata.json", "t/metadata/é"].map(str::to_owned).to_vec();
-        assert_eq!(Page::read(xml), Some(Page { keys, is_truncated: false }));
-        assert_eq!(Page::read(b"<ListBucketResult/>"), Some(Page::default()));
-        for not_one in ["<a><Key>x</b>", "</a>", "", "no XML"] {
-            assert_eq!(Page::read(not_one.as_bytes()), None, "{not_one}");
-        }
-    }
-
-    #[test]
-    fn a_listing_that_was_cut_off_tells_nothing_and_a_short_page_need_not_be_the_last() {
-        let xml = b"<ListBucketResult><IsTruncated>true</IsTruncated>\
-            <Contents><Key>t/metadata/a.avro</Key></Contents></ListBucketResult>";
-        let keys = vec!["t/metadata/a.avro".to_owned()];
-        assert_eq!(Page::read(xml), Some(Page { keys, is_truncated: true }));
-        for length in 0..xml.len() {
-            assert_eq!(Page::read(&xml[..length]), None, "{length}");
-        }
-    }
+    OriginRequest { signer: signer.clone(), ..OriginRequest::listing(bucket, &parameters) }
 }
