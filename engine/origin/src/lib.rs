@@ -58,7 +58,7 @@ pub use request::{
 pub use routes::Routes;
 pub use s3_api::described::{KEPT_HEADERS, METADATA_BYTES_MAX};
 pub use s3_relay::{AwsHost, DEFAULT_REGION, S3Variant, SendError, Sender};
-pub use s3_relay::{Connector, Endpoint, use_environment};
+pub use s3_relay::{Connector, Endpoint, FetchError, use_environment};
 pub use s3_relay::{S3Relay, s3_error_cure};
 pub use scheduler::{Class, Feedback, Place, SchedulerMutation, Throttling, Ticket};
 pub use settings::{

@@ -6,11 +6,11 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use nilas_base::human_duration;
-use nilas_origin::{Connector, Endpoint, OriginError};
+use nilas_origin::{Connector, Endpoint, FetchError, OriginError};
 use serde_json::{Value, json};
 
 use crate::exit::{Exit, Failure};
@@ -167,7 +167,7 @@ impl AdminPort {
         let token = token.map(|token| format!("Bearer {token}").parse()).transpose();
         Ok(AdminPort {
             endpoint: Endpoint::parse(url).map_err(|error| invalid(format!("--admin: {error}")))?,
-            connector: Connector::new(ca_bundle).map_err(invalid)?,
+            connector: Connector::new(ca_bundle).map_err(invalid)?.without_proxy(),
             token: token
                 .map_err(|_| invalid("the token contains control characters".to_owned()))?,
             timeout: RESPONSE_TIME_MAX,
@@ -245,10 +245,7 @@ impl AdminPort {
 
     async fn respond(&self, path: &str, body: Option<&Value>) -> Result<Response<String>, Failure> {
         let host = self.host();
-        let response = tokio::time::timeout(self.timeout, self.exchange(path, body)).await;
-        let response = response
-            .unwrap_or_else(|_| Err(format!("timed out after {}", human_duration(self.timeout))));
-        response.map_err(|cause| {
+        self.exchange(path, body).await.map_err(|cause| {
             Exit::Unreachable.because(format!(
                 "{host} does not respond: {cause}; check --admin and that the node is running"
             ))
@@ -284,18 +281,17 @@ impl AdminPort {
         }
         let body = Full::<Bytes>::from(body.map(Value::to_string).unwrap_or_default());
         let request = request.body(body).map_err(|error| error.to_string())?;
-        let mut sender =
-            self.connector.connect(&self.endpoint).await.map_err(|error| match error {
-                OriginError::Unreachable { cause, .. } => cause.replace("ca_bundle", "--ca-bundle"),
-                _ => "timed out while connecting".to_owned(),
-            })?;
-        let (head, body) =
-            sender.send_request(request).await.map_err(|error| error.to_string())?.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX)
-            .collect()
-            .await
-            .map_err(|error| error.to_string())?;
-        Ok(Response::from_parts(head, String::from_utf8_lossy(&body.to_bytes()).into_owned()))
+        let fetch =
+            self.connector.fetch(&self.endpoint, request, RESPONSE_BYTES_MAX, Some(self.timeout));
+        let response = fetch.await.map_err(|error| match error {
+            FetchError::Connect(OriginError::Unreachable { cause, .. }) => {
+                cause.replace("ca_bundle", "--ca-bundle")
+            }
+            FetchError::Connect(_) => "timed out while connecting".to_owned(),
+            FetchError::Exchange(cause) => cause.to_string(),
+            FetchError::TimedOut(waited) => format!("timed out after {}", human_duration(waited)),
+        })?;
+        Ok(response.map(|body| String::from_utf8_lossy(&body).into_owned()))
     }
 }
 

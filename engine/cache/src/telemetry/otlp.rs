@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, Request};
 use http_body_util::Full;
-use hyper::body::Incoming;
 use nilas_base::Rng;
 use nilas_origin::{Connector, Endpoint};
 use nilas_service::settings::{TracingSettings, parse_headers};
@@ -78,7 +77,9 @@ impl Collector {
     async fn export(&self, body: Bytes) -> Result<(), String> {
         let mut backoffs = BACKOFFS.into_iter();
         loop {
-            let attempt = tokio::time::timeout(ATTEMPT_TIME_MAX, self.post(body.clone())).await;
+            let request = Request::from_parts(self.head.clone(), Full::new(body.clone()));
+            let sending = self.connector.send(&self.endpoint, request);
+            let attempt = tokio::time::timeout(ATTEMPT_TIME_MAX, sending).await;
             let (cause, pause) = match attempt {
                 Ok(Ok(response)) => {
                     let cause = format!("{} responded {}", self.endpoint, response.status());
@@ -88,17 +89,11 @@ impl Collector {
                         _ => return Err(cause),
                     }
                 }
-                Ok(Err(cause)) => (cause, None),
+                Ok(Err(error)) => (error.to_string(), None),
                 Err(_) => (format!("{} timed out", self.endpoint), None),
             };
             tokio::time::sleep(pause.unwrap_or(backoffs.next().ok_or(cause)?)).await;
         }
-    }
-
-    async fn post(&self, body: Bytes) -> Result<Response<Incoming>, String> {
-        let mut sender = self.connector.open(&self.endpoint).await.map_err(|it| it.to_string())?;
-        let request = Request::from_parts(self.head.clone(), Full::new(body));
-        sender.send_request(request).await.map_err(|error| error.to_string())
     }
 }
 

@@ -4,11 +4,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use reqsign_core::{Error, HttpSend, Result};
 
-use crate::OriginError;
-use crate::s3_relay::{Connector, Endpoint};
+use crate::s3_relay::{Connector, Endpoint, FetchError};
 
 /// Bytes of an answer.
 const ANSWER_BYTES_MAX: usize = 256 * 1024;
@@ -21,17 +20,16 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug)]
 pub(crate) struct CredentialSend {
     connector: Connector,
-    may_use_proxy: bool,
 }
 
 impl CredentialSend {
     pub(crate) fn new(connector: Connector) -> CredentialSend {
-        CredentialSend { connector: connector.with_time_max(CONNECT_TIME_MAX), may_use_proxy: true }
+        CredentialSend { connector: connector.with_time_max(CONNECT_TIME_MAX) }
     }
 
     /// The same, never through a proxy: for services of this machine, whatever their address.
     pub(super) fn direct(self) -> CredentialSend {
-        CredentialSend { may_use_proxy: false, ..self }
+        CredentialSend { connector: self.connector.without_proxy() }
     }
 
     async fn send(
@@ -41,35 +39,23 @@ impl CredentialSend {
         let (mut parts, body) = request.into_parts();
         let endpoint = Endpoint::take_from(&mut parts)?;
         let request = http::Request::from_parts(parts, Full::new(body));
-        let answer = if self.may_use_proxy {
-            let mut sender = self.connector.open(&endpoint).await.map_err(not_connected)?;
-            sender.send_request(request).await.map_err(text)?
-        } else {
-            let mut sender = self.connector.connect(&endpoint).await.map_err(not_connected)?;
-            sender.send_request(request).await.map_err(text)?
-        };
-        let (parts, body) = answer.into_parts();
-        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(text)?;
-        Ok(http::Response::from_parts(parts, body.to_bytes()))
+        let fetch =
+            self.connector.fetch(&endpoint, request, ANSWER_BYTES_MAX, Some(REQUEST_TIME_MAX));
+        fetch.await.map_err(|error| match error {
+            // The connector's errors call every server an origin.
+            FetchError::Connect(error) => {
+                error.to_string().trim_start_matches("origin ").to_owned()
+            }
+            other => other.to_string(),
+        })
     }
-}
-
-/// The connector's errors call every server an origin.
-fn not_connected(error: OriginError) -> String {
-    error.to_string().trim_start_matches("origin ").to_owned()
-}
-
-fn text(error: impl ToString) -> String {
-    error.to_string()
 }
 
 impl HttpSend for CredentialSend {
     async fn http_send(&self, request: http::Request<Bytes>) -> Result<http::Response<Bytes>> {
-        let cause = match tokio::time::timeout(REQUEST_TIME_MAX, self.send(request)).await {
-            Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(cause)) => cause,
-            Err(_) => format!("no response within {REQUEST_TIME_MAX:?}"),
-        };
-        Err(Error::unexpected(format!("a request for credentials failed: {cause}")))
+        let response = self.send(request).await;
+        response.map_err(|cause| {
+            Error::unexpected(format!("a request for credentials failed: {cause}"))
+        })
     }
 }

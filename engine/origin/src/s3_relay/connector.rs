@@ -41,6 +41,7 @@ pub struct Connector {
     /// Replaces the default trust.
     bundle: Option<Arc<ClientConfig>>,
     connect_time_max: Duration,
+    may_use_proxy: bool,
     pub(super) resolver: Arc<Resolver>,
 }
 
@@ -56,7 +57,7 @@ impl Connector {
     pub fn new(ca_bundle: Option<&Path>) -> Result<Connector, String> {
         let bundle = ca_bundle.map(read_bundle).transpose()?;
         let resolver = Arc::new(Resolver::new(Clock::system()));
-        Ok(Connector { bundle, connect_time_max: CONNECT_TIME_MAX, resolver })
+        Ok(Connector { bundle, connect_time_max: CONNECT_TIME_MAX, may_use_proxy: true, resolver })
     }
 
     /// Each proxy that the environment names, and each of its proxy and CA variables that is unusable.
@@ -77,7 +78,13 @@ impl Connector {
         Connector { connect_time_max, ..self }
     }
 
-    /// A new connection that never uses a proxy: for a node's admin port. The engine uses `open`.
+    /// Ignores the environment's proxies: for services of this machine, and for a node's admin port.
+    #[must_use]
+    pub fn without_proxy(self) -> Connector {
+        Connector { may_use_proxy: false, ..self }
+    }
+
+    /// A new connection that never uses a proxy, for a caller that keeps its own pool.
     pub async fn connect<B>(&self, endpoint: &Endpoint) -> Result<SendRequest<B>, OriginError>
     where
         B: Body + Send + 'static,
@@ -94,7 +101,7 @@ impl Connector {
         B::Data: Send,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
-        let proxy = environment::proxy_for(endpoint)?;
+        let proxy = if self.may_use_proxy { environment::proxy_for(endpoint)? } else { None };
         let forwarding = proxy.filter(|_| !endpoint.is_tls).map(|it| (it, endpoint.clone()));
         Ok(Sender::new(self.connect_through(proxy, endpoint).await?, forwarding))
     }

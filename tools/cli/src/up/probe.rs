@@ -1,17 +1,16 @@
 //! Asks the servers whether they are ready, for `nilas up`, `nilas env` and `nilas doctor`.
 //! It uses the routes that clients use, so a server that is ready here is ready for them.
 
-use std::error::Error;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::Empty;
 use hyper::header::{AUTHORIZATION, HOST};
 use hyper::{Method, Request};
 use nilas_base::{Clock, human_duration};
 use nilas_config::Config;
-use nilas_origin::{Connector, Endpoint, OriginError};
+use nilas_origin::{Connector, Endpoint, FetchError, OriginError};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -46,10 +45,7 @@ impl Key {
 
 /// The JSON of a successful response, or null if it has none. The error is the server's message, if it sent one.
 pub(crate) async fn get(url: &str, path: &str, key: Option<&Key>) -> Result<Value, String> {
-    match tokio::time::timeout(RESPONSE_TIME_MAX, exchange(Method::GET, url, path, key)).await {
-        Ok(result) => result.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("{url} does not respond")),
-    }
+    exchange(Method::GET, url, path, key, RESPONSE_TIME_MAX).await
 }
 
 /// A POST without a body, with the result of [`get`].
@@ -59,10 +55,7 @@ pub(crate) async fn post(
     key: &Key,
     timeout: Duration,
 ) -> Result<Value, String> {
-    match tokio::time::timeout(timeout, exchange(Method::POST, url, path, Some(key))).await {
-        Ok(result) => result.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("{url} does not respond")),
-    }
+    exchange(Method::POST, url, path, Some(key), timeout).await
 }
 
 async fn exchange(
@@ -70,7 +63,8 @@ async fn exchange(
     url: &str,
     path: &str,
     key: Option<&Key>,
-) -> Result<Value, Box<dyn Error + Send + Sync>> {
+    timeout: Duration,
+) -> Result<Value, String> {
     let endpoint = Endpoint::parse(url)?;
     let mut request =
         Request::builder().method(method).uri(path).header(HOST, endpoint.host_header());
@@ -78,21 +72,21 @@ async fn exchange(
         let pair = BASE64_STANDARD.encode(format!("{access_key}:{secret_key}"));
         request = request.header(AUTHORIZATION, format!("Basic {pair}"));
     }
-    let mut sender =
-        Connector::new(None)?.connect(&endpoint).await.map_err(|error| match error {
-            OriginError::Unreachable { cause, .. } => format!("{url}: {cause}"),
-            _ => format!("{url} does not respond"),
-        })?;
-    let (head, body) =
-        sender.send_request(request.body(Empty::<Bytes>::new())?).await?.into_parts();
-    let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes();
-    let document: Value = serde_json::from_slice(&body).unwrap_or_default();
-    if head.status.is_success() {
+    let request = request.body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
+    let connector = Connector::new(None)?.without_proxy();
+    let response = connector.fetch(&endpoint, request, RESPONSE_BYTES_MAX, Some(timeout)).await;
+    let response = response.map_err(|error| match error {
+        FetchError::Connect(OriginError::Unreachable { cause, .. }) => format!("{url}: {cause}"),
+        FetchError::Connect(_) | FetchError::TimedOut(_) => format!("{url} does not respond"),
+        FetchError::Exchange(cause) => cause.to_string(),
+    })?;
+    let document: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+    if response.status().is_success() {
         return Ok(document);
     }
     match document["error"]["message"].as_str().or(document["message"].as_str()) {
         Some(message) => Err(message.into()),
-        None => Err(format!("{url}{path} returned {}", head.status).into()),
+        None => Err(format!("{url}{path} returned {}", response.status())),
     }
 }
 

@@ -187,10 +187,10 @@ async fn upload(
     let request = request.body(Body::from_stream(stream::iter([Ok(line)]).chain(contents)))?;
     let (mut parts, body) = request.into_parts();
     let endpoint = Endpoint::take_from(&mut parts)?;
-    let mut sender = Connector::new(None)?.connect(&endpoint).await?;
-    let (parts, body) = sender.send_request(Request::from_parts(parts, body)).await?.into_parts();
-    let body = axum::body::to_bytes(Body::new(body), RESPONSE_BYTES_MAX).await?;
-    Ok((parts.status, serde_json::from_slice(&body)?))
+    let connector = Connector::new(None)?.without_proxy();
+    let request = Request::from_parts(parts, body);
+    let response = connector.fetch(&endpoint, request, RESPONSE_BYTES_MAX, None).await?;
+    Ok((response.status(), serde_json::from_slice(response.body())?))
 }
 
 fn chunks(file: &OutputFile) -> io::Result<impl Stream<Item = io::Result<Vec<u8>>> + use<>> {
