@@ -69,27 +69,34 @@ impl CredentialSource {
             _ => Signer::Node,
         };
         let (access_key, secret_key) = (credential.access_key.clone(), &credential.secret_key);
+        let protected =
+            self.system_folders.as_ref().filter(|_| credential.scope.mode < Mode::Admin);
         Grant {
             access_key,
             secret_key: secret_key.expose().to_owned(),
             signer,
             is_known_to_origin,
             scope: credential.scope.clone(),
-            limits: self.limits_after(before, credential),
+            limits: limits_after(before, credential, protected),
+            scoped: None,
+            protected: protected.cloned(),
+            table: None,
         }
     }
+}
 
-    fn limits_after(&self, before: &Roster, credential: &ClientCredential) -> Arc<Limits> {
-        let protected =
-            self.system_folders.as_ref().filter(|_| credential.scope.mode < Mode::Admin);
-        let known =
-            before.find(&credential.access_key).map(|found| &before.grant(found.index).limits);
-        match known {
-            Some(it) if it.numbers() == credential.limits && it.protected() == protected => {
-                Arc::clone(it)
-            }
-            _ => Arc::new(Limits::new(credential.limits).protecting(protected.cloned())),
+fn limits_after(
+    before: &Roster,
+    credential: &ClientCredential,
+    protected: Option<&SystemFolders>,
+) -> Arc<Limits> {
+    match before.find(&credential.access_key).map(|found| before.grant(found.index)) {
+        Some(it)
+            if it.limits.numbers() == credential.limits && it.protected.as_ref() == protected =>
+        {
+            Arc::clone(&it.limits)
         }
+        _ => Arc::new(Limits::new(credential.limits)),
     }
 }
 

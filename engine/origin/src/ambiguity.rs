@@ -23,9 +23,12 @@ pub fn is_ambiguous(result: &OriginResult) -> bool {
             | OriginError::BodyAborted
             | OriginError::Busy,
         ) => false,
-        Err(OriginError::TimedOut { .. } | OriginError::Broken { .. } | OriginError::Closed) => {
-            true
-        }
+        Err(
+            OriginError::TimedOut { .. }
+            | OriginError::Broken { .. }
+            | OriginError::Malformed { .. }
+            | OriginError::Closed,
+        ) => true,
     }
 }
 

@@ -4,9 +4,6 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-/// Begins the cause of a malformed message, which has no variant of its own because callers match exhaustively.
-const MALFORMED: &str = "malformed message: ";
-
 /// No answer, or half of one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OriginError {
@@ -34,6 +31,10 @@ pub enum OriginError {
         /// Why.
         cause: Cow<'static, str>,
     },
+    /// A request cannot be encoded, or a response's headers cannot be read. The fault lies in this one message, and so
+    /// says nothing about the origin's health.
+    #[error("the origin request failed: malformed message: {cause}")]
+    Malformed { cause: String },
     /// The client's body broke off or failed a check: the upload was aborted.
     #[error("the request body was incomplete or invalid; nothing was written")]
     BodyAborted,
@@ -68,6 +69,7 @@ impl OriginError {
             OriginError::Unreachable { .. }
             | OriginError::TimedOut { .. }
             | OriginError::Broken { .. }
+            | OriginError::Malformed { .. }
             | OriginError::Resting { .. }
             | OriginError::Credentials { .. } => true,
             OriginError::BodyAborted | OriginError::Busy | OriginError::Closed => false,
@@ -84,9 +86,8 @@ impl OriginError {
         OriginError::Broken { cause: cause.into() }
     }
 
-    /// A [`OriginError::Broken`] for a request that cannot be encoded, or a response whose headers cannot be read.
     pub(crate) fn malformed(cause: impl std::fmt::Display) -> OriginError {
-        OriginError::broken(format!("{MALFORMED}{cause}"))
+        OriginError::Malformed { cause: cause.to_string() }
     }
 
     /// Whether no connection to the origin could be made.
@@ -96,11 +97,6 @@ impl OriginError {
             OriginError::TimedOut { step, .. } => step.starts_with("connecting"),
             _ => false,
         }
-    }
-
-    /// Whether the fault lies in this one request or response, and so says nothing about the origin's health.
-    pub fn is_malformed_message(&self) -> bool {
-        matches!(self, OriginError::Broken { cause } if cause.starts_with(MALFORMED))
     }
 }
 

@@ -47,7 +47,7 @@ pub use latency::Latency;
 pub use listing::{ListEntry, ListPage};
 pub use local_directory::LocalDirectory;
 pub use observed::Observed;
-pub use port::{Dequeued, ShardPort};
+pub use port::ShardPort;
 pub use port::{
     ORIGIN_IN_FLIGHT_MAX, ORIGIN_QUEUE_MAX, OriginPort, OriginQueue, PortLimits, Replier,
 };

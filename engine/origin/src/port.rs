@@ -6,7 +6,6 @@
 mod shard;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
@@ -56,7 +55,7 @@ pub struct OriginPort {
 impl OriginPort {
     /// A port that `origin` answers, on `runtime`. It ends when its last clone is dropped.
     pub fn start(runtime: &Handle, origin: Arc<dyn Origin>, limits: PortLimits) -> OriginPort {
-        let (port, queue) = OriginPort::with_limits(limits);
+        let (port, queue) = OriginPort::pair(limits);
         runtime.spawn(serve(queue, Arc::clone(&origin), port.scheduler.clone()));
         port.with_shard_reads(origin)
     }
@@ -68,13 +67,8 @@ impl OriginPort {
         OriginPort { origin: Some(origin), ..self }
     }
 
-    /// A port and the queue behind it, for whoever serves it.
-    pub fn pair(queue_max: usize) -> (OriginPort, OriginQueue) {
-        OriginPort::with_limits(PortLimits { queue_max, ..PortLimits::default() })
-    }
-
-    /// The same, with these limits for the requests of its [`ShardPort`]s.
-    pub fn with_limits(limits: PortLimits) -> (OriginPort, OriginQueue) {
+    /// A port and the queue behind it, for whoever serves it. The limits also apply to its [`ShardPort`]s.
+    pub fn pair(limits: PortLimits) -> (OriginPort, OriginQueue) {
         let (queue, questions) = mpsc::channel(limits.queue_max);
         let scheduler = Scheduler::new(limits);
         (OriginPort { queue, scheduler, origin: None }, OriginQueue { questions })
@@ -88,38 +82,18 @@ impl OriginPort {
     /// Asks, and waits for the answer's head. Dropping the call cancels the request, as a closed
     /// connection would: a write may or may not have happened.
     pub async fn ask(&self, request: OriginRequest) -> OriginResult {
-        self.ask_tracked(request, Dequeued::default()).await
+        self.send(request, false).await
     }
 
-    /// The same, and sets `dequeued` when the request's wait in this node ends.
-    pub async fn ask_tracked(&self, request: OriginRequest, dequeued: Dequeued) -> OriginResult {
-        self.send(request, Some(dequeued)).await
-    }
-
-    async fn send(&self, request: OriginRequest, unplaced: Option<Dequeued>) -> OriginResult {
+    async fn send(&self, request: OriginRequest, has_place: bool) -> OriginResult {
         let (reply, answer) = oneshot::channel();
-        self.queue.try_send((request, Replier { reply, unplaced })).map_err(
+        self.queue.try_send((request, Replier { reply, has_place })).map_err(
             |error| match error {
                 mpsc::error::TrySendError::Full(_) => OriginError::Busy,
                 mpsc::error::TrySendError::Closed(_) => OriginError::Closed,
             },
         )?;
         answer.await.unwrap_or(Err(OriginError::Closed))
-    }
-}
-
-/// Whether a request has left the queue for the origin. Clones share the flag.
-#[derive(Clone, Debug, Default)]
-pub struct Dequeued(Arc<AtomicBool>);
-
-impl Dequeued {
-    /// Whether the request has left the queue.
-    pub fn get(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    fn set(&self) {
-        self.0.store(true, Ordering::Relaxed);
     }
 }
 
@@ -132,10 +106,7 @@ pub struct OriginQueue {
 impl OriginQueue {
     /// The next question; `None` when nobody can ask any more. Works on any executor.
     pub async fn next(&mut self) -> Option<(OriginRequest, Replier)> {
-        self.questions
-            .recv()
-            .await
-            .inspect(|(_, replier)| replier.unplaced.iter().for_each(Dequeued::set))
+        self.questions.recv().await
     }
 }
 
@@ -143,8 +114,8 @@ impl OriginQueue {
 #[derive(Debug)]
 pub struct Replier {
     reply: oneshot::Sender<OriginResult>,
-    /// `None` if the sender holds a place for the request, as a shard does.
-    unplaced: Option<Dequeued>,
+    /// Whether the sender holds a place for the request, as a shard does.
+    has_place: bool,
 }
 
 impl Replier {
@@ -168,11 +139,11 @@ async fn serve(mut queue: OriginQueue, origin: Arc<dyn Origin>, scheduler: Sched
     while let Some((request, mut replier)) = queue.questions.recv().await {
         let (origin, scheduler) = (Arc::clone(&origin), scheduler.clone());
         tokio::spawn(async move {
-            let unplaced = replier.unplaced.take();
+            let has_place = replier.has_place;
             tokio::select! {
                 biased;
                 () = replier.gone() => {}
-                answer = answer_one(origin, &scheduler, request, unplaced) => replier.reply(answer),
+                answer = answer_one(origin, &scheduler, request, has_place) => replier.reply(answer),
             }
         });
     }
@@ -188,16 +159,17 @@ async fn answer_one(
     origin: Arc<dyn Origin>,
     scheduler: &Scheduler,
     request: OriginRequest,
-    unplaced: Option<Dequeued>,
+    has_place: bool,
 ) -> OriginResult {
     if let Some(refusal) = refuse_unchecked_key(&*origin, &request) {
         return Ok(refusal);
     }
-    let Some(dequeued) = unplaced else { return origin.handle(request).await };
+    if has_place {
+        return origin.handle(request).await;
+    }
     let admission = scheduler.admit_unsharded(Cost::of(&request, Transport::Control));
     let place =
         tokio::time::timeout(QUEUE_TIME_MAX, admission).await.map_err(|_| OriginError::Busy)??;
-    dequeued.set();
     let mut answer = origin.handle(request).await?;
     answer.body.hold(place);
     Ok(answer)
@@ -259,7 +231,8 @@ mod tests {
 
     #[test]
     fn a_pair_is_served_without_a_runtime() {
-        let (port, mut queue) = OriginPort::pair(1);
+        let (port, mut queue) =
+            OriginPort::pair(PortLimits { queue_max: 1, ..PortLimits::default() });
         let mut asked = pin!(port.ask(request()));
         assert!(poll_once(asked.as_mut()).is_pending());
         let Poll::Ready(Some((request, replier))) = poll_once(pin!(queue.next())) else {
@@ -285,7 +258,7 @@ mod tests {
 
     #[test]
     fn a_full_queue_is_busy_and_a_shut_one_is_closed() {
-        let (port, queue) = OriginPort::pair(1);
+        let (port, queue) = OriginPort::pair(PortLimits { queue_max: 1, ..PortLimits::default() });
         let mut first = pin!(port.ask(request()));
         assert!(poll_once(first.as_mut()).is_pending());
         let Poll::Ready(Err(error)) = poll_once(pin!(port.ask(request()))) else {

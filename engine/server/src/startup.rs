@@ -167,7 +167,7 @@ fn heat_checkpoint(path: &Path) -> Option<Finding> {
 fn unusable_tls(config: &Config) -> Option<Finding> {
     let settings = config.server.tls.as_ref()?;
     let load = |section, settings: &TlsSettings| {
-        Certificates::load_for(section, settings, nilas_base::Clock::system()).err()
+        Certificates::load(section, settings, nilas_base::Clock::system()).err()
     };
     let cause = load("tls", settings).or_else(|| load("block", &config.block_tls()?))?;
     let cure = "Correct the file, or configure another one.".to_owned();

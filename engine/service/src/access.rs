@@ -20,4 +20,4 @@ pub use scope::{KeysInBody, Mode, Scope, is_administrative};
 pub use scoped::{PrefixGrant, ScopeError, ScopedSession, bearer_string, is_scoped_token};
 pub use session::{Session, SessionIssuer, is_issued_token};
 pub use system::{SYSTEM_NAMESPACE, SystemFolders};
-pub use table::TableChecks;
+pub use table::{TableChecks, VendedTable};

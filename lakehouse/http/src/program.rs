@@ -92,7 +92,7 @@ impl Startup {
     /// Loads the files of `[tls]`, if it is configured.
     pub fn load_certificates(&self) -> Result<Option<LiveCertificates>, Failure> {
         let Some(tls) = &self.config.server.tls else { return Ok(None) };
-        Ok(Some(LiveCertificates::new(Certificates::load(tls, Clock::system())?)))
+        Ok(Some(LiveCertificates::new(Certificates::load("tls", tls, Clock::system())?)))
     }
 }
 

@@ -16,7 +16,7 @@ use nilas_config::{ClientCredential, Inputs, Order, load};
 use nilas_engine::node::assembly::{Plan, ShardParts};
 use nilas_net::range::{Resolved, parse_range};
 use nilas_origin::{
-    AnswerBody, ORIGIN_QUEUE_MAX, OriginAnswer, OriginPort, OriginQueue, SigningKey, VendedKeys,
+    AnswerBody, OriginAnswer, OriginPort, OriginQueue, PortLimits, SigningKey, VendedKeys,
     build_one,
 };
 use nilas_service::access::{Session, SessionIssuer};
@@ -52,7 +52,7 @@ pub struct Rig {
 impl Rig {
     /// A node for `case` with a shard on each of `rings`.
     pub fn new(case: &Case, rings: Vec<Box<dyn Ring>>) -> io::Result<Rig> {
-        let (port, queue) = OriginPort::pair(ORIGIN_QUEUE_MAX);
+        let (port, queue) = OriginPort::pair(PortLimits::default());
         let plan = plan(case, port)?;
         let key = if case.proof == Proof::Session { session_key(&plan)? } else { key() };
         let (metrics, counters) = Metrics::new(rings.len());
@@ -149,7 +149,7 @@ fn plan(case: &Case, mut port: OriginPort) -> io::Result<Plan> {
     let plan = Plan::new(&config, ORIGIN_ID, clock, port).with_telemetry(&telemetry);
     let plan = if case.is_replicated { plan } else { plan.with_hot_reads_min(u32::MAX) };
     let Some(tls) = &config.server.tls else { return Ok(plan) };
-    Ok(plan.with_tls(&Certificates::load(tls, Clock::system()).map_err(io::Error::other)?))
+    Ok(plan.with_tls(&Certificates::load("tls", tls, Clock::system()).map_err(io::Error::other)?))
 }
 
 fn session_key(plan: &Plan) -> io::Result<SigningKey> {
@@ -159,6 +159,7 @@ fn session_key(plan: &Plan) -> io::Result<SigningKey> {
         vended: (key().access_key, key().secret_key, None),
         prefix: Some(("lake".into(), "db/orders/".into())),
         expires_at_ms: u64::MAX,
+        ..Session::default()
     }))
 }
 

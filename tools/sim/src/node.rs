@@ -177,8 +177,7 @@ pub(crate) fn assemble_at(
     placement: &Placement<'_>,
 ) -> (SimulatedNode, OriginQueue) {
     let in_flight_max = placement.config.origin.in_flight_requests_max;
-    let (mut port, queue) =
-        OriginPort::with_limits(PortLimits { in_flight_max, ..PortLimits::default() });
+    let (mut port, queue) = OriginPort::pair(PortLimits { in_flight_max, ..PortLimits::default() });
     let (sectors, host, cluster) = (shape.geometry, placement.host, placement.cluster);
     let clock = host.map_or_else(|| world.clock(), SimulatedHost::clock);
     if let Some(reactor) = placement.front {

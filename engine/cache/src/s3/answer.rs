@@ -185,7 +185,7 @@ pub fn origin_failure(error: &OriginError) -> (S3Error, metrics::Failure) {
             because(Code::ServiceUnavailable, format!("The origin was too slow: {error}")),
             metrics::Failure::OriginTimeout,
         ),
-        OriginError::Broken { .. } => (
+        OriginError::Broken { .. } | OriginError::Malformed { .. } => (
             because(
                 Code::ServiceUnavailable,
                 format!("The origin's response was incomplete or invalid: {error}"),

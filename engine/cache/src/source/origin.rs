@@ -304,7 +304,11 @@ impl OriginSource {
         tries: u32,
     ) -> Option<Duration> {
         let (asked_wait, is_slow_down) = match outcome {
-            Err(OriginError::Unreachable { .. } | OriginError::Broken { .. }) => (None, false),
+            Err(
+                OriginError::Unreachable { .. }
+                | OriginError::Broken { .. }
+                | OriginError::Malformed { .. },
+            ) => (None, false),
             Err(_) => return None,
             Ok(answer) => match answer.status {
                 500 | 502 | 504 => (None, false),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nilas_shards::Reactor;
 
-use super::{Dequeued, OriginPort, refuse_unchecked_key};
+use super::{OriginPort, refuse_unchecked_key};
 use crate::observed::observe;
 use crate::s3_relay::ShardPool;
 use crate::scheduler::{Class, Cost, Feedback, Place, Throttling, Ticket, Transport};
@@ -96,12 +96,7 @@ impl ShardPort {
 
     /// See [`OriginPort::ask`].
     pub fn ask(&self, request: OriginRequest) -> impl Future<Output = OriginResult> {
-        self.ask_tracked(request, Dequeued::default())
-    }
-
-    /// See [`OriginPort::ask_tracked`].
-    pub async fn ask_tracked(&self, request: OriginRequest, dequeued: Dequeued) -> OriginResult {
-        self.ask_placed(request, None, || dequeued.set()).await
+        self.ask_placed(request, None, || ())
     }
 
     /// Sends a request with the place from [`ShardPort::defer`], or else waits for one as a client's request.
@@ -120,7 +115,7 @@ impl ShardPort {
         let mut answer = match self.relay_for(&request) {
             // Boxed, because the future is large and every connection's task contains this one.
             Some((origin, relay)) => Box::pin(self.read(origin, relay, request)).await?,
-            None => self.port.send(request, None).await?,
+            None => self.port.send(request, true).await?,
         };
         answer.body.hold(place);
         Ok(answer)

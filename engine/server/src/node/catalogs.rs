@@ -66,11 +66,18 @@ pub(super) fn start_proxies(
     let (places, clock) = (places(config), plan.clock().clone());
     let routes = nilas_origin::Routes::new(&config.bucket_groups);
     let barrier = write_back::barrier(plan.write_back(), cluster.map(|service| &service.cluster));
-    let context =
-        ProxyContext { routes, catalogs: catalogs.clone(), issuer, places, clock, barrier };
     let file_barrier = plan.write_back().map(write_back::file_barrier);
+    let context = ProxyContext {
+        routes,
+        catalogs: catalogs.clone(),
+        issuer,
+        places,
+        clock,
+        barrier,
+        file_barrier,
+    };
     let _inside = control.enter();
-    catalogs.start_proxies_with(&context, file_barrier.as_ref()).map_err(StartError::Catalog)
+    catalogs.start_proxies(&context).map_err(StartError::Catalog)
 }
 
 /// Where tables' locations lead to.

@@ -50,14 +50,14 @@ impl LiveSettings {
         }
         let mut certificates = None;
         if let Some(settings) = &config.server.tls {
-            let loaded =
-                Certificates::load(settings, plan.clock().clone()).map_err(StartError::Tls)?;
+            let loaded = Certificates::load("tls", settings, plan.clock().clone())
+                .map_err(StartError::Tls)?;
             plan = plan.with_tls(&loaded);
             control.spawn(certificates.insert(LiveCertificates::new(loaded)).clone().follow());
         }
         let mut block_certificates = None;
         if let Some(settings) = config.block_tls() {
-            let loaded = Certificates::load_for("block", &settings, plan.clock().clone());
+            let loaded = Certificates::load("block", &settings, plan.clock().clone());
             let live = LiveCertificates::new(loaded.map_err(StartError::Tls)?);
             control.spawn(block_certificates.insert(live).clone().follow());
         }

@@ -22,7 +22,7 @@ use nilas_cache::shard::Shard;
 use nilas_config::{Inputs, Order, load};
 use nilas_engine::node::assembly::{Plan, ShardParts};
 use nilas_net::range::RangeForm;
-use nilas_origin::{ORIGIN_QUEUE_MAX, OriginPort, Signer};
+use nilas_origin::{OriginPort, PortLimits, Signer};
 use nilas_shards::area::DevicePools;
 use nilas_shards::disk::{AreaKind, DeviceId, Layout, Superblock};
 use nilas_shards::journal::{JournalUsage, OfflineJournals};
@@ -130,7 +130,7 @@ impl Start {
         let Order::Run { config, .. } = order.unwrap_or_else(|errors| panic!("{errors}")) else {
             panic!("the flags say to run")
         };
-        let (port, queue) = OriginPort::pair(ORIGIN_QUEUE_MAX);
+        let (port, queue) = OriginPort::pair(PortLimits::default());
         // Nobody asks anything of the origin here.
         drop(queue);
         let world = match &disks[0].body {

@@ -16,7 +16,7 @@ use nilas_cache::metrics::Metrics;
 use nilas_config::{ClientCredential, Inputs, Order, load};
 use nilas_engine::node::assembly::{Plan, ShardParts};
 use nilas_net::tls::{Session, Trust};
-use nilas_origin::{ORIGIN_QUEUE_MAX, OriginPort};
+use nilas_origin::{OriginPort, PortLimits};
 use nilas_service::tls::{Certificates, TlsSettings};
 use nilas_shards::ring::simulated::SimulatedWorld;
 use nilas_shards::{Exchange, RingBody};
@@ -87,7 +87,7 @@ fn certificates(buffer_bytes_per_shard: u64) -> Certificates {
         handshake_timeout: Duration::from_secs(60),
         buffer_bytes_per_shard,
     };
-    Certificates::load(&settings, Clock::system()).expect("a valid pair")
+    Certificates::load("tls", &settings, Clock::system()).expect("a valid pair")
 }
 
 fn run(seed: u64) -> Run {
@@ -138,7 +138,7 @@ fn origin_and_plan(
 ) -> (Rc<SimulatedOrigin>, Plan) {
     let reactor = world.reactor();
     let origin = SimulatedOrigin::new(&reactor, seed);
-    let (mut port, queue) = OriginPort::pair(ORIGIN_QUEUE_MAX);
+    let (mut port, queue) = OriginPort::pair(PortLimits::default());
     reactor.spawn(Rc::clone(&origin).serve(queue));
     // Unlike in `cargo sim`, the bytes of this front cross the network with its delays.
     if !seed.is_multiple_of(4) {

@@ -94,10 +94,10 @@ impl ExchangeRequest {
             self.key.expires_at_ms.unwrap_or(after(LIFETIME_DEFAULT)).min(after(LIFETIME_MAX));
         let SigningKey { access_key, secret_key, session_token } = self.key.signing_key();
         let vended = (access_key, secret_key, session_token);
-        let buckets: Vec<_> =
+        let further_prefixes =
             self.locations.iter().map(|(bucket, _)| (bucket.as_str().into(), "".into())).collect();
-        let session = Session { vended, prefix: None, expires_at_ms };
-        let key = issuer.issue_with_prefixes(&session, &buckets);
+        let session = Session { vended, expires_at_ms, further_prefixes, ..Session::default() };
+        let key = issuer.issue(&session);
         ExchangeKey::new(key, Some(UnixMillis(expires_at_ms)))
     }
 }

@@ -7,9 +7,6 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use nilas_base::Monotonic;
 
-use super::table::VendedTable;
-use super::{ScopedSession, SystemFolders};
-
 /// What may come at once: a second's worth.
 const BURST_NS: u64 = 1_000_000_000;
 
@@ -35,13 +32,6 @@ pub struct Limits {
     requests_due_ns: AtomicU64,
     bytes_due_ns: AtomicU64,
     in_flight: AtomicUsize,
-    /// What scoped credentials are limited to. It is here because `Grant` and `Scope` are released with all their
-    /// fields public, and cannot gain one.
-    pub(super) scoped: Option<Arc<ScopedSession>>,
-    /// What the credential may not change, although its scope covers it. It is here for the same reason.
-    protected: Option<SystemFolders>,
-    /// The table that a session's key was vended for. It is here for the same reason.
-    pub(super) table: Option<VendedTable>,
 }
 
 /// A request among those of its credential; it pays for its bytes and leaves when dropped.
@@ -52,26 +42,6 @@ impl Limits {
     /// Limits of which nothing is used yet.
     pub fn new(numbers: LimitNumbers) -> Limits {
         Limits { numbers, ..Limits::default() }
-    }
-
-    /// The limits of scoped credentials, which have no rates.
-    pub(super) fn of_scoped(session: ScopedSession) -> Limits {
-        Limits { scoped: Some(Arc::new(session)), ..Limits::default() }
-    }
-
-    /// The limits of a session, which has no rates either.
-    pub(super) fn of_session(table: Option<VendedTable>) -> Limits {
-        Limits { table, ..Limits::default() }
-    }
-
-    /// The same limits, for a credential that may not change these folders.
-    pub fn protecting(self, protected: Option<SystemFolders>) -> Limits {
-        Limits { protected, ..self }
-    }
-
-    /// The folders that the credential may not change.
-    pub fn protected(&self) -> Option<&SystemFolders> {
-        self.protected.as_ref()
     }
 
     /// What is allowed.

@@ -14,7 +14,7 @@ use nilas_origin::Signer;
 
 use super::scope::refusal;
 use super::system::SYSTEM_OBJECT;
-use super::{Account, KeysInBody, Limits, Mode, Scope, ScopedSession};
+use super::{Account, KeysInBody, Limits, Mode, Scope, ScopedSession, SystemFolders, VendedTable};
 
 /// What is done with a request that is not signed as this node asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,6 +27,7 @@ pub enum Unproven {
 }
 
 /// One client's credential.
+#[derive(Clone)]
 pub struct Grant {
     /// The access key.
     pub access_key: String,
@@ -40,19 +41,19 @@ pub struct Grant {
     pub scope: Scope,
     /// How much of it.
     pub limits: Arc<Limits>,
+    /// The session, if these are scoped credentials.
+    pub scoped: Option<Arc<ScopedSession>>,
+    /// What it may not change, although its scope covers it.
+    pub protected: Option<SystemFolders>,
+    /// The table that a session's key was vended for.
+    pub table: Option<VendedTable>,
 }
 
 impl Grant {
-    /// The session, if these are scoped credentials.
-    #[inline]
-    pub fn scoped(&self) -> Option<&Arc<ScopedSession>> {
-        self.limits.scoped.as_ref()
-    }
-
     /// Whether the holder has `mode` for an object, or for a whole folder if `key` ends with a slash.
     pub fn allows(&self, bucket: &str, key: &str, mode: Mode) -> bool {
         let scope = &self.scope;
-        match self.scoped() {
+        match &self.scoped {
             Some(session) => session.allows(bucket, key, mode),
             None => {
                 scope.mode >= mode
@@ -71,7 +72,7 @@ impl Grant {
         target: &Target<'_>,
         classified: Classified,
     ) -> Result<(), S3Error> {
-        match self.scoped() {
+        match &self.scoped {
             Some(session) => session.admits(head, target, classified),
             None => self.scope.admits(head, target, classified.operation),
         }
@@ -79,7 +80,7 @@ impl Grant {
 
     /// Checks that the holder may change the keys in the body of a request to `bucket`.
     pub fn admits_touched(&self, bucket: &str, touched: &dyn KeysInBody) -> Result<(), S3Error> {
-        match self.scoped() {
+        match &self.scoped {
             Some(session) => session.admits_touched(bucket, touched),
             None => self.scope.admits_touched(touched),
         }
@@ -87,7 +88,7 @@ impl Grant {
 
     /// Checks that a change spares the system objects that the holder may only read. `None` stands for any key.
     pub fn admits_change(&self, bucket: &str, key: Option<&str>) -> Result<(), S3Error> {
-        if self.limits.protected().is_some_and(|folders| folders.contain(bucket, key)) {
+        if self.protected.as_ref().is_some_and(|folders| folders.contain(bucket, key)) {
             return Err(refusal(SYSTEM_OBJECT));
         }
         Ok(())
@@ -100,7 +101,7 @@ impl Grant {
         head: &RequestHead<'_>,
         form: &FormHead,
     ) -> Result<(), S3Error> {
-        match self.scoped() {
+        match &self.scoped {
             Some(session) => session.admits_form(bucket, head, form),
             None => {
                 let key = form.key();
@@ -117,14 +118,7 @@ impl Grant {
 
     /// The same, but that the client's own proof goes along: what it may do is still held here.
     pub fn as_sent(&self) -> Arc<Grant> {
-        Arc::new(Grant {
-            access_key: self.access_key.clone(),
-            secret_key: self.secret_key.clone(),
-            signer: Signer::AsSent,
-            is_known_to_origin: self.is_known_to_origin,
-            scope: self.scope.clone(),
-            limits: Arc::clone(&self.limits),
-        })
+        Arc::new(Grant { signer: Signer::AsSent, ..self.clone() })
     }
 
     /// For a request that proves nothing here: the origin decides what it may do.
@@ -136,6 +130,9 @@ impl Grant {
             is_known_to_origin: false,
             scope: Scope::default(),
             limits: Arc::default(),
+            scoped: None,
+            protected: None,
+            table: None,
         })
     }
 }
@@ -233,6 +230,9 @@ mod tests {
             is_known_to_origin: false,
             scope: Scope::default(),
             limits: Arc::default(),
+            scoped: None,
+            protected: None,
+            table: None,
         }
     }
 

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::scoped::{SCOPED_TOKEN_BYTES_MAX, SCOPED_TOKEN_PREFIX};
 use super::table::VendedTable;
-use super::{Grant, Limits, Mode, Scope, ScopeError, ScopedSession, is_scoped_token};
+use super::{Grant, Mode, Scope, ScopeError, ScopedSession, is_scoped_token};
 
 /// Marks a session token as ours, and versions its format.
 const TOKEN_PREFIX: &str = "nilas1.";
@@ -31,7 +31,7 @@ const UNKNOWN_TOKEN: &str = "This session token was not issued by this node sinc
     Load the table or run `nilas session` again, or have the operator set the same auth.session_secret on all nodes.";
 
 /// The content of a session token.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Session {
     /// The vended access key, secret key and session token.
     pub vended: (String, String, Option<String>),
@@ -39,17 +39,13 @@ pub struct Session {
     pub prefix: Option<(Box<str>, Box<str>)>,
     /// Milliseconds since 1970.
     pub expires_at_ms: u64,
-}
-
-/// What a token encrypts.
-#[derive(Serialize, Deserialize)]
-struct Content<S> {
-    #[serde(flatten)]
-    session: S,
+    /// The buckets and key prefixes that the session reaches beside `prefix`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    further_prefixes: Vec<(Box<str>, Box<str>)>,
+    pub further_prefixes: Vec<(Box<str>, Box<str>)>,
+    /// A table's `data/` and `metadata/`, if a catalog has vended the key for all of them. The origin's permission for
+    /// one file of such a folder stands for the others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    table_folders: Vec<(Box<str>, Box<str>)>,
+    pub table_folders: Vec<(Box<str>, Box<str>)>,
 }
 
 /// Issues and opens session tokens; clones share their keys. `Debug` shows the algorithm only.
@@ -103,29 +99,7 @@ impl SessionIssuer {
 
     /// The credentials that a client signs with.
     pub fn issue(&self, session: &Session) -> SigningKey {
-        self.issue_with_prefixes(session, &[])
-    }
-
-    /// The same for a session that reaches `further` buckets and key prefixes beside its own.
-    pub fn issue_with_prefixes(
-        &self,
-        session: &Session,
-        further: &[(Box<str>, Box<str>)],
-    ) -> SigningKey {
-        self.issue_for_table(session, further, &[])
-    }
-
-    /// The same for a key that a catalog has vended for all of `table_folders`, which are a table's `data/` and
-    /// `metadata/`. The origin's permission for one file of such a folder stands for the others.
-    pub fn issue_for_table(
-        &self,
-        session: &Session,
-        further: &[(Box<str>, Box<str>)],
-        table_folders: &[(Box<str>, Box<str>)],
-    ) -> SigningKey {
-        let (further_prefixes, table_folders) = (further.to_vec(), table_folders.to_vec());
-        let content = Content { session, further_prefixes, table_folders };
-        let content = serde_json::to_vec(&content).expect("strings and a number");
+        let content = serde_json::to_vec(session).expect("strings and a number");
         self.keys()[0].seal(TOKEN_PREFIX, content)
     }
 
@@ -215,16 +189,18 @@ impl SessionKey {
                 buckets: vec![Glob::new("")],
                 prefixes: Vec::new(),
             },
-            limits: Arc::new(Limits::of_scoped(session)),
+            limits: Arc::default(),
+            scoped: Some(Arc::new(session)),
+            protected: None,
+            table: None,
         };
         Some((Arc::new(grant), expires_at))
     }
 
     fn open(&self, token: &str) -> Option<(Arc<Grant>, UnixMillis)> {
         let (id, content) = self.unseal(TOKEN_PREFIX, token)?;
-        let Content { session, further_prefixes, table_folders } =
+        let Session { vended, prefix, expires_at_ms, further_prefixes, table_folders } =
             serde_json::from_slice(&content).ok()?;
-        let Session { vended, prefix, expires_at_ms } = session;
         // Of the whole key: where a catalog echoes table properties, a caller can have any access key vended.
         let digest = self.derive("identity", &serde_json::to_vec(&vended).ok()?);
         let identity = IdentityId::vended(u64::from_le_bytes(*digest.first_chunk()?));
@@ -247,7 +223,10 @@ impl SessionKey {
                 signer: Signer::Vended(Arc::clone(&key), identity),
                 is_known_to_origin: false,
                 scope: scope.clone(),
-                limits: Arc::new(Limits::of_session(table)),
+                limits: Arc::default(),
+                scoped: None,
+                protected: None,
+                table,
             })
         };
         let table = (!table_folders.is_empty()).then(|| VendedTable {
@@ -346,7 +325,7 @@ mod tests {
 
     fn token(issuer: &SessionIssuer, expires_at_ms: u64) -> String {
         let session =
-            Session { vended: ("a".into(), "s".into(), None), prefix: None, expires_at_ms };
+            Session { vended: ("a".into(), "s".into(), None), expires_at_ms, ..Session::default() };
         issuer.issue(&session).session_token.unwrap()
     }
 

@@ -17,8 +17,8 @@ pub enum TableChecks {
 }
 
 /// The table that a session's key was vended for.
-#[derive(Debug)]
-pub(super) struct VendedTable {
+#[derive(Clone, Debug)]
+pub struct VendedTable {
     /// Buckets and keys, each with a final slash.
     pub(super) folders: Vec<(Box<str>, Box<str>)>,
     /// The session's grant, with an identity that is checked by table.
@@ -29,12 +29,12 @@ impl Grant {
     /// Whether this is a session whose key was vended for a table.
     #[inline]
     pub fn has_table(&self) -> bool {
-        self.limits.table.is_some()
+        self.table.is_some()
     }
 
     /// The grant for the objects of a folder, if that is one of the session's own table.
     pub fn for_table_folder(&self, bucket: &str, folder: &str) -> Option<Arc<Grant>> {
-        let table = self.limits.table.as_ref()?;
+        let table = self.table.as_ref()?;
         let is_own = table.folders.iter().any(|own| (&*own.0, &*own.1) == (bucket, folder));
         is_own.then(|| Arc::clone(&table.grant))
     }

@@ -35,12 +35,8 @@ pub struct Certificates {
 
 impl Certificates {
     /// Reads and checks the files. The error names the setting, the file and the problem.
-    pub fn load(settings: &TlsSettings, clock: Clock) -> Result<Certificates, String> {
-        Certificates::load_for("tls", settings, clock)
-    }
-
-    /// The same for a listener whose `client_ca_bundle` and `client_crl` are keys of another section.
-    pub fn load_for(
+    /// `section` is the part of the configuration that has the listener's `client_ca_bundle` and `client_crl`.
+    pub fn load(
         section: &'static str,
         settings: &TlsSettings,
         clock: Clock,

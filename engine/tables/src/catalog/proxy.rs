@@ -58,6 +58,9 @@ pub struct ProxyContext {
     pub clock: Clock,
     /// What commits wait for, if writes may be acknowledged before the origin has them.
     pub barrier: Option<CommitBarrier>,
+    /// Makes commits wait only for their own files. They then use `barrier` only if neither their files nor their
+    /// tables' folders are known.
+    pub file_barrier: Option<FileBarrier>,
 }
 
 struct Proxy {
@@ -87,7 +90,6 @@ impl Proxy {
         own: &ProxySettings,
         status: Arc<CatalogStatus>,
         context: &ProxyContext,
-        file_barrier: Option<FileBarrier>,
     ) -> Result<Proxy, String> {
         let connector = Connector::new(settings.ca_bundle.as_deref())?;
         let bounds =
@@ -98,7 +100,7 @@ impl Proxy {
             rewriter: own.s3_endpoint.as_ref().map(|endpoint| Rewriter::new(endpoint, context)),
             issuer: context.issuer.clone(),
             barrier: context.barrier.clone(),
-            file_barrier,
+            file_barrier: context.file_barrier.clone(),
             places: context.places.clone(),
             budget: Budget::new(own.memory_bytes),
             cache: Mutex::new(Cache::new(own.memory_bytes / 2)),

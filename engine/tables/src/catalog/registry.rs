@@ -17,7 +17,7 @@ use super::event::CatalogEvent;
 use super::hint::{HintEnd, HintPort};
 use super::latest::{Latest, TableFacts};
 use super::peers;
-use super::proxy::{FileBarrier, ProxyContext, ProxyServer};
+use super::proxy::{ProxyContext, ProxyServer};
 use super::status::{CatalogSnapshot, CatalogStatus};
 use super::watcher::{Watcher, WatcherParts};
 
@@ -89,19 +89,9 @@ impl Catalogs {
 
     /// Starts the proxies that are configured; inside a tokio runtime.
     pub fn start_proxies(&self, context: &ProxyContext) -> Result<Vec<ProxyServer>, String> {
-        self.start_proxies_with(context, None)
-    }
-
-    /// The same, with commits that wait only for their own files. They use [`ProxyContext::barrier`] only if neither their
-    /// files nor their tables' folders are known.
-    pub fn start_proxies_with(
-        &self,
-        context: &ProxyContext,
-        file_barrier: Option<&FileBarrier>,
-    ) -> Result<Vec<ProxyServer>, String> {
         let start = |Watched { settings, status, .. }: &Watched| {
             let own = settings.proxy.as_ref()?;
-            Some(ProxyServer::start(settings, own, status, context, file_barrier.cloned()))
+            Some(ProxyServer::start(settings, own, status, context))
         };
         self.watched.iter().filter_map(start).collect()
     }

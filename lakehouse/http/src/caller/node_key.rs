@@ -40,17 +40,17 @@ impl NodeKey {
 
     /// The highest mode that it has anywhere. For a particular place, use [`Self::allows`].
     pub fn mode(&self) -> Mode {
-        self.grant.scoped().map_or(self.grant.scope.mode, |session| session.mode())
+        self.grant.scoped.as_ref().map_or(self.grant.scope.mode, |session| session.mode())
     }
 
     /// To whom scoped credentials were issued.
     pub fn subject(&self) -> Option<&str> {
-        self.grant.scoped().map(|session| session.subject.as_str())
+        self.grant.scoped.as_ref().map(|session| session.subject.as_str())
     }
 
     /// When scoped credentials expire.
     pub fn expires_at(&self) -> Option<UnixMillis> {
-        self.grant.scoped().map(|session| session.expires_at)
+        self.grant.scoped.as_ref().map(|session| session.expires_at)
     }
 
     /// Whether its holder may be given scoped credentials. They would bypass a key's own identity at the origin, and
@@ -76,7 +76,7 @@ impl NodeKey {
     /// A renewed token is the same caller, with the same limits and cached tables. One with other grants is not, since
     /// callers see their own statements and share their commits of vectors.
     pub(super) fn caller_id(&self) -> String {
-        let Some(session) = self.grant.scoped() else { return self.access_key.clone() };
+        let Some(session) = &self.grant.scoped else { return self.access_key.clone() };
         let digest = Sha256::digest(format!("{:?}", (&session.subject, &session.grants)));
         format!("scoped/{}", hex::encode(digest))
     }

@@ -223,8 +223,8 @@ impl Authoriser {
         let default_ms = self.clock.wall().0 + SESSION_LIFETIME_DEFAULT.as_millis() as u64;
         Some(issuer.issue(&Session {
             vended: (access_key, secret_key, session_token),
-            prefix: None,
             expires_at_ms: credential.expires_at().map_or(default_ms, |end| end.0),
+            ..Session::default()
         }))
     }
 }

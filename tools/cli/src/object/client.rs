@@ -202,6 +202,9 @@ impl From<OriginError> for Failure {
                 ))
             }
             OriginError::Broken { cause } => format!("the connection failed: {cause}").into(),
+            OriginError::Malformed { cause } => {
+                format!("the connection failed: malformed message: {cause}").into()
+            }
             other => other.to_string().into(),
         }
     }

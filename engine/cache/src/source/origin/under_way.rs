@@ -187,10 +187,10 @@ impl Drop for UnderWay<'_> {
 
 fn verdict_on(error: &OriginError) -> Verdict {
     match error {
-        _ if error.is_malformed_message() => Verdict::Neutral,
         OriginError::Unreachable { .. } | OriginError::Broken { .. } => Verdict::Ill,
         OriginError::TimedOut { .. } => Verdict::Silent,
         OriginError::BodyAborted
+        | OriginError::Malformed { .. }
         | OriginError::Busy
         | OriginError::Credentials { .. }
         | OriginError::Resting { .. }

@@ -12,8 +12,8 @@ use tokio::runtime::Handle;
 use super::stand_in::StandIn;
 use super::{S3Relay, impatient, keys, patient, settings};
 use crate::{
-    BoxFuture, ORIGIN_QUEUE_MAX, Origin, OriginPort, OriginQueue, OriginRequest, OriginResult,
-    PortLimits, S3Settings, ShardPort,
+    BoxFuture, Origin, OriginPort, OriginQueue, OriginRequest, OriginResult, PortLimits,
+    S3Settings, ShardPort,
 };
 
 /// Makes a test of each function for each transport.
@@ -62,7 +62,7 @@ impl Via {
     pub(super) fn limited(self, relay: Arc<S3Relay>, limits: PortLimits) -> Arc<dyn Origin> {
         let Via::Shard(ring) = self else { return relay };
         let port = OriginPort::start(&Handle::current(), relay.clone(), limits);
-        let (requests, queue) = OriginPort::pair(ORIGIN_QUEUE_MAX);
+        let (requests, queue) = OriginPort::pair(PortLimits::default());
         std::thread::spawn(move || run_shard(ring, port, queue));
         Arc::new(OnShard { relay, requests })
     }

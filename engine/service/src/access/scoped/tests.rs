@@ -48,7 +48,7 @@ fn a_token_opens_only_unchanged_unexpired_and_with_its_secret() {
     let token = issuer.issue_scoped(&session).unwrap().session_token.unwrap();
     let refusal = |token: &str, now| issuer.open_scoped(token, UnixMillis(now)).unwrap_err().code;
     let grant = issuer.open_scoped(&token, UnixMillis(9)).unwrap();
-    assert_eq!(**grant.scoped().unwrap(), session);
+    assert_eq!(**grant.scoped.as_ref().unwrap(), session);
     assert!(!grant.scope.covers_bucket("b"), "code that ignores the grants allows nothing");
     assert_eq!(refusal(&token, 10), Code::ExpiredToken);
     assert!(SessionIssuer::new(None).unwrap().open_scoped(&token, UnixMillis(0)).is_err());
@@ -57,7 +57,7 @@ fn a_token_opens_only_unchanged_unexpired_and_with_its_secret() {
         let changed = [&token[..at], other, &token[at + 1..]].concat();
         assert_eq!([refusal(&changed, 0), refusal(&token[..at], 0)], [Code::InvalidToken; 2]);
     }
-    let vended = Session { vended: Default::default(), prefix: None, expires_at_ms: 10 };
+    let vended = Session { expires_at_ms: 10, ..Session::default() };
     let vended = issuer.issue(&vended).session_token.unwrap();
     assert_eq!(refusal(&vended, 0), Code::InvalidToken);
     assert_eq!(refusal(&vended.replace("nilas1.", "nilas2."), 0), Code::InvalidToken);

@@ -107,7 +107,7 @@ impl Rewriter {
             let further = folders.map(|it| self.further_prefixes(&credential, &vended, it));
             let whole = folders.map(|it| it.vended_whole(&credential, &vended)).unwrap_or_default();
             let whole: Vec<_> = whole.iter().filter_map(|it| self.places.prefix(it)).collect();
-            self.redirect(&mut credential, &further.unwrap_or_default(), &whole);
+            self.redirect(&mut credential, further.unwrap_or_default(), whole);
             credential
         };
         envelope.remove("remote-signing-config");
@@ -152,8 +152,8 @@ impl Rewriter {
     fn redirect(
         &self,
         credential: &mut StorageCredential,
-        further: &[(Box<str>, Box<str>)],
-        table_folders: &[(Box<str>, Box<str>)],
+        further_prefixes: Vec<(Box<str>, Box<str>)>,
+        table_folders: Vec<(Box<str>, Box<str>)>,
     ) {
         let session = self.session(credential);
         let config = &mut credential.config;
@@ -172,7 +172,8 @@ impl Rewriter {
             set(REFRESH_ENDPOINT, path);
         }
         if let Some(session) = session {
-            let key = self.issuer.issue_for_table(&session, further, table_folders);
+            let session = Session { further_prefixes, table_folders, ..session };
+            let key = self.issuer.issue(&session);
             set("s3.access-key-id", &key.access_key);
             set("s3.secret-access-key", &key.secret_key);
             set("s3.session-token", &key.session_token.unwrap_or_default());
@@ -191,6 +192,7 @@ impl Rewriter {
             vended,
             prefix: self.places.prefix(&credential.prefix),
             expires_at_ms: credential.expires_at().map_or(default_ms, |end| end.0),
+            ..Session::default()
         })
     }
 }

@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
-use super::{FileBarrier, Proxy, ProxyContext, barrier};
+use super::{Proxy, ProxyContext, barrier};
 use crate::catalog::status::CatalogStatus;
 
 /// Open connections, and so requests in flight; more wait in the kernel's queue.
@@ -51,7 +51,6 @@ impl ProxyServer {
         own: &ProxySettings,
         status: &Arc<CatalogStatus>,
         context: &ProxyContext,
-        file_barrier: Option<FileBarrier>,
     ) -> Result<ProxyServer, String> {
         let bind = || -> std::io::Result<_> {
             let listener = std::net::TcpListener::bind(own.listen)?;
@@ -61,8 +60,7 @@ impl ProxyServer {
         let (address, listener) = bind().map_err(|cause| {
             format!("cannot listen on {}: {cause}; choose another catalog.proxy_listen", own.listen)
         })?;
-        let proxy =
-            Proxy::new(Arc::clone(settings), own, Arc::clone(status), context, file_barrier)?;
+        let proxy = Proxy::new(Arc::clone(settings), own, Arc::clone(status), context)?;
         status.proxy.enable();
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let (draining, mut signal) = watch::channel(());

@@ -41,6 +41,7 @@ impl Proxied {
             places: Locations { buckets: vec![Glob::new("lake")], directory: None },
             clock: Clock::system(),
             barrier: Some(barrier),
+            file_barrier: None,
         };
         let proxy = watch.catalogs.start_proxies(&context).unwrap().remove(0);
         Proxied { stub, proxy, barriers, _watch: watch }
