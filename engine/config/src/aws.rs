@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use nilas_origin::{AwsHost, DEFAULT_REGION, Endpoint, ProfileAddress, S3Variant};
 
 use super::key::{BUCKET_GROUPS, CATALOGS};
+use super::table::{catalog, origin, server};
 use super::{ConfigError, KeyIndex, SettingId, Settings, Source, Value};
 
 /// Fills in every S3 origin and every catalog that signs with SigV4.
@@ -21,17 +22,19 @@ pub(super) fn fill(
     for (section, item) in std::iter::once(("origin", 0)).chain(groups).chain(catalogs) {
         let mut service = Service { settings, variables, section, item };
         let filled = match section {
-            CATALOGS if service.text("auth") == Some("sigv4") => {
-                service.fill_region("url", &service.profile())
+            CATALOGS if service.text(catalog::auth) == Some("sigv4") => {
+                service.fill_region(catalog::url, &service.profile())
             }
-            "origin" | BUCKET_GROUPS if service.text("kind") == Some("s3") => service.fill_s3(),
+            "origin" | BUCKET_GROUPS if service.text(origin::kind) == Some("s3") => {
+                service.fill_s3()
+            }
             _ => Ok(()),
         };
         errors.extend(filled.err().filter(|error| !errors.contains(error)));
     }
 }
 
-/// One origin or catalog.
+/// One origin or catalog. A key of `[origin]` stands for the key of the same name in `section`.
 struct Service<'a> {
     settings: &'a mut Settings,
     variables: &'a [(String, String)],
@@ -41,73 +44,77 @@ struct Service<'a> {
 
 impl Service<'_> {
     fn fill_s3(&mut self) -> Result<(), ConfigError> {
-        if !self.is_set("endpoint") && !self.is_true("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS") {
-            self.take_variable("endpoint", ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])?;
+        if !self.is_set(origin::endpoint) && !self.is_true("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS") {
+            self.take_variable(origin::endpoint, ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])?;
             self.refuse_own_address()?;
         }
         let profile = self.origin_profile();
-        if !self.is_set("endpoint") {
-            self.take_from_profile("endpoint", &profile, profile.endpoint.as_deref())?;
+        if !self.is_set(origin::endpoint) {
+            self.take_from_profile(origin::endpoint, &profile, profile.endpoint.as_deref())?;
             let addressing = profile.is_virtual_host.then_some("virtual_host");
-            self.take_from_profile("addressing", &profile, addressing)?;
+            self.take_from_profile(origin::addressing, &profile, addressing)?;
         }
-        self.fill_region("endpoint", &profile)?;
-        if self.is_set("endpoint") {
+        self.fill_region(origin::endpoint, &profile)?;
+        if self.is_set(origin::endpoint) {
             return Ok(());
         }
         let variant = S3Variant {
             is_fips: profile.is_fips || self.is_true("AWS_USE_FIPS_ENDPOINT"),
             is_dual_stack: profile.is_dual_stack || self.is_true("AWS_USE_DUALSTACK_ENDPOINT"),
         };
-        let region = self.text("region").expect("it was filled in");
+        let region = self.text(origin::region).expect("it was filled in");
         let host = variant.host(region).ok_or_else(|| ConfigError::Conflict {
-            problem: format!("{} is not an AWS region", self.describe("region")),
+            problem: format!("{} is not an AWS region", self.describe(origin::region)),
             cure: format!(
                 "name one, such as \"eu-central-1\", or set {} for another store",
-                self.id("endpoint").dotted()
+                self.id(origin::endpoint).dotted()
             ),
         })?;
-        self.set("endpoint", format!("https://{host}"));
+        self.set(origin::endpoint, format!("https://{host}"));
         Ok(())
     }
 
     /// The setting, else the region in the host of the key `address`, else the environment's, else the profile's.
-    fn fill_region(&mut self, address: &str, profile: &ProfileAddress) -> Result<(), ConfigError> {
-        if self.is_set("region") {
+    fn fill_region(
+        &mut self,
+        address: KeyIndex,
+        profile: &ProfileAddress,
+    ) -> Result<(), ConfigError> {
+        if self.is_set(origin::region) {
             return Ok(());
         }
         let endpoint = self.endpoint(address);
         match endpoint.as_ref().and_then(|it| AwsHost::parse(it.host())?.region()) {
-            Some(region) => self.set("region", region.to_owned()),
+            Some(region) => self.set(origin::region, region.to_owned()),
             None => {
-                self.take_variable("region", ["AWS_REGION", "AWS_DEFAULT_REGION"])?;
-                self.take_from_profile("region", profile, profile.region.as_deref())?;
+                self.take_variable(origin::region, ["AWS_REGION", "AWS_DEFAULT_REGION"])?;
+                self.take_from_profile(origin::region, profile, profile.region.as_deref())?;
             }
         }
         // `aws-global` is the SDKs' name for the global endpoint.
-        if matches!(self.text("region"), None | Some("aws-global")) {
-            self.set("region", DEFAULT_REGION.to_owned());
+        if matches!(self.text(origin::region), None | Some("aws-global")) {
+            self.set(origin::region, DEFAULT_REGION.to_owned());
         }
         Ok(())
     }
 
     /// A shell that is set up for the node's clients names the node in `AWS_ENDPOINT_URL`.
     fn refuse_own_address(&self) -> Result<(), ConfigError> {
-        match self.endpoint("endpoint") {
+        match self.endpoint(origin::endpoint) {
             Some(endpoint) if self.is_own_address(&endpoint) => Err(ConfigError::Conflict {
-                problem: format!("{} is this node's own address", self.describe("endpoint")),
-                cure: format!("unset the variable, or set {}", self.id("endpoint").dotted()),
+                problem: format!("{} is this node's own address", self.describe(origin::endpoint)),
+                cure: format!("unset the variable, or set {}", self.id(origin::endpoint).dotted()),
             }),
             _ => Ok(()),
         }
     }
 
     fn is_own_address(&self, endpoint: &Endpoint) -> bool {
-        let listen = self.settings.named("server", "listen").map(|it| &it.value);
+        let listen = self.settings.value(server::listen);
         matches!(listen, Some(Value::Address(listen)) if reaches(endpoint, *listen))
     }
 
-    fn take_variable(&mut self, key: &str, names: [&str; 2]) -> Result<(), ConfigError> {
+    fn take_variable(&mut self, key: KeyIndex, names: [&str; 2]) -> Result<(), ConfigError> {
         let found = names.into_iter().find_map(|name| Some((name, self.variable(name)?)));
         let Some((name, text)) = found else { return Ok(()) };
         let (id, source) = (self.id(key), Source::Variable(name.to_owned()));
@@ -126,32 +133,32 @@ impl Service<'_> {
         self.variable(name).is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
-    fn id(&self, key: &str) -> SettingId {
-        let key = KeyIndex::find(self.section, key).expect("the table has this key");
+    fn id(&self, key: KeyIndex) -> SettingId {
+        let key = key.in_section(self.section).expect("the section has this key");
         SettingId { item: self.item, key }
     }
 
-    fn is_set(&self, key: &str) -> bool {
+    fn is_set(&self, key: KeyIndex) -> bool {
         self.settings.get(self.id(key)).is_some_and(|it| it.source != Source::Default)
     }
 
-    fn text(&self, key: &str) -> Option<&str> {
+    fn text(&self, key: KeyIndex) -> Option<&str> {
         match &self.settings.get(self.id(key))?.value {
             Value::Text(text) => Some(text),
             _ => None,
         }
     }
 
-    fn endpoint(&self, key: &str) -> Option<Endpoint> {
+    fn endpoint(&self, key: KeyIndex) -> Option<Endpoint> {
         let without_path: Vec<&str> = self.text(key)?.split('/').take(3).collect();
         Endpoint::parse(&without_path.join("/")).ok()
     }
 
-    fn set(&mut self, key: &str, text: String) {
+    fn set(&mut self, key: KeyIndex, text: String) {
         self.settings.set(self.id(key), Value::Text(text), Source::Default);
     }
 
-    fn describe(&self, key: &str) -> String {
+    fn describe(&self, key: KeyIndex) -> String {
         let setting = self.settings.get(self.id(key)).expect("only what is set is described");
         let value = super::effective::toml_value(&setting.value);
         format!("{} = {value} ({})", self.id(key).dotted(), setting.source)

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use nilas_base::Clock;
+use nilas_base::{Clock, Glob};
 use nilas_origin::rules::Encryption;
 use nilas_origin::{BucketGroup, Origin, OriginSetupError, VendedKeys};
 
-use super::build::{encryption_of, origin_of};
 use super::item::Item;
 use super::key::BUCKET_GROUPS;
+use super::table::{bucket_group, encryption, origin_settings};
 use super::{Config, ConfigError, KeyIndex, SettingId, Settings, size_text, validate};
 
 /// Of `limits.buffer_bytes` for each origin: the least that the key allows for a single one.
@@ -22,8 +22,8 @@ pub(super) fn read_all(
     errors: &mut Vec<ConfigError>,
 ) -> Vec<BucketGroup> {
     let mut groups = Vec::new();
-    for number in 0..settings.items(BUCKET_GROUPS) {
-        match read(&Item { settings, section: BUCKET_GROUPS, number }, &groups) {
+    for item in Item::all(settings, BUCKET_GROUPS) {
+        match read(&item, &groups) {
             Ok(group) => groups.push(group),
             Err(found) => errors.extend(found),
         }
@@ -41,10 +41,10 @@ pub(super) fn read_all(
 
 fn read(item: &Item<'_>, earlier: &[BucketGroup]) -> Result<BucketGroup, Vec<ConfigError>> {
     let wrong = |problem: &str, cure: &str| Err(vec![item.wrong(problem, cure)]);
-    if !item.is_set("buckets") || item.globs("buckets").is_empty() {
+    let buckets = item.read::<Option<Vec<Glob>>>(bucket_group::buckets).unwrap_or_default();
+    if buckets.is_empty() {
         return wrong("no buckets", "set them to names or patterns, such as [\"lake-*\"]");
     }
-    let buckets = item.globs("buckets");
     for taken in earlier.iter().flat_map(|group| &group.buckets) {
         let shadowed = buckets
             .iter()
@@ -54,9 +54,11 @@ fn read(item: &Item<'_>, earlier: &[BucketGroup]) -> Result<BucketGroup, Vec<Con
             return wrong(&problem, "put the narrower group first, or remove one of them");
         }
     }
-    match item.text("kind").as_deref() {
+    match item.text(bucket_group::kind).as_deref() {
         None => return wrong("no kind", "set it to s3, azure, gcs or local"),
-        Some("local") if !item.is_set("path") => return wrong("no path", "set it to a directory"),
+        Some("local") if !item.is_set(bucket_group::path) => {
+            return wrong("no path", "set it to a directory");
+        }
         Some(_) => {}
     }
     let settings = as_origin(item);
@@ -64,7 +66,7 @@ fn read(item: &Item<'_>, earlier: &[BucketGroup]) -> Result<BucketGroup, Vec<Con
     if !errors.is_empty() {
         return Err(errors);
     }
-    Ok(BucketGroup { buckets, origin: origin_of(&settings) })
+    Ok(BucketGroup { buckets, origin: origin_settings(&settings) })
 }
 
 impl Config {
@@ -77,46 +79,27 @@ impl Config {
         nilas_origin::build(
             &self.origin.settings,
             &self.bucket_groups,
-            &self.encryption(),
+            &self.encryption,
             clock,
             vended,
         )
     }
+}
 
-    /// The encryption that each of [`Config::origins`] asks for.
-    pub fn encryption(&self) -> Vec<Encryption> {
-        let settings = &self.settings;
-        let groups = (0..settings.items(BUCKET_GROUPS)).map(|number| {
-            encryption_of(&as_origin(&Item { settings, section: BUCKET_GROUPS, number }))
-        });
-        let all = std::iter::once(encryption_of(settings)).chain(groups);
-        all.map(|it| it.expect("the settings were checked")).collect()
-    }
+/// The encryption of `[origin]` and of each group, from settings that were validated.
+pub(super) fn encryption_of_origins(settings: &Settings) -> Vec<Encryption> {
+    let groups = Item::all(settings, BUCKET_GROUPS).map(|item| encryption(&as_origin(&item)));
+    let all = std::iter::once(encryption(settings)).chain(groups);
+    all.map(|it| it.expect("the settings were checked")).collect()
 }
 
 /// Default settings with the item's values as their `[origin]`.
 fn as_origin(item: &Item<'_>) -> Settings {
     let mut settings = Settings::defaults();
-    for key in super::KEYS.iter().filter(|key| key.section == BUCKET_GROUPS) {
-        if let (Some(index), Some(given)) =
-            (KeyIndex::find("origin", key.name), item.setting(key.name))
-        {
+    for key in KeyIndex::of_section(BUCKET_GROUPS) {
+        if let (Some(index), Some(given)) = (key.in_section("origin"), item.setting(key)) {
             settings.set(SettingId::of(index), given.value.clone(), given.source.clone());
         }
     }
     settings
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_key_of_a_group_is_a_key_of_the_origin_of_the_same_kind() {
-        let keys = crate::KEYS.iter();
-        for key in keys.filter(|key| key.section == BUCKET_GROUPS && key.name != "buckets") {
-            let twin = KeyIndex::find("origin", key.name).expect(key.name).key();
-            assert_eq!(format!("{:?}", key.kind), format!("{:?}", twin.kind), "{}", key.name);
-        }
-    }
 }

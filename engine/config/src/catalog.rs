@@ -8,33 +8,41 @@ use nilas_origin::CredentialSource;
 
 use super::error::ConfigError;
 use super::item::Item;
-use super::key::CATALOGS;
-use super::kind::Value;
+use super::key::{CATALOGS, KeyIndex};
 use super::setting::Settings;
+use super::table::catalog;
 
 /// Characters of a catalog's name.
 const NAME_CHARACTERS_MAX: usize = 64;
 /// Keys that only one way of proving who asks reads.
-const PROOF_KEYS: &[(&str, &[&str])] = &[
-    ("token", &["token", "token_file"]),
+const PROOF_KEYS: &[(&str, &[KeyIndex])] = &[
+    ("token", &[catalog::token, catalog::token_file]),
     (
         "oauth2",
         &[
-            "oauth2_client_id",
-            "oauth2_client_secret",
-            "oauth2_client_secret_file",
-            "oauth2_scope",
-            "oauth2_server_url",
+            catalog::oauth2_client_id,
+            catalog::oauth2_client_secret,
+            catalog::oauth2_scope,
+            catalog::oauth2_server_url,
         ],
     ),
-    ("sigv4", &["region", "signing_name", "access_key", "secret_key", "session_token", "profile"]),
+    (
+        "sigv4",
+        &[
+            catalog::region,
+            catalog::signing_name,
+            catalog::access_key,
+            catalog::secret_key,
+            catalog::session_token,
+            catalog::profile,
+        ],
+    ),
 ];
 
 /// Every catalog, in order.
 pub(super) fn read_all(settings: &Settings, errors: &mut Vec<ConfigError>) -> Vec<CatalogSettings> {
     let mut catalogs: Vec<CatalogSettings> = Vec::new();
-    for number in 0..settings.items(CATALOGS) {
-        let item = Item { settings, section: CATALOGS, number };
+    for item in Item::all(settings, CATALOGS) {
         match item.catalog() {
             Ok(next) if catalogs.iter().any(|one| one.name == next.name) => {
                 let problem =
@@ -52,43 +60,22 @@ pub(super) fn read_all(settings: &Settings, errors: &mut Vec<ConfigError>) -> Ve
 
 impl Item<'_> {
     fn catalog(&self) -> Result<CatalogSettings, ConfigError> {
-        let name = self.name()?;
-        let Some(url) = self.text("url") else {
+        self.check_name()?;
+        let Some(url) = self.text(catalog::url) else {
             return Err(self.wrong("no url", "set it to the catalog's address, without /v1"));
         };
         let proof = self.proof(&url)?;
-        Ok(CatalogSettings {
-            proxy: self.proxy(&proof)?,
-            proof,
-            name,
-            url,
-            warehouse: self.text("warehouse"),
-            prefix: self.text("prefix"),
-            headers: self.headers("headers"),
-            include: self.globs("include"),
-            exclude: self.globs("exclude"),
-            poll_interval: self.duration("poll_interval"),
-            listing_interval: self.duration("listing_interval"),
-            tables_max: self.number("tables_max"),
-            requests_in_flight_max: self.number("requests_in_flight_max"),
-            request_timeout: self.duration("request_timeout"),
-            answer_bytes_max: self.number("answer_bytes_max"),
-            vended_credentials: matches!(
-                self.value("vended_credentials"),
-                Some(Value::Boolean(true))
-            ),
-            ca_bundle: self.path("ca_bundle"),
-            hint_secret: self.secret("hint_secret"),
-        })
+        let proxy = self.proxy(&proof)?;
+        Ok(catalog(self, proof, proxy))
     }
 
-    fn name(&self) -> Result<String, ConfigError> {
+    fn check_name(&self) -> Result<(), ConfigError> {
         let is_plain = |name: &String| {
             name.len() <= NAME_CHARACTERS_MAX
                 && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
         };
-        match self.text("name") {
-            Some(name) if is_plain(&name) => Ok(name),
+        match self.text(catalog::name) {
+            Some(name) if is_plain(&name) => Ok(()),
             Some(_) => {
                 let problem = "an invalid name";
                 let cure = format!("use at most {NAME_CHARACTERS_MAX} letters, digits, - and _");
@@ -101,11 +88,13 @@ impl Item<'_> {
     }
 
     fn proof(&self, url: &str) -> Result<ProofSource, ConfigError> {
-        let chosen = self.text("auth").expect("it has a default");
-        let is_any_set = |names: &[&str]| names.iter().any(|name| self.is_set(name));
+        let chosen: String = self.read(catalog::auth);
+        let is_any_set = |keys: &[KeyIndex]| keys.iter().any(|key| self.is_set(*key));
         let kind = match chosen.as_str() {
-            "auto" if is_any_set(&["token", "token_file"]) => "token",
-            "auto" if is_any_set(&["oauth2_client_id", "oauth2_client_secret"]) => "oauth2",
+            "auto" if is_any_set(&[catalog::token, catalog::token_file]) => "token",
+            "auto" if is_any_set(&[catalog::oauth2_client_id, catalog::oauth2_client_secret]) => {
+                "oauth2"
+            }
             "auto" => "none",
             chosen => chosen,
         };
@@ -121,10 +110,11 @@ impl Item<'_> {
     /// Keys of another way of proving who asks: who sets one believes that it is used.
     fn refuse_idle_keys(&self, kind: &str) -> Result<(), ConfigError> {
         let others = PROOF_KEYS.iter().filter(|(other, _)| *other != kind);
-        let idle = others.flat_map(|(other, names)| names.iter().map(move |name| (other, name)));
-        match idle.into_iter().find(|(_, name)| self.is_set(name)) {
+        let idle = others.flat_map(|(other, keys)| keys.iter().map(move |key| (other, *key)));
+        match idle.into_iter().find(|(_, key)| self.is_set(*key)) {
             None => Ok(()),
-            Some((other, name)) => {
+            Some((other, key)) => {
+                let name = key.name();
                 let problem = format!("{name}, which only auth = \"{other}\" reads");
                 let cure = format!("set auth = \"{other}\", or remove {name}");
                 Err(self.wrong(&problem, &cure))
@@ -133,7 +123,7 @@ impl Item<'_> {
     }
 
     fn token(&self) -> Result<ProofSource, ConfigError> {
-        match (self.secret("token"), self.path("token_file")) {
+        match (self.secret(catalog::token), self.read(catalog::token_file)) {
             (Some(_), Some(_)) => Err(self.wrong("both token and token_file", "keep one of them")),
             (Some(token), None) => Ok(ProofSource::Token(token)),
             (None, Some(path)) => Ok(ProofSource::TokenFile(path)),
@@ -145,21 +135,23 @@ impl Item<'_> {
     }
 
     fn oauth2(&self) -> Result<ProofSource, ConfigError> {
-        let Some(client_secret) = self.secret("oauth2_client_secret") else {
+        let Some(client_secret) = self.secret(catalog::oauth2_client_secret) else {
             let cure = "set both oauth2_client_id and oauth2_client_secret, or the secret alone";
             return Err(self.wrong("OAuth2 without a client secret", cure));
         };
         Ok(ProofSource::OAuth2(OAuth2Settings {
-            client_id: self.text("oauth2_client_id").unwrap_or_default(),
+            client_id: self.text(catalog::oauth2_client_id).unwrap_or_default(),
             client_secret,
-            scope: self.text("oauth2_scope").expect("it has a default"),
-            server_url: self.text("oauth2_server_url"),
+            scope: self.read(catalog::oauth2_scope),
+            server_url: self.text(catalog::oauth2_server_url),
         }))
     }
 
     fn sigv4(&self, url: &str) -> Result<ProofSource, ConfigError> {
-        let (access_key, secret_key) = (self.text("access_key"), self.secret("secret_key"));
-        let (session_token, profile) = (self.secret("session_token"), self.text("profile"));
+        let (access_key, secret_key) =
+            (self.text(catalog::access_key), self.secret(catalog::secret_key));
+        let (session_token, profile) =
+            (self.secret(catalog::session_token), self.text(catalog::profile));
         let credentials = match (access_key, secret_key) {
             (Some(_), Some(_)) if profile.is_some() => {
                 return Err(self.wrong("both access_key and profile", "keep one of them"));
@@ -175,8 +167,9 @@ impl Item<'_> {
                 return Err(self.wrong(problem, "set access_key and secret_key, or none of them"));
             }
         };
-        let service = self.text("signing_name").unwrap_or_else(|| service_of(url).to_owned());
-        let region = self.text("region").expect("it has a default");
+        let service =
+            self.text(catalog::signing_name).unwrap_or_else(|| service_of(url).to_owned());
+        let region = self.read(catalog::region);
         Ok(ProofSource::SigV4(SigV4Settings { region, service, credentials }))
     }
 }

@@ -9,26 +9,23 @@ use nilas_origin::SigningKey;
 use nilas_service::access::{LimitNumbers, Mode, Scope};
 
 use super::error::{ConfigError, ConfigWarning};
+use super::item::Item;
 use super::key::{CREDENTIALS, KeyIndex};
 use super::kind::Value;
 use super::setting::{Setting, SettingId, Settings};
+use super::table::credentials;
 use super::{ClientCredential, Inputs, placeholder};
 
 /// Characters of an access key.
 const ACCESS_KEY_CHARACTERS_MAX: usize = 128;
 /// The keys that give a secret key, of which an item has one.
-const SECRET_KEYS: [&str; 3] = ["secret_key", "secret_key_file", "secret_key_env"];
+const SECRET_KEYS: [KeyIndex; 3] =
+    [credentials::secret_key, credentials::secret_key_file, credentials::secret_key_env];
 
 /// The variables that `settings` names as holders of secrets.
 pub(super) fn secret_variables(settings: &Settings) -> Vec<String> {
-    let holder = KeyIndex::find(CREDENTIALS, "secret_key_env");
-    settings
-        .iter()
-        .filter(|(id, _)| Some(id.key) == holder)
-        .filter_map(|(_, setting)| match &setting.value {
-            Value::Text(name) => Some(name.clone()),
-            _ => None,
-        })
+    Item::all(settings, CREDENTIALS)
+        .filter_map(|item| item.text(credentials::secret_key_env))
         .collect()
 }
 
@@ -39,10 +36,10 @@ pub(super) fn read_all(
     errors: &mut Vec<ConfigError>,
 ) -> Vec<ClientCredential> {
     let mut credentials: Vec<ClientCredential> = Vec::new();
-    for item in 0..settings.items(CREDENTIALS) {
-        match read_one(settings, item, inputs) {
+    for item in Item::all(settings, CREDENTIALS) {
+        match read_one(&item, inputs) {
             Ok(next) if credentials.iter().any(|one| one.access_key == next.access_key) => {
-                errors.push(twice(item, &next.access_key));
+                errors.push(twice(item.number, &next.access_key));
             }
             Ok(credential) => credentials.push(credential),
             Err(error) => errors.push(error),
@@ -59,7 +56,7 @@ pub(super) fn of_file(
     warnings: &mut Vec<ConfigWarning>,
 ) -> Vec<ClientCredential> {
     let Some(path) = path else { return Vec::new() };
-    let found = match super::credential_file::read(path, warnings) {
+    let found = match super::read_credentials_file(path, warnings) {
         Ok(found) => found,
         Err(wrong) => {
             errors.extend(wrong.0);
@@ -79,97 +76,55 @@ pub(super) fn of_file(
     found
 }
 
-fn read_one(
-    settings: &Settings,
-    item: usize,
-    inputs: &Inputs,
-) -> Result<ClientCredential, ConfigError> {
-    let setting = |name: &str| settings.get(id(item, name));
-    let access_key = match setting("access_key").map(|setting| (setting, &setting.value)) {
-        Some((_, Value::Text(text))) if is_access_key(text) => text.clone(),
-        Some((found, _)) => return Err(malformed_access_key(item, found)),
-        None => return Err(incomplete(item, "no access_key", "set one, or remove the entry")),
+fn read_one(item: &Item<'_>, inputs: &Inputs) -> Result<ClientCredential, ConfigError> {
+    let access_key = match item.setting(credentials::access_key) {
+        Some(Setting { value: Value::Text(text), .. }) if is_access_key(text) => text.clone(),
+        Some(found) => return Err(malformed_access_key(item, found)),
+        None => return Err(item.wrong("no access_key", "set one, or remove the entry")),
     };
-    let given: Vec<(&str, &Setting)> =
-        SECRET_KEYS.iter().filter_map(|name| Some((*name, setting(name)?))).collect();
+    let given: Vec<(KeyIndex, &Setting)> =
+        SECRET_KEYS.into_iter().filter_map(|key| Some((key, item.setting(key)?))).collect();
     let secret_key = match given.as_slice() {
         [] => {
             let cure = "set secret_key, secret_key_file or secret_key_env";
-            return Err(incomplete(item, "an access_key but no secret key", cure));
+            return Err(item.wrong("an access_key but no secret key", cure));
         }
-        [(name, setting)] => resolve(id(item, name), setting, inputs)?,
+        [(key, setting)] => resolve(item.id(*key), setting, inputs)?,
         [(first, one), (second, other), ..] => {
+            let (first, second) = (first.name(), second.name());
             let problem = format!(
                 "two secret keys: {first} ({}) and {second} ({})",
                 one.source, other.source
             );
-            return Err(incomplete(item, &problem, "keep one of them"));
+            return Err(item.wrong(&problem, "keep one of them"));
         }
     };
-    let origin_key = origin_key(item, setting("origin_access_key"), setting("origin_secret_key"))?;
-    let (scope, limits) = (scope(settings, item), limits(settings, item));
-    Ok(ClientCredential { access_key, secret_key, origin_key, scope, limits })
-}
-
-/// What an item may do.
-fn scope(settings: &Settings, item: usize) -> Scope {
-    let value = |name: &str| settings.get(id(item, name)).map(|setting| &setting.value);
-    Scope {
-        mode: match value("mode") {
-            Some(Value::Text(mode)) if mode == "read_only" => Mode::ReadOnly,
-            Some(Value::Text(mode)) if mode == "read_write" => Mode::ReadWrite,
-            _ => Mode::Admin,
-        },
-        buckets: match value("buckets") {
-            Some(Value::Globs(buckets)) => buckets.clone(),
-            _ => Vec::new(),
-        },
-        prefixes: match value("prefixes") {
-            Some(Value::Names(prefixes)) => prefixes.clone(),
-            _ => Vec::new(),
-        },
-    }
-}
-
-/// How much of it.
-fn limits(settings: &Settings, item: usize) -> LimitNumbers {
-    let number = |name: &str| match settings.get(id(item, name)).map(|setting| &setting.value) {
-        Some(Value::Count(number) | Value::Size(number)) => Some(*number),
-        _ => None,
+    let scope = Scope {
+        mode: item.read::<Option<_>>(credentials::mode).unwrap_or(Mode::Admin),
+        buckets: item.read::<Option<_>>(credentials::buckets).unwrap_or_default(),
+        prefixes: item.read::<Option<_>>(credentials::prefixes).unwrap_or_default(),
     };
-    LimitNumbers {
-        requests_per_second_max: number("requests_per_second_max"),
-        bytes_per_second_max: number("bytes_per_second_max"),
-        requests_in_flight_max: number("requests_in_flight_max")
-            .map(|number| usize::try_from(number).expect("the table bounds it")),
-    }
+    let limits = LimitNumbers {
+        requests_per_second_max: item.read(credentials::requests_per_second_max),
+        bytes_per_second_max: item.read(credentials::bytes_per_second_max),
+        requests_in_flight_max: item.read(credentials::requests_in_flight_max),
+    };
+    Ok(ClientCredential { access_key, secret_key, origin_key: origin_key(item)?, scope, limits })
 }
 
 /// The origin's key of an item, both halves or none.
-fn origin_key(
-    item: usize,
-    access: Option<&Setting>,
-    secret: Option<&Setting>,
-) -> Result<Option<Arc<SigningKey>>, ConfigError> {
-    match (access.map(|setting| &setting.value), secret.map(|setting| &setting.value)) {
+fn origin_key(item: &Item<'_>) -> Result<Option<Arc<SigningKey>>, ConfigError> {
+    match (item.text(credentials::origin_access_key), item.secret(credentials::origin_secret_key)) {
         (None, None) => Ok(None),
-        (Some(Value::Text(access)), Some(Value::Secret(secret))) => {
-            Ok(Some(Arc::new(SigningKey {
-                access_key: access.clone(),
-                secret_key: secret.expose().to_owned(),
-                session_token: None,
-            })))
+        (Some(access_key), Some(secret)) => {
+            let secret_key = secret.expose().to_owned();
+            Ok(Some(Arc::new(SigningKey { access_key, secret_key, session_token: None })))
         }
         _ => {
             let problem = "one of origin_access_key and origin_secret_key without the other";
-            Err(incomplete(item, problem, "set both, or neither"))
+            Err(item.wrong(problem, "set both, or neither"))
         }
     }
-}
-
-fn id(item: usize, name: &str) -> SettingId {
-    let key = KeyIndex::find(CREDENTIALS, name).expect("the table has every key asked for");
-    SettingId { item, key }
 }
 
 /// Slashes and commas part the fields of a signature's header, so that they cannot be in a key.
@@ -217,9 +172,9 @@ fn read_variable(name: &str, inputs: &Inputs) -> Result<String, String> {
     })
 }
 
-fn malformed_access_key(item: usize, found: &Setting) -> ConfigError {
+fn malformed_access_key(item: &Item<'_>, found: &Setting) -> ConfigError {
     ConfigError::Value {
-        place: found.source.place(id(item, "access_key")),
+        place: found.source.place(item.id(credentials::access_key)),
         found: "an invalid access key".to_owned(),
         expected: format!(
             "at most {ACCESS_KEY_CHARACTERS_MAX} printable ASCII characters without spaces, slashes or commas"

@@ -9,20 +9,8 @@ use super::key::CREDENTIALS;
 use super::{ClientCredential, Inputs, credential, file};
 
 /// Every credential of the file, in order. What is wrong in it is told all at once, without a word
-/// of what stands in it.
-pub fn read_credentials_file(path: &Path) -> Result<Vec<ClientCredential>, ConfigErrors> {
-    read(path, &mut Vec::new())
-}
-
-/// The settings of a credentials file that do not do what they appear to.
-pub fn credentials_file_warnings(path: &Path) -> Vec<ConfigWarning> {
-    let mut warnings = Vec::new();
-    // `read_credentials_file` reports the errors.
-    let _ = read(path, &mut warnings);
-    warnings
-}
-
-pub(super) fn read(
+/// of what stands in it. `warnings` gains the settings that do not do what they appear to, even after an error.
+pub fn read_credentials_file(
     path: &Path,
     warnings: &mut Vec<ConfigWarning>,
 ) -> Result<Vec<ClientCredential>, ConfigErrors> {
@@ -68,7 +56,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = folder.path().join("credentials.toml");
         std::fs::write(&path, text).expect("the folder can be written");
-        read_credentials_file(&path).map_err(|errors| errors.to_string())
+        read_credentials_file(&path, &mut Vec::new()).map_err(|errors| errors.to_string())
     }
 
     #[test]

@@ -3,10 +3,9 @@
 //! Kubernetes sets by itself in the pods beside a service named `nilas`.
 
 use super::error::ConfigError;
-use super::key::{Key, KeyIndex, LISTED_SECTIONS, sections};
+use super::key::{Key, KeyIndex, LISTED_SECTIONS, keys, sections};
 use super::setting::{SettingId, Settings, Source, parse_item};
 use super::suggest::{nearest, nearest_setting};
-use super::table::KEYS;
 
 /// Variables of the node begin with this.
 const PREFIX: &str = "NILAS_";
@@ -92,7 +91,7 @@ fn nearest_in_section(name: &str) -> Option<String> {
 }
 
 fn unknown(name: &str) -> ConfigError {
-    let known: Vec<String> = KEYS.iter().map(Key::variable).collect();
+    let known: Vec<String> = keys().map(Key::variable).collect();
     let candidates = known.iter().map(String::as_str).chain([FILE_VARIABLE]);
     let hint = match nearest_in_section(name).as_deref().or_else(|| nearest(name, candidates)) {
         Some(variable) => format!("did you mean {variable}?"),

@@ -7,10 +7,9 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::error::ConfigError;
-use super::key::{ITEMS_MAX, KeyIndex, is_listed, sections};
+use super::key::{ITEMS_MAX, KeyIndex, is_listed, keys, sections};
 use super::setting::{SettingId, Settings, Source};
 use super::suggest::{nearest, nearest_setting};
-use super::table::KEYS;
 
 /// Bytes of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -147,7 +146,7 @@ impl Reader<'_> {
 
     fn unknown_section(&mut self, name: &str, start: usize) {
         // A known key outside its section is the likeliest slip; else a slip of the pen.
-        let hint = match KEYS.iter().find(|key| key.name == name) {
+        let hint = match keys().find(|key| key.name == name) {
             Some(key) => format!("did you mean {name} under [{}]?", key.section),
             None => match nearest(name, sections()) {
                 Some(section) => format!("did you mean [{section}]?"),
@@ -163,7 +162,7 @@ impl Reader<'_> {
             _ if full == "credentials.read_only" => "did you mean mode = \"read_only\"?".to_owned(),
             Some(known) => format!("did you mean {known}?"),
             None => {
-                let names = KEYS.iter().filter(|key| key.section == section).map(|key| key.name);
+                let names = keys().filter(|key| key.section == section).map(|key| key.name);
                 format!("[{section}] has {}", names.collect::<Vec<_>>().join(", "))
             }
         };

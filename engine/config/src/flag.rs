@@ -5,11 +5,11 @@
 use std::path::{Path, PathBuf};
 
 use super::error::ConfigError;
-use super::key::{Key, KeyIndex};
+use super::key::{Key, KeyIndex, keys};
 use super::kind::Value;
 use super::setting::{SettingId, Settings, Source};
 use super::suggest::{nearest, nearest_setting};
-use super::table::KEYS;
+use super::table::{buckets, disk};
 
 /// What is to be done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -139,15 +139,11 @@ impl CommandLine {
                 kind.headers(headers.merge(earlier).map(|()| headers))
             }
             // Other lists are replaced, but a protection must not be lost.
-            (Value::Globs(globs), Some(Value::Globs(earlier)))
-                if id.dotted() == "buckets.read_only" =>
-            {
+            (Value::Globs(globs), Some(Value::Globs(earlier))) if id.key == buckets::read_only => {
                 Ok(Value::Globs([earlier.clone(), globs].concat()))
             }
             // Nor a device, whose share of the cache would be.
-            (Value::Names(devices), Some(Value::Names(earlier)))
-                if id.dotted() == "disk.devices" =>
-            {
+            (Value::Names(devices), Some(Value::Names(earlier))) if id.key == disk::devices => {
                 Ok(Value::Names([earlier.clone(), devices].concat()))
             }
             (value, _) => Ok(value),
@@ -176,8 +172,8 @@ fn without_value(flag: &str) -> ConfigError {
 }
 
 fn unknown(flag: &str) -> ConfigError {
-    let dotted = KEYS.iter().map(Key::dotted);
-    let short = KEYS.iter().filter_map(|key| key.short_flag.map(str::to_owned));
+    let dotted = keys().map(Key::dotted);
+    let short = keys().filter_map(|key| key.short_flag.map(str::to_owned));
     let mut known: Vec<String> = dotted.chain(short).map(|name| format!("--{name}")).collect();
     known.extend(TASKS.iter().map(|(flag, _)| (*flag).to_owned()));
     known.push(FILE_FLAG.to_owned());

@@ -4,9 +4,8 @@
 use std::fmt::Write;
 use std::time::Duration;
 
-use super::key::{BUCKET_GROUPS, Key, KeyIndex, brackets, sections};
+use super::key::{BUCKET_GROUPS, Key, KeyIndex, brackets, keys, sections};
 use super::kind::Kind;
-use super::table::KEYS;
 use super::unit::{duration_text, size_text};
 
 /// Column at which a flag's meaning begins.
@@ -46,7 +45,7 @@ pub fn help_text() -> String {
     for section in sections() {
         let brackets = brackets(section);
         let _ = writeln!(text, "\n{}{section}{}", brackets.0, brackets.1);
-        for key in KEYS.iter().filter(|key| key.section == section) {
+        for key in keys().filter(|key| key.section == section) {
             write_key(&mut text, key);
         }
     }
@@ -117,7 +116,7 @@ pub fn reference_markdown() -> String {
         let _ = writeln!(page, "\n## `{}{section}{}`\n", brackets.0, brackets.1);
         page.push_str("| Key | Value | Meaning |\n|---|---|---|\n");
         let mut origin_keys = Vec::new();
-        for key in KEYS.iter().filter(|key| key.section == section) {
+        for key in keys().filter(|key| key.section == section) {
             if section == BUCKET_GROUPS && KeyIndex::find("origin", key.name).is_some() {
                 origin_keys.push(format!("`{}`", key.name));
             } else if !key.is_value_file {
@@ -172,7 +171,7 @@ mod tests {
     #[test]
     fn help_names_every_key_and_fits_a_terminal() {
         let text = help_text();
-        for key in KEYS {
+        for key in keys() {
             assert!(text.contains(&format!("--{}", key.dotted())), "{}", key.dotted());
             assert!(text.contains(&key.variable()), "{}", key.variable());
         }
@@ -183,7 +182,7 @@ mod tests {
     #[test]
     fn the_reference_names_every_key_in_its_section() {
         let page = reference_markdown();
-        for key in KEYS {
+        for key in keys() {
             let (open, close) = brackets(key.section);
             let heading = format!("`{open}{}{close}`", key.section);
             let section = page.split("\n## ").find(|section| section.starts_with(&heading));

@@ -1,13 +1,14 @@
 //! What a key is: its names in file, environment and flags, its kind, its default. All of them
 //! are made from one entry in `table`, so no source can know a key that another does not.
 
+use std::fmt;
 use std::path::Path;
 
 use toml::de::DeValue;
 
 use super::kind::{Kind, Mismatch, Value};
 use super::machine;
-use super::table::KEYS;
+use super::table::SECTIONS;
 
 /// One key of the configuration.
 #[derive(Clone, Copy, Debug)]
@@ -26,8 +27,28 @@ pub struct Key {
     pub(super) is_value_file: bool,
     /// Whether leaving it out has another effect than setting it to `default`. `help` then says which.
     pub(super) differs_when_unset: bool,
+    /// Whether it is a memory budget of the whole node, which may be a percentage.
+    pub(super) takes_share: bool,
+    /// Whether a reload applies a change of it. See [`Key::is_reloadable`].
+    pub(super) reloads: bool,
     /// What it does, in a sentence.
     pub help: &'static str,
+}
+
+/// An entry of the table, which `section!` gives its names.
+pub(super) const fn key(kind: Kind, default: Option<&'static str>, help: &'static str) -> Key {
+    Key {
+        section: "",
+        name: "",
+        kind,
+        default,
+        short_flag: None,
+        is_value_file: false,
+        differs_when_unset: false,
+        takes_share: false,
+        reloads: false,
+        help,
+    }
 }
 
 impl Key {
@@ -46,22 +67,11 @@ impl Key {
         self.default.filter(|default| !default.is_empty() && !self.differs_when_unset)
     }
 
-    /// Whether it is a memory budget of the whole node, which may be a percentage.
-    fn takes_share(&self) -> bool {
-        matches!(
-            (self.section, self.name),
-            ("cache", "data_bytes" | "metadata_bytes" | "mapping_bytes")
-                | ("limits", "buffer_bytes")
-                | ("tables" | "heat", "memory_bytes")
-                | ("tables", "footer_bytes")
-        )
-    }
-
     /// Parses the value of a variable or a flag. Text may be empty if that is its default.
     pub(super) fn parse_text(&self, text: &str) -> Result<Value, Mismatch> {
         match (self.kind, self.default, text) {
             (Kind::Text, Some(""), "") => Ok(Value::Text(String::new())),
-            _ if self.takes_share() && text.contains('%') => {
+            _ if self.takes_share && text.contains('%') => {
                 machine::parse_share(self.kind, text, machine::memory_bytes(Path::new("/")))
             }
             _ => self.kind.parse_text(text),
@@ -84,6 +94,25 @@ impl Key {
     pub(super) const fn different_when_unset(mut self) -> Key {
         self.differs_when_unset = true;
         self
+    }
+
+    pub(super) const fn or_percentage(self) -> Key {
+        Key { takes_share: true, ..self }
+    }
+
+    pub(super) const fn reloadable(self) -> Key {
+        Key { reloads: true, ..self }
+    }
+
+    pub(super) const fn named(self, section: &'static str, name: &'static str) -> Key {
+        Key { section, name, ..self }
+    }
+
+    /// The key that names a file with the value of this one; see `value_file`.
+    pub(super) const fn value_file(self) -> Key {
+        let help =
+            "A file that contains the value of the setting without _file. Set only one of the two.";
+        Key { is_value_file: true, reloads: self.reloads, ..key(Kind::Path, None, help) }
     }
 }
 
@@ -116,30 +145,61 @@ pub(super) fn brackets(section: &str) -> (&'static str, &'static str) {
 /// Items that such a section can have.
 pub(super) const ITEMS_MAX: usize = 1024;
 
-/// A key's place in [`KEYS`].
+/// A key's place in the table. It is displayed as `section.name`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct KeyIndex(usize);
+pub struct KeyIndex {
+    pub(super) section: u8,
+    pub(super) row: u8,
+}
 
 impl KeyIndex {
     /// The key.
     pub fn key(self) -> &'static Key {
-        &KEYS[self.0]
+        &SECTIONS[usize::from(self.section)][usize::from(self.row)]
     }
 
     /// Every key, in order.
     pub fn all() -> impl Iterator<Item = KeyIndex> {
-        (0..KEYS.len()).map(KeyIndex)
+        (0..).zip(SECTIONS).flat_map(|(section, rows)| {
+            (0..).zip(*rows).map(move |(row, _)| KeyIndex { section, row })
+        })
     }
 
     /// The key `section.name`.
     pub fn find(section: &str, name: &str) -> Option<KeyIndex> {
-        KeyIndex::all().find(|index| index.key().section == section && index.key().name == name)
+        KeyIndex::of_section(section).find(|index| index.key().name == name)
+    }
+
+    pub(super) fn of_section(section: &str) -> impl Iterator<Item = KeyIndex> {
+        KeyIndex::all().filter(move |index| index.key().section == section)
+    }
+
+    /// The key of the same name in another section.
+    pub(super) fn in_section(self, section: &str) -> Option<KeyIndex> {
+        KeyIndex::find(section, self.name())
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        self.key().name
+    }
+
+    pub(super) fn misread(self) -> ! {
+        unreachable!("{self} has no value, or one of another kind than it is read as")
     }
 }
 
-/// Every section, in order, once.
+impl fmt::Display for KeyIndex {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.key().dotted())
+    }
+}
+
+/// Every key, in the order in which it is shown.
+pub(super) fn keys() -> impl Iterator<Item = &'static Key> {
+    SECTIONS.iter().copied().flatten()
+}
+
+/// Every section, in order.
 pub fn sections() -> Vec<&'static str> {
-    let mut sections: Vec<&'static str> = KEYS.iter().map(|key| key.section).collect();
-    sections.dedup();
-    sections
+    SECTIONS.iter().map(|rows| rows[0].section).collect()
 }

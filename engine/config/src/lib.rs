@@ -29,7 +29,6 @@ mod machine;
 mod pattern;
 mod period;
 mod placeholder;
-mod platform;
 mod privileges;
 mod query;
 mod reload;
@@ -37,6 +36,7 @@ mod setting;
 mod share;
 mod suggest;
 mod table;
+mod typed;
 mod unit;
 mod validate;
 mod value_file;
@@ -47,18 +47,20 @@ mod write_back;
 #[cfg(test)]
 mod tests;
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nilas_base::{Glob, Secret};
-use nilas_service::settings::{ClientLimits, ProxyTrust, WriteAllocate};
-use nilas_shards::RingChoice;
+use nilas_base::Secret;
+use nilas_catalog_client::CatalogSettings;
+use nilas_origin::rules::Encryption;
+use nilas_origin::{BucketGroup, OriginSettings, SigningKey};
+use nilas_service::access::{LimitNumbers, Scope};
+use nilas_service::settings::{Prices, ShareRule, TablesSettings, TelemetrySettings};
+use nilas_shards::device::DevicePlan;
 
-pub use block::BlockConfig;
-pub use cluster::{ClusterConfig, ClusterSecrets, PeerAddress};
-pub use credential_file::{credentials_file_warnings, exposure, read_credentials_file};
+pub use cluster::{ClusterSecrets, PeerAddress};
+pub use credential_file::{exposure, read_credentials_file};
 pub use device::DiskDevice;
 pub use error::{ConfigError, ConfigErrors, ConfigWarning};
 pub use file_stamp::FileStamp;
@@ -68,28 +70,18 @@ pub use key::{Key, KeyIndex, sections};
 pub use kind::{Kind, Value};
 pub use log::{LogLevel, start_log};
 pub use period::parse_period;
-pub use platform::{PlatformConfig, SandboxMode};
 pub use privileges::drop_privileges;
-pub use query::{QueryConfig, QueryRole, SearchConfig, endpoint_url};
+pub use query::endpoint_url;
 pub use setting::{Setting, SettingId, Settings, Source};
 pub use suggest::{nearest, nearest_setting};
-pub use table::KEYS;
+pub use table::{
+    AuthConfig, BlockConfig, BucketsConfig, CacheConfig, ClusterConfig, CpuShares, DiskConfig,
+    DrainConfig, LimitsConfig, LogConfig, LogFormat, MonitoringConfig, OriginConfig,
+    PlatformConfig, QueryConfig, QueryRole, SandboxMode, SearchConfig, ServerConfig,
+    UnixSocketConfig, WriteBackConfig,
+};
 pub use unit::{duration_text, parse_duration, parse_size, size_text};
-pub use wal::{PostgresConnection, WalConfig};
-pub use write_back::WriteBackConfig;
-
-use nilas_shards::area::AreaPolicies;
-use nilas_shards::device::DevicePlan;
-use nilas_shards::eviction::EvictionKind;
-
-use nilas_catalog_client::CatalogSettings;
-use nilas_origin::{BucketGroup, OriginSettings, SigningKey};
-use nilas_service::access::{LimitNumbers, Scope, TableChecks, Unproven};
-use nilas_service::settings::Prices;
-
-use nilas_service::settings::TablesSettings;
-use nilas_service::settings::TelemetrySettings;
-use nilas_service::tls::TlsSettings;
+pub use wal::WalConfig;
 
 /// What configuration is made from.
 #[derive(Clone, Debug, Default)]
@@ -113,7 +105,7 @@ pub enum Order {
         check_only: bool,
     },
     /// Nothing: the configuration was only to be validated, and is valid.
-    Validated,
+    Validated { warnings: Vec<ConfigWarning> },
     /// Print the flags.
     Help,
     /// Print every key.
@@ -129,14 +121,12 @@ pub struct Config {
     pub server: ServerConfig,
     /// Where the objects are.
     pub origin: OriginConfig,
-    /// Which buckets are served: a bucket that one of these fits.
-    pub buckets_allow: Vec<Glob>,
-    /// Which of them no client may write to.
-    pub buckets_read_only: Vec<Glob>,
-    /// Which of them may be read without a signature.
-    pub buckets_public: Vec<Glob>,
+    /// Which buckets are served.
+    pub buckets: BucketsConfig,
     /// Buckets that are at other origins than `origin`.
     pub bucket_groups: Vec<BucketGroup>,
+    /// The encryption that each of [`Config::origins`] asks for.
+    pub encryption: Vec<Encryption>,
     /// Who may ask. Empty on loopback where none are configured: then one is to be generated.
     pub credentials: Vec<ClientCredential>,
     /// How many of them, the last ones, stand in the credentials file.
@@ -149,12 +139,16 @@ pub struct Config {
     pub auth: AuthConfig,
     /// What is kept, and for how long.
     pub cache: CacheConfig,
-    /// The cache device, if there is one.
-    pub disk: Option<DiskConfig>,
+    /// How the cache is divided, in the order of the rules.
+    pub shares: Vec<ShareRule>,
+    /// The cache devices.
+    pub disk: DiskConfig,
     /// The cluster, if the node is a member of one.
     pub cluster: Option<ClusterConfig>,
     /// The write-back store and layout, if the node has them.
     pub write_back: Option<WriteBackConfig>,
+    /// `write_back.stop_timeout`, which has a value without a store too.
+    pub stop_timeout: Duration,
     /// The Postgres servers whose WAL is received.
     pub wal: Vec<WalConfig>,
     /// The block devices, if the node serves any.
@@ -163,10 +157,12 @@ pub struct Config {
     pub query: QueryConfig,
     /// The settings of vector search and graph traversal in `nilas-query`.
     pub search: SearchConfig,
+    /// The settings of `nilas-platform`.
+    pub platform: PlatformConfig,
     /// What one client may take.
     pub limits: LimitsConfig,
-    /// The admin port's CPU budget.
-    pub admin_cpu: CpuShares,
+    /// The size estimate and the admin port's CPU budget.
+    pub monitoring: MonitoringConfig,
     /// What the origin charges.
     pub prices: Prices,
     /// What is recorded of single requests.
@@ -177,80 +173,6 @@ pub struct Config {
     pub settings: Settings,
     /// Settings that do not do what they appear to.
     pub warnings: Vec<ConfigWarning>,
-}
-
-/// `[server]`.
-#[derive(Clone, Debug)]
-pub struct ServerConfig {
-    /// The S3 endpoint's address; port 0 takes any free one.
-    pub listen: SocketAddr,
-    /// `[tls]`, where connections to `listen` use TLS.
-    pub tls: Option<TlsSettings>,
-    /// A Unix socket that it is served on, too.
-    pub unix_socket: Option<UnixSocketConfig>,
-    /// Whether connections to `listen` begin with a PROXY header, and whose are believed.
-    pub proxy: Option<ProxyTrust>,
-    /// The admin port's address; port 0 takes any free one.
-    pub admin: SocketAddr,
-    /// Whether the admin port uses the certificate of `tls`.
-    pub admin_uses_tls: bool,
-    /// What the admin port asks for.
-    pub admin_token: Option<Secret>,
-    /// The user to switch to at the start.
-    pub user: Option<String>,
-    /// Serving threads, `auto` already worked out.
-    pub shard_count: u16,
-    /// How the kernel is asked.
-    pub ring: RingChoice,
-    /// Whether shards are pinned to cores.
-    pub pin: bool,
-    /// Whether `pin` was not configured, so that a CPU quota may turn it off.
-    pub pin_is_default: bool,
-    /// The NUMA nodes of those cores: `all`, or a list such as `0-1,3`.
-    pub numa_nodes: Option<String>,
-    /// Whether large, hot ranges are spliced to sockets.
-    pub zero_copy: bool,
-    /// Domains of virtual-host requests, in lower case.
-    pub domains: Vec<String>,
-    /// How it shuts down.
-    pub drain: DrainConfig,
-}
-
-/// The `drain_` keys of `[server]`.
-#[derive(Clone, Copy, Debug)]
-pub struct DrainConfig {
-    /// How long a stopping node still accepts connections.
-    pub delay: Duration,
-    /// How long it then waits for a request on an idle connection.
-    pub idle_timeout: Duration,
-    /// How long it then waits for requests in flight.
-    pub timeout: Duration,
-}
-
-/// A Unix socket.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UnixSocketConfig {
-    /// Where its file is made.
-    pub path: PathBuf,
-    /// The file's mode.
-    pub mode: u32,
-}
-
-/// `[origin]`.
-#[derive(Clone, Debug)]
-pub struct OriginConfig {
-    /// Which origin, and how it is reached.
-    pub settings: OriginSettings,
-    /// Whether a local directory may be created: only when nobody named one.
-    pub create_directory: bool,
-    /// Requests in flight at the origin.
-    pub in_flight_requests_max: usize,
-    /// How long a read may wait for its answer's head.
-    pub first_byte_timeout: Duration,
-    /// How long an answer's body may stand still.
-    pub body_idle_timeout: Duration,
-    /// Whether the slowest reads are asked a second time.
-    pub hedge: bool,
 }
 
 /// A key that clients may sign with.
@@ -281,115 +203,14 @@ impl ClientCredential {
     }
 }
 
-/// `[auth]`.
-#[derive(Clone, Debug)]
-pub struct AuthConfig {
-    /// Where more credentials stand; followed while the node runs.
-    pub credentials_file: Option<PathBuf>,
-    /// Requests without a signature.
-    pub anonymous: Unproven,
-    /// Requests with a signature of version 2.
-    pub sigv2: Unproven,
-    /// What session credentials are sealed with.
-    pub session_secret: Option<Secret>,
-}
-
-/// `[cache]`. Budgets are for the whole node; each shard gets an equal share.
-#[derive(Clone, Debug)]
-pub struct CacheConfig {
-    /// The data store's memory.
-    pub data_bytes: u64,
-    /// The metadata store's memory.
-    pub metadata_bytes: u64,
-    /// The mappings' memory.
-    pub mapping_bytes: u64,
-    /// A block's length, a power of two.
-    pub block_bytes: u64,
-    /// Who leaves the data store and the metadata store.
-    pub eviction: EvictionKind,
-    /// How long a mutable object is served unasked.
-    pub mutable_ttl: Duration,
-    /// How long an identity is believed to be allowed an immutable object.
-    pub authorisation_ttl: Duration,
-    /// How long a key is not believed after a write of unknown outcome.
-    pub ambiguous_write_hold: Duration,
-    /// How long after that it is still served while the origin gives no answer.
-    pub stale_if_error: Duration,
-    /// Which uploads populate the cache as they pass.
-    pub write_allocate: WriteAllocate,
-    /// Patterns of `bucket/key` for objects that never change.
-    pub immutable_globs: Vec<Glob>,
-}
-
-/// `[disk]`. Budgets are for each device, and for all shards together.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DiskConfig {
-    /// The path of the first device.
-    pub path: PathBuf,
-    /// All devices: at least one.
-    pub devices: Vec<DiskDevice>,
-    /// Of the data stores, on a device without a size of its own.
-    pub data_bytes: u64,
-    /// Of the metadata stores.
-    pub metadata_bytes: u64,
-    /// Of the mappings.
-    pub mapping_bytes: u64,
-    /// What of the data is written under pressure, and what stays of both.
-    pub policies: AreaPolicies,
-}
-
-/// `[limits]`.
-#[derive(Clone, Debug)]
-pub struct LimitsConfig {
-    /// Connections on each shard.
-    pub connections_per_shard_max: usize,
-    /// How long a head may take from its first byte.
-    pub header_timeout: Duration,
-    /// How long a request's body may stand still.
-    pub body_idle_timeout: Duration,
-    /// How long a client may take none of an answer.
-    pub send_idle_timeout: Duration,
-    /// The same, while others wait for the memory that it keeps.
-    pub send_stall_max: Duration,
-    /// Memory for bodies on their way that are in no store, over all shards.
-    pub buffer_bytes: u64,
-    /// How long a connection may wait for its next request.
-    pub keep_alive_idle: Duration,
-}
-
-/// `[log]`.
-#[derive(Clone, Debug)]
-pub struct LogConfig {
-    /// The least severe lines that are written.
-    pub level: tracing::level_filters::LevelFilter,
-    /// How a line looks.
-    pub format: LogFormat,
-    /// Where refused and administrative requests are recorded.
-    pub audit_file: Option<PathBuf>,
-}
-
-/// How a log line looks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogFormat {
-    /// For people.
-    Human,
-    /// One JSON object a line.
-    Json,
-}
-
 /// Reads flags, file and environment, and makes a configuration of them.
 pub fn load(inputs: &Inputs) -> Result<Order, ConfigErrors> {
-    load_with_warnings(inputs).map(|(order, _)| order)
-}
-
-/// Like [`load`], and also returns the warnings, which [`Order::Validated`] does not carry.
-pub fn load_with_warnings(inputs: &Inputs) -> Result<(Order, Vec<ConfigWarning>), ConfigErrors> {
     let mut errors = Vec::new();
     let line = flag::parse(&inputs.arguments, &mut errors);
     match line.task {
-        Task::Help => return Ok((Order::Help, Vec::new())),
-        Task::Reference => return Ok((Order::Reference, Vec::new())),
-        Task::Version => return Ok((Order::Version, Vec::new())),
+        Task::Help => return Ok(Order::Help),
+        Task::Reference => return Ok(Order::Reference),
+        Task::Version => return Ok(Order::Version),
         Task::Serve | Task::Check | Task::Validate => {}
     }
     let mut settings = layers(inputs, line.settings, line.file, &mut errors);
@@ -399,10 +220,9 @@ pub fn load_with_warnings(inputs: &Inputs) -> Result<(Order, Vec<ConfigWarning>)
     build::sizing::derive(&mut settings, inputs.cores, machine::memory_bytes(Path::new("/")));
     let config = build::config(settings, inputs)?;
     if line.task == Task::Validate {
-        return Ok((Order::Validated, config.warnings));
+        return Ok(Order::Validated { warnings: config.warnings });
     }
-    let warnings = config.warnings.clone();
-    Ok((Order::Run { config: Box::new(config), check_only: line.task == Task::Check }, warnings))
+    Ok(Order::Run { config: Box::new(config), check_only: line.task == Task::Check })
 }
 
 fn layers(
@@ -438,68 +258,6 @@ impl Config {
             .chain(self.bucket_groups.iter().map(|group| &group.origin))
     }
 
-    /// `cluster.zone`, unless it is empty.
-    pub fn zone(&self) -> Option<&str> {
-        match &self.settings.named("cluster", "zone")?.value {
-            Value::Text(zone) if !zone.is_empty() => Some(zone),
-            _ => None,
-        }
-    }
-
-    /// Whether `cache.write_allocate` is not set, so that uploaded data files are cached as well as metadata.
-    pub fn caches_written_data_files(&self) -> bool {
-        let setting = self.settings.named("cache", "write_allocate");
-        self.cache.write_allocate == WriteAllocate::Metadata
-            && setting.is_some_and(|setting| setting.source == Source::Default)
-    }
-
-    /// `cache.prefetch`.
-    pub fn prefetches(&self) -> bool {
-        self.is_true("cache", "prefetch")
-    }
-
-    /// `cache.table_checks`.
-    pub fn table_checks(&self) -> TableChecks {
-        match self.settings.named("cache", "table_checks").map(|setting| &setting.value) {
-            Some(Value::Text(text)) if text == "none" => TableChecks::None,
-            Some(Value::Text(text)) if text == "all" => TableChecks::All,
-            _ => TableChecks::Vended,
-        }
-    }
-
-    /// `auth.exchange`.
-    pub fn exchanges_keys(&self) -> bool {
-        self.is_true("auth", "exchange")
-    }
-
-    /// `monitoring.size_estimate`.
-    pub fn estimates_sizes(&self) -> bool {
-        self.is_true("monitoring", "size_estimate")
-    }
-
-    /// `prices.client_transfer_per_gb`.
-    pub fn client_transfer_per_gb(&self) -> f64 {
-        match self.settings.named("prices", "client_transfer_per_gb").map(|it| &it.value) {
-            Some(Value::Decimal(scaled)) => *scaled as f64 / kind::DECIMAL_SCALE,
-            _ => 0.0,
-        }
-    }
-
-    /// `disk.register`.
-    pub fn registers_devices(&self) -> bool {
-        self.is_true("disk", "register")
-    }
-
-    /// `disk.poll`.
-    pub fn polls_devices(&self) -> bool {
-        self.is_true("disk", "poll")
-    }
-
-    fn is_true(&self, section: &str, name: &str) -> bool {
-        let setting = self.settings.named(section, name);
-        setting.is_some_and(|setting| matches!(setting.value, Value::Boolean(true)))
-    }
-
     /// Whether neither `[[credentials]]` nor a credentials file is configured.
     pub fn lacks_credentials(&self) -> bool {
         self.settings.items(key::CREDENTIALS) == 0 && self.auth.credentials_file.is_none()
@@ -510,14 +268,9 @@ impl Config {
         &self.credentials[..self.credentials.len() - self.credentials_of_file]
     }
 
-    /// What is wanted of the first cache device, if there is one.
-    pub fn device_plan(&self) -> Option<DevicePlan> {
-        self.device_plans().into_iter().next()
-    }
-
     /// What is wanted of each cache device.
     pub fn device_plans(&self) -> Vec<DevicePlan> {
-        let Some(disk) = &self.disk else { return Vec::new() };
+        let disk = &self.disk;
         let plan = |device: &DiskDevice| DevicePlan {
             path: device.path.clone(),
             shards: self.server.shard_count,
@@ -538,26 +291,4 @@ impl Config {
     pub fn effective_json(&self) -> serde_json::Value {
         effective::json(&self.settings)
     }
-}
-
-impl From<&LimitsConfig> for ClientLimits {
-    fn from(limits: &LimitsConfig) -> ClientLimits {
-        ClientLimits {
-            connections_max: limits.connections_per_shard_max,
-            header_timeout: limits.header_timeout,
-            body_idle_timeout: limits.body_idle_timeout,
-            send_idle_timeout: limits.send_idle_timeout,
-            send_stall_max: limits.send_stall_max,
-            keep_alive_idle: limits.keep_alive_idle,
-        }
-    }
-}
-
-/// Shares of one core, from 0 to 1, that the admin thread may use.
-#[derive(Clone, Copy, Debug)]
-pub struct CpuShares {
-    /// While the node is busy with S3 requests.
-    pub busy: f64,
-    /// At other times.
-    pub idle: f64,
 }

@@ -34,9 +34,9 @@ impl CredentialSource {
             configured: config.credentials[..own].to_vec(),
             of_file: config.credentials[own..].to_vec(),
             auth: config.auth.clone(),
-            has_public_buckets: !config.buckets_public.is_empty(),
+            has_public_buckets: !config.buckets.public.is_empty(),
             own_key: config.origin.settings.own_key(),
-            system_folders: SystemFolders::of(&config.platform().location),
+            system_folders: SystemFolders::of(&config.platform.location),
         }
     }
 
@@ -139,10 +139,11 @@ impl LiveCredentials {
     }
 
     fn read_file(&self, source: &mut CredentialSource, path: &Path) {
-        match read_credentials_file(path) {
+        let mut warnings = Vec::new();
+        match read_credentials_file(path, &mut warnings) {
             Ok(credentials) if credentials == source.of_file => {}
             Ok(credentials) => {
-                for warning in crate::credentials_file_warnings(path) {
+                for warning in warnings {
                     tracing::warn!("{warning}");
                 }
                 if let Some(warning) = exposure(path) {
@@ -181,7 +182,13 @@ mod tests {
 
     fn source(of_file: Vec<ClientCredential>) -> CredentialSource {
         let (anonymous, sigv2) = (Unproven::Deny, Unproven::Deny);
-        let auth = AuthConfig { credentials_file: None, anonymous, sigv2, session_secret: None };
+        let auth = AuthConfig {
+            credentials_file: None,
+            anonymous,
+            sigv2,
+            session_secret: None,
+            exchange: false,
+        };
         CredentialSource {
             has_public_buckets: false,
             configured: Vec::new(),

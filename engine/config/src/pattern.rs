@@ -10,20 +10,24 @@ use std::path::Path;
 use nilas_base::Glob;
 
 use super::error::{ConfigError, ConfigWarning};
-use super::key::{BUCKET_GROUPS, CATALOGS, CREDENTIALS, SHARES, WARM_RULES};
 use super::kind::quoted;
-use super::{Key, SettingId, Settings, Source, Value, list};
+use super::table::{bucket_group, buckets, cache, catalog, credentials, origin, share, warm};
+use super::{KeyIndex, SettingId, Settings, Source, Value, list};
 use form::{Flaw, Names, Subject};
 
 /// What the patterns of a key are matched against.
-fn subject(key: &Key) -> Subject {
-    match (key.section, key.name) {
-        ("buckets", _) | (BUCKET_GROUPS | CREDENTIALS, "buckets") => Subject::Bucket,
-        ("cache", "immutable_globs") | (SHARES, "objects") => Subject::Object,
-        (CATALOGS, "include" | "exclude") => Subject::Table,
-        (WARM_RULES | SHARES, "tables") => Subject::CatalogTable,
-        (WARM_RULES, "partitions") => Subject::Partition,
-        _ => unreachable!("{} takes patterns, but has no subject", key.dotted()),
+fn subject(key: KeyIndex) -> Subject {
+    match key {
+        buckets::allow
+        | buckets::read_only
+        | buckets::public
+        | bucket_group::buckets
+        | credentials::buckets => Subject::Bucket,
+        cache::immutable_globs | share::objects => Subject::Object,
+        catalog::include | catalog::exclude => Subject::Table,
+        warm::tables | share::tables => Subject::CatalogTable,
+        warm::partitions => Subject::Partition,
+        _ => unreachable!("{key} takes patterns, but has no subject"),
     }
 }
 
@@ -34,14 +38,15 @@ pub(super) fn normalise(settings: &mut Settings) {
     for (id, setting) in settings.iter() {
         let Value::Globs(globs) = &setting.value else { continue };
         // Only the exact form makes a bucket public: a line that had no effect must not expose data after an upgrade.
-        if id.dotted() == "buckets.public" {
+        if id.key == buckets::public {
             continue;
         }
-        let key = id.key.key();
         let meanings = globs.iter().map(Glob::to_string).flat_map(|text| {
             // For the same reason `[]` does not become the empty list, which grants a credential every bucket.
-            let meaning = subject(key).meaning(&text, &names);
-            meaning.filter(|it| !it.is_empty() || key.section != CREDENTIALS).unwrap_or(vec![text])
+            let meaning = subject(id.key).meaning(&text, &names);
+            meaning
+                .filter(|it| !it.is_empty() || id.key != credentials::buckets)
+                .unwrap_or(vec![text])
         });
         let value = Value::Globs(meanings.map(|text| Glob::new(&text)).collect());
         rewritten.set(*id, value, setting.source.clone());
@@ -58,7 +63,7 @@ pub(super) fn check(settings: &Settings, errors: &mut Vec<ConfigError>) -> Vec<C
             // Compose and Helm set a variable to nothing where its value is missing.
             Value::Globs(globs)
                 if globs.is_empty()
-                    && id.dotted() == "buckets.read_only"
+                    && id.key == buckets::read_only
                     && matches!(setting.source, Source::Variable(_)) =>
             {
                 let problem =
@@ -68,10 +73,10 @@ pub(super) fn check(settings: &Settings, errors: &mut Vec<ConfigError>) -> Vec<C
             }
             Value::Globs(globs) => {
                 let flaws = flaws(*id, globs, &names);
-                let serves_nothing = id.dotted() == "buckets.allow" && flaws.len() == globs.len();
-                (flaws, serves_nothing || id.dotted() == "buckets.read_only")
+                let serves_nothing = id.key == buckets::allow && flaws.len() == globs.len();
+                (flaws, serves_nothing || id.key == buckets::read_only)
             }
-            Value::Names(prefixes) if id.key.key().name == "prefixes" => {
+            Value::Names(prefixes) if id.key == credentials::prefixes => {
                 let flaw = |text: &String| Some((text.clone(), form::prefix_flaw(text)?));
                 (prefixes.iter().filter_map(flaw).collect(), false)
             }
@@ -89,7 +94,7 @@ pub(super) fn check(settings: &Settings, errors: &mut Vec<ConfigError>) -> Vec<C
 }
 
 fn flaws(id: SettingId, globs: &[Glob], names: &Names) -> Vec<(String, Flaw)> {
-    let subject = subject(id.key.key());
+    let subject = subject(id.key);
     let flawed = |text: String| {
         let mut flaw = subject.flaw(&text, names)?;
         if let Some(meaning) = subject.meaning(&text, names) {
@@ -106,9 +111,9 @@ fn flaws(id: SettingId, globs: &[Glob], names: &Names) -> Vec<(String, Flaw)> {
 fn names(settings: &Settings) -> Names {
     let mut names = Names::default();
     for (id, setting) in settings.iter() {
-        match (id.key.key().section, id.key.key().name, &setting.value) {
-            (CATALOGS, "name", Value::Text(name)) => names.catalogs.push(name.clone()),
-            ("origin" | BUCKET_GROUPS, "path", Value::Path(path)) => {
+        match (id.key, &setting.value) {
+            (catalog::name, Value::Text(name)) => names.catalogs.push(name.clone()),
+            (origin::path | bucket_group::path, Value::Path(path)) => {
                 names.directories.push(path.clone());
             }
             _ => {}

@@ -3,6 +3,7 @@
 
 use super::error::{ConfigError, ConfigWarning};
 use super::key::CREDENTIALS;
+use super::table::{catalog, credentials};
 use super::{KeyIndex, SettingId, Settings, Source, Value};
 
 /// How shells, Kubernetes and template engines enclose a variable.
@@ -57,11 +58,8 @@ fn describe(id: SettingId, source: &Source) -> ConfigWarning {
 }
 
 fn is_essential(id: SettingId) -> bool {
-    let key = id.key.key();
-    matches!(
-        (key.section, key.name),
-        ("server" | "auth" | "origin", _) | (CREDENTIALS, "secret_key") | (_, "hint_secret")
-    )
+    matches!(id.key.key().section, "server" | "auth" | "origin")
+        || matches!(id.key, credentials::secret_key | catalog::hint_secret)
 }
 
 /// Whether all of `text` is one enclosed variable.

@@ -5,39 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use super::key::{BUCKET_GROUPS, CREDENTIALS, SHARES, WARM_RULES};
+use super::table::{bucket_group, cluster, origin, server, tls};
 use super::{
     Config, ConfigErrors, Inputs, Key, KeyIndex, SettingId, Settings, Source, Value, build,
-    effective,
+    effective, value_file,
 };
 
 impl Key {
     /// Whether a reload applies a change of it.
     pub fn is_reloadable(&self) -> bool {
-        let name = self.name.trim_end_matches("_file");
-        match self.section {
-            CREDENTIALS | SHARES | WARM_RULES => true,
-            "server" => name == "admin_token" || name.starts_with("drain_"),
-            "tls" => matches!(name, "certificate" | "private_key"),
-            "origin" | BUCKET_GROUPS => {
-                matches!(name, "access_key" | "secret_key" | "session_token")
-            }
-            "tables" => name == "bytes_per_second",
-            "cluster" => matches!(name, "seeds" | "secret"),
-            "limits" => CLIENT_LIMITS.contains(&name),
-            "log" => name == "level",
-            _ => false,
-        }
+        self.reloads || matches!(self.section, CREDENTIALS | SHARES | WARM_RULES)
     }
 }
-
-const CLIENT_LIMITS: [&str; 6] = [
-    "connections_per_shard_max",
-    "header_timeout",
-    "body_idle_timeout",
-    "send_idle_timeout",
-    "send_stall_max",
-    "keep_alive_idle",
-];
 
 impl Config {
     /// This configuration with every value of `wanted` that can change at run time, validated again.
@@ -83,21 +62,25 @@ impl Config {
 
 fn can_change(id: SettingId, old: &Settings, new: &Settings) -> bool {
     let key = id.key.key();
-    let siblings = |name: &str| {
-        let sibling = KeyIndex::find(key.section, name).map(|key| SettingId { key, ..id });
+    let siblings = |other: KeyIndex| {
+        let sibling = other.in_section(key.section).map(|key| SettingId { key, ..id });
         [old, new].map(|settings| value(settings, sibling?))
     };
-    let stays_set = |name| siblings(name).iter().all(Option::is_some);
-    let is_same = |name| matches!(siblings(name), [old, new] if old == new);
+    let stays_set = |other| siblings(other).iter().all(Option::is_some);
+    let is_same = |other| matches!(siblings(other), [old, new] if old == new);
     key.is_reloadable()
         && match key.section {
             // A truncated file must not open the admin port.
-            "server" if key.name.starts_with("admin_token") => siblings("admin_token")[1].is_some(),
-            "tls" => stays_set("certificate"),
-            "cluster" => stays_set("listen"),
+            "server" if value_file::target(id).unwrap_or(id).key == server::admin_token => {
+                siblings(server::admin_token)[1].is_some()
+            }
+            "tls" => stays_set(tls::certificate),
+            "cluster" => stays_set(cluster::listen),
             // Keys that were written for another origin must not be sent to the running one.
             "origin" | BUCKET_GROUPS => {
-                stays_set("access_key") && is_same("endpoint") && is_same("buckets")
+                stays_set(origin::access_key)
+                    && is_same(origin::endpoint)
+                    && is_same(bucket_group::buckets)
             }
             _ => true,
         }

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use super::error::ConfigError;
 use super::key::{ITEMS_MAX, KeyIndex, LISTED_SECTIONS, is_listed};
 use super::kind::{Mismatch, Value};
+use super::typed::FromValue;
 
 /// Which value: a key, and in a listed section which item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -154,10 +155,30 @@ impl Settings {
         self.values.get(&id)
     }
 
-    /// One value of a section that is not listed. Panics where the table has no such key.
-    pub(super) fn named(&self, section: &str, name: &str) -> Option<&Setting> {
-        let key = KeyIndex::find(section, name).expect("the table has every key that is asked for");
+    /// One value of a section that is not listed.
+    pub(super) fn setting(&self, key: KeyIndex) -> Option<&Setting> {
         self.get(SettingId::of(key))
+    }
+
+    pub(super) fn value(&self, key: KeyIndex) -> Option<&Value> {
+        self.setting(key).map(|setting| &setting.value)
+    }
+
+    pub(super) fn text(&self, key: KeyIndex) -> Option<&str> {
+        match self.value(key)? {
+            Value::Text(text) => Some(text),
+            _ => key.misread(),
+        }
+    }
+
+    /// Whether a file, a variable or a flag gives the value.
+    pub(super) fn is_set(&self, key: KeyIndex) -> bool {
+        self.setting(key).is_some_and(|setting| setting.source != Source::Default)
+    }
+
+    /// The value as a `T`, which is an `Option` unless the key has a default or a rule requires it.
+    pub(super) fn read<T: FromValue>(&self, key: KeyIndex) -> T {
+        T::from_value(self.value(key)).unwrap_or_else(|| key.misread())
     }
 
     /// How many items a listed section has: one more than the highest that is set.

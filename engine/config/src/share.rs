@@ -1,32 +1,17 @@
-//! Reads and checks the items of `[[share]]`.
+//! Checks the items of `[[share]]`.
 
-use nilas_service::settings::{SHARE_RULES_MAX, ShareRule};
+use nilas_base::Glob;
+use nilas_service::settings::SHARE_RULES_MAX;
 
-use super::Config;
 use super::error::ConfigError;
 use super::item::Item;
-use super::key::{CATALOGS, SHARES, WARM_RULES};
+use super::key::{CATALOGS, KeyIndex, SHARES, WARM_RULES};
 use super::kind::{DECIMAL_SCALE, Value};
 use super::setting::Settings;
+use super::table::{share, warm};
 
 /// 100 %, as a [`Value::Decimal`]. Sums are compared in these units, in which they are exact.
 const WHOLE: u64 = 100 * DECIMAL_SCALE as u64;
-
-impl Config {
-    /// The `[[share]]` rules, in order.
-    pub fn shares(&self) -> Vec<ShareRule> {
-        let rule = |item: Item<'_>| {
-            let mut rule = ShareRule::default();
-            rule.name = item.text("name").unwrap_or_default();
-            (rule.tables, rule.objects) = (item.globs("tables"), item.globs("objects"));
-            rule.guaranteed_percent = percent(decimal(&item, "guaranteed_percent"));
-            let max = decimal(&item, "max_percent");
-            rule.max_percent = (max < WHOLE).then(|| percent(max));
-            rule
-        };
-        items(&self.settings, SHARES).map(rule).collect()
-    }
-}
 
 pub(super) fn check(settings: &Settings, errors: &mut Vec<ConfigError>) {
     let count = settings.items(SHARES);
@@ -38,16 +23,16 @@ pub(super) fn check(settings: &Settings, errors: &mut Vec<ConfigError>) {
             cure: "list several tables in one rule".to_owned(),
         });
     }
-    errors.extend(items(settings, SHARES).filter_map(|item| check_item(&item)));
+    errors.extend(Item::all(settings, SHARES).filter_map(|item| check_item(&item)));
     let guaranteed: u64 =
-        items(settings, SHARES).map(|it| decimal(&it, "guaranteed_percent")).sum();
+        Item::all(settings, SHARES).map(|it| decimal(&it, share::guaranteed_percent)).sum();
     let sum = format!("the values of share.guaranteed_percent add up to {}", percent(guaranteed));
     if guaranteed > WHOLE {
         errors.push(ConfigError::Conflict {
             problem: format!("{sum}, which is more than the whole cache"),
             cure: "lower them until they add up to at most 100".to_owned(),
         });
-    } else if guaranteed == WHOLE && items(settings, WARM_RULES).any(|it| it.flag("pin")) {
+    } else if guaranteed == WHOLE && Item::all(settings, WARM_RULES).any(|it| it.read(warm::pin)) {
         errors.push(ConfigError::Conflict {
             problem: format!("{sum}, which leaves nothing for the [[warm]] rules with pin = true"),
             cure: "lower them by the size of the pinned data, or remove pin".to_owned(),
@@ -56,16 +41,16 @@ pub(super) fn check(settings: &Settings, errors: &mut Vec<ConfigError>) {
 }
 
 fn check_item(item: &Item<'_>) -> Option<ConfigError> {
-    let Some(name) = item.text("name") else {
+    let Some(name) = item.text(share::name) else {
         return Some(item.wrong("no name", "set one, such as \"dashboards\""));
     };
-    let mut earlier = items(item.settings, SHARES).take(item.number);
-    if earlier.any(|other| other.text("name").as_ref() == Some(&name)) {
+    let mut earlier = Item::all(item.settings, SHARES).take(item.number);
+    if earlier.any(|other| other.text(share::name).as_ref() == Some(&name)) {
         let problem = format!("the name {name:?}, like an earlier rule");
         return Some(item.wrong(&problem, "rename it, or list the tables of both in one rule"));
     }
-    let has_tables = !item.globs("tables").is_empty();
-    if !has_tables && item.globs("objects").is_empty() {
+    let has_tables = !item.read::<Vec<Glob>>(share::tables).is_empty();
+    if !has_tables && item.read::<Vec<Glob>>(share::objects).is_empty() {
         let cure = "set tables = [\"lake.sales.*\"], or objects = [\"bucket/sales/**\"]";
         return Some(item.wrong("neither tables nor objects", cure));
     }
@@ -73,7 +58,8 @@ fn check_item(item: &Item<'_>) -> Option<ConfigError> {
         let cure = "add a [[catalog]] section, or set objects = [\"bucket/sales/**\"] instead";
         return Some(item.wrong("tables, but no catalog is watched", cure));
     }
-    let (guaranteed, max) = (decimal(item, "guaranteed_percent"), decimal(item, "max_percent"));
+    let (guaranteed, max) =
+        (decimal(item, share::guaranteed_percent), decimal(item, share::max_percent));
     if guaranteed > max {
         let (guaranteed, max) = (percent(guaranteed), percent(max));
         let problem = format!("guaranteed_percent = {guaranteed}, above its max_percent = {max}");
@@ -82,14 +68,10 @@ fn check_item(item: &Item<'_>) -> Option<ConfigError> {
     None
 }
 
-fn items<'a>(settings: &'a Settings, section: &'static str) -> impl Iterator<Item = Item<'a>> {
-    (0..settings.items(section)).map(move |number| Item { settings, section, number })
-}
-
-fn decimal(item: &Item<'_>, name: &str) -> u64 {
-    match item.value(name) {
+fn decimal(item: &Item<'_>, key: KeyIndex) -> u64 {
+    match item.value(key) {
         Some(Value::Decimal(billionths)) => *billionths,
-        other => unreachable!("{name} is a decimal with a default, not {other:?}"),
+        _ => key.misread(),
     }
 }
 
@@ -109,7 +91,7 @@ mod tests {
     fn guarantees_may_add_up_to_exactly_the_whole_cache() {
         let parts = [("a", "33.3"), ("b", "33.3"), ("c", "33.4\nmax_percent = 50")];
         let file = parts.map(|(name, it)| rule(name, &format!("guaranteed_percent = {it}")));
-        let shares = attempt(&file.concat(), &[], &[]).load().unwrap().shares();
+        let shares = attempt(&file.concat(), &[], &[]).load().unwrap().shares;
         let limits: Vec<_> =
             shares.iter().map(|it| (it.guaranteed_percent, it.max_percent)).collect();
         assert_eq!(limits, [(33.3, None), (33.3, None), (33.4, Some(50.0))]);

@@ -1,8 +1,7 @@
 //! The nearest known name to an unknown one, by edit distance (Levenshtein 1966, with adjacent
 //! transpositions). A name that is too far from all gets no suggestion rather than a silly one.
 
-use super::key::{Key, is_listed};
-use super::table::KEYS;
+use super::key::{Key, is_listed, keys};
 
 /// Edits that may lie between a name and what was meant: one in three letters, two at least.
 fn edits_max(name: &str) -> usize {
@@ -29,15 +28,15 @@ pub fn nearest_setting(dotted: &str) -> Option<String> {
     let (place, name) = dotted.rsplit_once('.').unwrap_or(("", &dotted));
     let numbered = place.split_once('.').filter(|(section, _)| is_listed(section));
     let section = numbered.map_or(place, |(section, _)| section);
-    let own = KEYS.iter().filter(|key| key.section == section).map(|key| key.name);
+    let own = keys().filter(|key| key.section == section).map(|key| key.name);
     if let Some(known) = nearest(name, own).filter(|known| *known != name || numbered.is_none()) {
         return Some(format!("{place}.{known}"));
     }
-    let all: Vec<String> = KEYS.iter().map(Key::dotted).collect();
+    let all: Vec<String> = keys().map(Key::dotted).collect();
     let overall = nearest(&dotted, all.iter().map(String::as_str)).map(str::to_owned);
-    let elsewhere = KEYS.iter().find(|key| key.name == name).map(Key::dotted);
+    let elsewhere = keys().find(|key| key.name == name).map(Key::dotted);
     // If the section itself is misspelt, the whole name is the better guide.
-    match KEYS.iter().any(|key| key.section == section) {
+    match keys().any(|key| key.section == section) {
         true => elsewhere.or(overall),
         false => overall.or(elsewhere),
     }

@@ -6,9 +6,12 @@ mod spelling;
 use std::io::Write;
 
 use nilas_shards::admission::AdmissionKind;
+use nilas_shards::area::AreaPolicies;
 use nilas_shards::carry_over::CarryOverKind;
+use nilas_shards::eviction::EvictionKind;
 use proptest::prelude::*;
 
+use super::key::keys;
 use super::*;
 
 const FILE: &str = "nilas.toml";
@@ -84,10 +87,10 @@ fn a_flag_wins_over_the_environment_which_wins_over_the_file() {
 
 #[test]
 fn without_a_path_there_is_no_cache_device() {
-    assert_eq!(attempt("", &[], &[]).config().disk, None);
+    assert_eq!(attempt("", &[], &[]).config().disk.devices, []);
     let file = "[disk]\npath = \"/nvme\"\ndata_bytes = \"3TiB\"\n";
     let config = attempt(file, &[], &["--disk.metadata_bytes", "30GiB"]).config();
-    let plan = config.device_plan().expect("there is a path");
+    let plan = config.device_plans().remove(0);
     assert_eq!((plan.path.to_str(), plan.shards), (Some("/nvme"), 2));
     assert_eq!((plan.data_bytes, plan.metadata_bytes), (3 << 40, 30 << 30));
     assert_eq!((plan.mapping_bytes, plan.block_bytes), (256 << 20, 2 << 20));
@@ -98,14 +101,14 @@ fn policies_are_chosen_by_name_and_have_defaults() {
     let device = ["--disk.path", "/nvme"];
     let config = attempt("", &[], &device).config();
     assert_eq!(config.cache.eviction, EvictionKind::S3Fifo);
-    assert_eq!(config.disk.expect("it has a path").policies, AreaPolicies::default());
+    assert_eq!(config.disk.policies, AreaPolicies::default());
     let (file, variables) =
         ("[cache]\neviction = \"w-tinylfu\"\n", [("NILAS_DISK_ADMISSION", "second-touch")]);
     let arguments = [&device[..], &["--disk.carry_over", "frequent"]].concat();
     let config = attempt(file, &variables, &arguments).config();
     assert_eq!(config.cache.eviction, EvictionKind::WTinyLfu);
     let (admission, carry_over) = (AdmissionKind::SecondTouch, CarryOverKind::Frequent);
-    let policies = config.disk.expect("it has a path").policies;
+    let policies = config.disk.policies;
     assert_eq!(policies, AreaPolicies { admission, carry_over });
 }
 
@@ -120,7 +123,7 @@ fn the_file_can_be_named_by_the_environment() {
 
 #[test]
 fn every_key_can_be_set_by_every_source() {
-    for key in KEYS.iter().filter(|key| key.default.is_some_and(|it| !it.is_empty())) {
+    for key in keys().filter(|key| key.default.is_some_and(|it| !it.is_empty())) {
         let default = key.default.expect("filtered");
         // The local directory's and the S3 origin's keys exclude each other, so only the layers
         // are read here, not what they say together.
@@ -140,7 +143,8 @@ fn every_key_can_be_set_by_every_source() {
         let by_file = file::parse(FILE.as_ref(), &text, &mut errors);
         assert_eq!(errors, [], "{}", key.dotted());
         let values = [by_flag, by_variable, by_file].map(|settings| {
-            settings.named(key.section, key.name).expect("it is set").value.clone()
+            let index = KeyIndex::find(key.section, key.name).expect("it is in the table");
+            settings.value(index).expect("it is set").clone()
         });
         assert!(values[0] == values[1] && values[1] == values[2], "{}", key.dotted());
     }

@@ -11,10 +11,12 @@ use std::net::SocketAddr;
 use nilas_shards::device::shared_budget_min;
 use nilas_shards::disk::AreaKind;
 
+use super::build::sizing::configured_shards;
 use super::error::{ConfigError, ConfigWarning};
 use super::key::{CREDENTIALS, KeyIndex};
 use super::kind::Value;
 use super::setting::Settings;
+use super::table::{self, access_log, auth, cache, credentials, disk, server, tls, tracing};
 use super::unit::size_text;
 use super::{CacheConfig, DiskConfig};
 
@@ -55,7 +57,7 @@ pub(super) fn values(settings: &Settings, errors: &mut Vec<ConfigError>) -> Vec<
 }
 
 fn tracing_headers(settings: &Settings) -> Option<ConfigError> {
-    let Value::Secret(headers) = &settings.named("tracing", "headers")?.value else { return None };
+    let Value::Secret(headers) = &settings.setting(tracing::headers)?.value else { return None };
     nilas_service::settings::parse_headers(headers.expose()).is_none().then(|| ConfigError::Value {
         place: "tracing.headers".to_owned(),
         found: "an invalid value (hidden)".to_owned(),
@@ -76,26 +78,33 @@ pub(super) struct Stores<'a> {
     pub(super) disk: Option<&'a DiskConfig>,
 }
 
-impl Stores<'_> {
-    /// The budgets that are too small for so many shards: section, name and the least size.
-    pub(super) fn shortages(self, shards: u16) -> Vec<(&'static str, &'static str, u64)> {
+impl<'a> Stores<'a> {
+    pub(super) fn new(cache: &'a CacheConfig, disk: &'a DiskConfig) -> Stores<'a> {
+        Stores { cache, disk: Some(disk).filter(|disk| !disk.devices.is_empty()) }
+    }
+
+    /// The budgets that are too small for so many shards, each with its least size.
+    pub(super) fn shortages(self, shards: u16) -> Vec<(KeyIndex, u64)> {
         let Stores { cache, disk } = self;
         let least = budget_min(cache, shards.into(), disk.is_some());
-        let memory = [("data_bytes", cache.data_bytes), ("metadata_bytes", cache.metadata_bytes)]
-            .map(|(name, bytes)| ("cache", name, bytes, least));
-        let on_disk = disk.into_iter().flat_map(disk_budgets).map(|(name, kind, bytes)| {
-            ("disk", name, bytes, shared_budget_min(kind, shards, cache.block_bytes))
+        let memory = memory_budgets(cache).map(|(key, bytes)| (key, bytes, least));
+        let on_disk = disk.into_iter().flat_map(disk_budgets).map(|(key, kind, bytes)| {
+            (key, bytes, shared_budget_min(kind, shards, cache.block_bytes))
         });
-        let short = memory.into_iter().chain(on_disk).filter(|(.., bytes, least)| bytes < least);
-        short.map(|(section, name, _, least)| (section, name, least)).collect()
+        let short = memory.into_iter().chain(on_disk).filter(|(_, bytes, least)| bytes < least);
+        short.map(|(key, _, least)| (key, least)).collect()
     }
 }
 
-pub(super) fn disk_budgets(disk: &DiskConfig) -> [(&'static str, AreaKind, u64); 3] {
+fn memory_budgets(cache: &CacheConfig) -> [(KeyIndex, u64); 2] {
+    [(cache::data_bytes, cache.data_bytes), (cache::metadata_bytes, cache.metadata_bytes)]
+}
+
+pub(super) fn disk_budgets(disk: &DiskConfig) -> [(KeyIndex, AreaKind, u64); 3] {
     [
-        ("data_bytes", AreaKind::Data, disk.data_bytes),
-        ("metadata_bytes", AreaKind::Metadata, disk.metadata_bytes),
-        ("mapping_bytes", AreaKind::Mappings, disk.mapping_bytes),
+        (disk::data_bytes, AreaKind::Data, disk.data_bytes),
+        (disk::metadata_bytes, AreaKind::Metadata, disk.metadata_bytes),
+        (disk::mapping_bytes, AreaKind::Mappings, disk.mapping_bytes),
     ]
 }
 
@@ -115,12 +124,13 @@ struct Rules<'a> {
 
 impl Rules<'_> {
     fn addresses(&self) -> Option<ConfigError> {
-        let (listen, admin) = (self.address("listen")?, self.address("admin")?);
+        let (listen, admin) =
+            (self.settings.read(server::listen), self.settings.read(server::admin));
         share_a_port(listen, admin).then(|| ConfigError::Conflict {
             problem: format!(
                 "{} and {} share a port",
-                self.said("server", "listen"),
-                self.said("server", "admin")
+                self.said(server::listen),
+                self.said(server::admin)
             ),
             cure: "change one of the ports".to_owned(),
         })
@@ -149,11 +159,11 @@ impl Rules<'_> {
     /// A list of balancers that names none, as an empty variable of a template gives: everybody would be
     /// believed.
     fn nobody_to_trust(&self) -> Option<ConfigError> {
-        let (section, name) = ("server", "proxy_protocol_from");
-        let setting = self.settings.named(section, name)?;
+        let key = server::proxy_protocol_from;
+        let setting = self.settings.setting(key)?;
         let is_empty = setting.value == Value::Networks(Vec::new());
-        (is_empty && self.is_set(section, name)).then(|| ConfigError::Conflict {
-            problem: format!("{} is an empty list", self.said(section, name)),
+        (is_empty && self.settings.is_set(key)).then(|| ConfigError::Conflict {
+            problem: format!("{} is an empty list", self.said(key)),
             cure: "list the load balancers' networks, or remove it to trust every address"
                 .to_owned(),
         })
@@ -161,51 +171,53 @@ impl Rules<'_> {
 
     /// Keys that say more of what is off: who sets one believes it to be on.
     fn idle_keys(&self, has_disk: bool) -> Vec<ConfigError> {
-        let is_off = |section: &str, name: &str| {
-            let setting = self.settings.named(section, name);
-            setting.is_none_or(|it| it.value == Value::Text("off".to_owned()))
+        let is_off =
+            |key| self.settings.value(key).is_none_or(|it| *it == Value::Text("off".to_owned()));
+        let state = |needed| match needed {
+            server::proxy_protocol => format!("{needed} is off"),
+            _ => format!("there is no {needed}"),
         };
         [
-            ("server", "unix_socket_mode", "unix_socket", "there is no server.unix_socket"),
-            ("server", "proxy_protocol_from", "proxy_protocol", "server.proxy_protocol is off"),
-            ("tls", "certificate", "private_key", "there is no tls.private_key"),
-            ("tls", "private_key", "certificate", "there is no tls.certificate"),
-            ("tls", "admin", "certificate", "there is no tls.certificate"),
-            ("tls", "client_ca_bundle", "certificate", "there is no tls.certificate"),
-            ("tls", "client_auth", "client_ca_bundle", "there is no tls.client_ca_bundle"),
-            ("tls", "client_crl", "client_ca_bundle", "there is no tls.client_ca_bundle"),
-            ("tls", "handshake_timeout", "certificate", "there is no tls.certificate"),
-            ("tls", "buffer_bytes_per_shard", "certificate", "there is no tls.certificate"),
-            ("access_log", "sample_ratio", "file", "there is no access_log.file"),
-            ("tracing", "sample_ratio", "endpoint", "there is no tracing.endpoint"),
-            ("tracing", "parent_based", "endpoint", "there is no tracing.endpoint"),
-            ("tracing", "service_name", "endpoint", "there is no tracing.endpoint"),
-            ("tracing", "headers", "endpoint", "there is no tracing.endpoint"),
-            ("tracing", "ca_bundle", "endpoint", "there is no tracing.endpoint"),
-            ("disk", "data_bytes", "path", "there is no disk.path"),
-            ("disk", "metadata_bytes", "path", "there is no disk.path"),
-            ("disk", "mapping_bytes", "path", "there is no disk.path"),
-            ("disk", "admission", "path", "there is no disk.path"),
-            ("disk", "carry_over", "path", "there is no disk.path"),
+            (server::unix_socket_mode, server::unix_socket),
+            (server::proxy_protocol_from, server::proxy_protocol),
+            (tls::certificate, tls::private_key),
+            (tls::private_key, tls::certificate),
+            (tls::admin, tls::certificate),
+            (tls::client_ca_bundle, tls::certificate),
+            (tls::client_auth, tls::client_ca_bundle),
+            (tls::client_crl, tls::client_ca_bundle),
+            (tls::handshake_timeout, tls::certificate),
+            (tls::buffer_bytes_per_shard, tls::certificate),
+            (access_log::sample_ratio, access_log::file),
+            (tracing::sample_ratio, tracing::endpoint),
+            (tracing::parent_based, tracing::endpoint),
+            (tracing::service_name, tracing::endpoint),
+            (tracing::headers, tracing::endpoint),
+            (tracing::ca_bundle, tracing::endpoint),
+            (disk::data_bytes, disk::path),
+            (disk::metadata_bytes, disk::path),
+            (disk::mapping_bytes, disk::path),
+            (disk::admission, disk::path),
+            (disk::carry_over, disk::path),
         ]
         .into_iter()
-        .filter(|(section, ..)| *section != "disk" || !has_disk)
-        .filter(|(section, name, needed, _)| self.is_set(section, name) && is_off(section, needed))
-        .map(|(section, name, needed, state)| ConfigError::Conflict {
-            problem: format!("{} is set, but {state}", self.said(section, name)),
-            cure: format!("set {section}.{needed}, or remove {section}.{name}"),
+        .filter(|(_, needed)| *needed != disk::path || !has_disk)
+        .filter(|(key, needed)| self.settings.is_set(*key) && is_off(*needed))
+        .map(|(key, needed)| ConfigError::Conflict {
+            problem: format!("{} is set, but {}", self.said(key), state(needed)),
+            cure: format!("set {needed}, or remove {key}"),
         })
         .collect()
     }
 
     fn exposure(&self, without_credentials: bool) -> Vec<ConfigError> {
-        let exposed = |name: &str| self.address(name).is_some_and(|it| !it.ip().is_loopback());
+        let exposed = |key| !self.settings.read::<SocketAddr>(key).ip().is_loopback();
         let mut errors = Vec::new();
-        if exposed("listen") && without_credentials {
+        if exposed(server::listen) && without_credentials {
             errors.push(ConfigError::Conflict {
                 problem: format!(
                     "{} is not a loopback address, and no credentials are configured",
-                    self.said("server", "listen")
+                    self.said(server::listen)
                 ),
                 cure: "add [[credentials]] with access_key and secret_key to the file, or set \
                        NILAS_CREDENTIALS_ACCESS_KEY and NILAS_CREDENTIALS_SECRET_KEY, or listen \
@@ -213,11 +225,11 @@ impl Rules<'_> {
                     .to_owned(),
             });
         }
-        if exposed("admin") && self.settings.named("server", "admin_token").is_none() {
+        if exposed(server::admin) && self.settings.setting(server::admin_token).is_none() {
             errors.push(ConfigError::Conflict {
                 problem: format!(
                     "{} is not a loopback address, and no token is configured",
-                    self.said("server", "admin")
+                    self.said(server::admin)
                 ),
                 cure: "set server.admin_token (NILAS_SERVER_ADMIN_TOKEN), or use 127.0.0.1"
                     .to_owned(),
@@ -228,14 +240,11 @@ impl Rules<'_> {
 
     /// What leaves a decision to the origin needs one that decides.
     fn origin_decides(&self) -> Vec<ConfigError> {
-        if self.text("kind") == Some("s3") {
+        if self.settings.text(table::origin::kind) == Some("s3") {
             return Vec::new();
         }
-        let relays = |name: &&&str| {
-            let setting = self.settings.named("auth", name);
-            setting.is_some_and(|it| it.value == Value::Text("relay".to_owned()))
-        };
-        let reason = match self.text("kind") {
+        let relays = |key: &KeyIndex| self.settings.text(*key) == Some("relay");
+        let reason = match self.settings.text(table::origin::kind) {
             Some("local") => "a local directory cannot authorise requests",
             _ => "only an S3 origin can authorise S3 requests",
         };
@@ -243,13 +252,12 @@ impl Rules<'_> {
             problem: format!("{problem}, but {reason}"),
             cure: "remove it, or set origin.kind = \"s3\"".to_owned(),
         };
-        let mut errors: Vec<ConfigError> = ["anonymous", "sigv2"]
-            .iter()
+        let mut errors: Vec<ConfigError> = [auth::anonymous, auth::sigv2]
+            .into_iter()
             .filter(relays)
-            .map(|name| conflict(self.said("auth", name)))
+            .map(|key| conflict(self.said(key)))
             .collect();
-        let holder = KeyIndex::find(CREDENTIALS, "origin_access_key");
-        let named = self.settings.iter().find(|(id, _)| Some(id.key) == holder);
+        let named = self.settings.iter().find(|(id, _)| id.key == credentials::origin_access_key);
         errors.extend(named.map(|(id, _)| {
             conflict(format!("{CREDENTIALS}.{} has an origin_access_key", id.item))
         }));
@@ -257,25 +265,22 @@ impl Rules<'_> {
     }
 
     /// The shards that are asked for; one where it is the budgets that decide.
-    fn shards(&self) -> u64 {
-        match self.settings.named("server", "shards").map(|it| &it.value) {
-            Some(Value::Count(count)) => *count,
-            _ => 1,
-        }
+    fn shards(&self) -> u16 {
+        configured_shards(self.settings).unwrap_or(1)
     }
 
     fn disk(&self, disk: &DiskConfig, cache: &CacheConfig) -> Vec<ConfigError> {
-        let shards = u16::try_from(self.shards()).expect("the table bounds it");
+        let shards = self.shards();
         disk_budgets(disk)
             .into_iter()
-            .map(|(name, kind, bytes)| {
-                (name, bytes, shared_budget_min(kind, shards, cache.block_bytes))
+            .map(|(key, kind, bytes)| {
+                (key, bytes, shared_budget_min(kind, shards, cache.block_bytes))
             })
             .filter(|(_, bytes, least)| bytes < least)
-            .map(|(name, _, least)| ConfigError::Conflict {
+            .map(|(key, _, least)| ConfigError::Conflict {
                 problem: format!(
                     "{} is too small for {} with blocks of {}",
-                    self.said("disk", name),
+                    self.said(key),
                     counted(u64::from(shards)),
                     size_text(cache.block_bytes)
                 ),
@@ -289,15 +294,15 @@ impl Rules<'_> {
 
     fn budgets(&self, stores: Stores<'_>) -> Vec<ConfigError> {
         let cache = stores.cache;
-        let shards = self.shards();
+        let shards = u64::from(self.shards());
         let least = budget_min(cache, shards, stores.disk.is_some());
-        [("data_bytes", cache.data_bytes), ("metadata_bytes", cache.metadata_bytes)]
+        memory_budgets(cache)
             .into_iter()
             .filter(|(_, bytes)| *bytes < least)
-            .map(|(name, _)| ConfigError::Conflict {
+            .map(|(key, _)| ConfigError::Conflict {
                 problem: format!(
                     "{} is too small for {} of {BLOCKS_PER_SHARD_MIN} blocks of {} each{}",
-                    self.said("cache", name),
+                    self.said(key),
                     counted(shards),
                     size_text(cache.block_bytes),
                     if stores.disk.is_some() {
@@ -314,30 +319,10 @@ impl Rules<'_> {
             .collect()
     }
 
-    fn address(&self, name: &str) -> Option<SocketAddr> {
-        match &self.settings.named("server", name)?.value {
-            Value::Address(address) => Some(*address),
-            _ => None,
-        }
-    }
-
-    fn text(&self, name: &str) -> Option<&str> {
-        match &self.settings.named("origin", name)?.value {
-            Value::Text(text) => Some(text),
-            _ => None,
-        }
-    }
-
-    fn is_set(&self, section: &str, name: &str) -> bool {
-        self.settings
-            .named(section, name)
-            .is_some_and(|setting| setting.source != super::Source::Default)
-    }
-
     /// `section.name = value (source)`, secrets hidden.
-    fn said(&self, section: &str, name: &str) -> String {
-        let setting = self.settings.named(section, name).expect("only what is set is told of");
+    fn said(&self, key: KeyIndex) -> String {
+        let setting = self.settings.setting(key).expect("only what is set is told of");
         let value = super::effective::toml_value(&setting.value);
-        format!("{section}.{name} = {value} ({})", setting.source)
+        format!("{key} = {value} ({})", setting.source)
     }
 }

@@ -51,7 +51,8 @@ pub(super) fn is_resolved(settings: &Settings, id: SettingId) -> bool {
     settings.iter().any(|(other, _)| target(*other) == Some(id))
 }
 
-fn target(id: SettingId) -> Option<SettingId> {
+/// The setting whose value is in the file that `id` names.
+pub(super) fn target(id: SettingId) -> Option<SettingId> {
     let key = Some(id.key.key()).filter(|key| key.is_value_file)?;
     Some(SettingId { key: KeyIndex::find(key.section, key.name.strip_suffix("_file")?)?, ..id })
 }

@@ -1,5 +1,6 @@
 //! What is to be at hand: each item of `[[warm]]`.
 
+use nilas_base::Glob;
 use nilas_service::settings::WarmRule;
 
 use super::error::{ConfigError, ConfigWarning};
@@ -7,6 +8,7 @@ use super::item::Item;
 use super::key::WARM_RULES;
 use super::kind::Value;
 use super::setting::Settings;
+use super::table::{tables, warm};
 
 /// Every rule, in order. Without a catalog none of them could mean a table.
 pub(super) fn read_all(
@@ -15,9 +17,8 @@ pub(super) fn read_all(
     errors: &mut Vec<ConfigError>,
 ) -> Vec<WarmRule> {
     let mut rules = Vec::new();
-    for number in 0..settings.items(WARM_RULES) {
-        let item = Item { settings, section: WARM_RULES, number };
-        if !item.is_set("tables") || item.globs("tables").is_empty() {
+    for item in Item::all(settings, WARM_RULES) {
+        if item.read::<Option<Vec<Glob>>>(warm::tables).is_none_or(|tables| tables.is_empty()) {
             let cure =
                 "set them to patterns of catalog.namespace.table, such as [\"lake.sales.*\"]";
             errors.push(item.wrong("no tables", cure));
@@ -25,12 +26,7 @@ pub(super) fn read_all(
             let cure = "add a [[catalog]] section, or remove the rule";
             errors.push(item.wrong("tables, but no catalog is watched", cure));
         } else {
-            rules.push(WarmRule {
-                tables: item.globs("tables"),
-                partitions: item.globs("partitions"),
-                columns: item.names("columns"),
-                pins: item.flag("pin"),
-            });
+            rules.push(warm(&item));
         }
     }
     rules
@@ -38,7 +34,7 @@ pub(super) fn read_all(
 
 /// Warns about rules that `tables.warm = false` turns off.
 pub(super) fn disabled(settings: &Settings) -> Option<ConfigWarning> {
-    let switch = settings.named("tables", "warm")?;
+    let switch = settings.setting(tables::warm)?;
     (settings.items(WARM_RULES) > 0 && switch.value == Value::Boolean(false)).then(|| {
         ConfigWarning {
             problem: format!(

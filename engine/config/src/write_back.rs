@@ -4,36 +4,8 @@
 #[cfg(test)]
 mod tests;
 
-use std::path::PathBuf;
-use std::time::Duration;
-
-use super::{Config, Value};
-
 /// S3's longest key.
 const KEY_BYTES_MAX: usize = 1024;
-
-/// `[write_back]`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WriteBackConfig {
-    /// The store: a file, a directory for that file, or a block device.
-    pub path: PathBuf,
-    /// The size with which a new store is formatted.
-    pub bytes: u64,
-    /// The bucket of the layout object. Its origin is S3.
-    pub layout_bucket: String,
-    /// The key of the layout object.
-    pub layout_key: String,
-}
-
-impl Config {
-    /// `write_back.stop_timeout`.
-    pub fn stop_timeout(&self) -> Duration {
-        match self.settings.named("write_back", "stop_timeout").map(|setting| &setting.value) {
-            Some(Value::Duration(timeout)) => *timeout,
-            _ => unreachable!("it is a duration with a default"),
-        }
-    }
-}
 
 /// Splits `BUCKET/KEY` or `s3://BUCKET/KEY`. Keys that an origin might normalise are refused.
 pub(super) fn parse_layout(text: &str) -> Option<(&str, &str)> {

@@ -12,7 +12,7 @@ pub(crate) fn of(current: Page, config: &Config) -> Value {
     let has_tls = config.server.tls.is_some();
     let query = SettingId::from_dotted("query.listen").and_then(|id| config.settings.get(id));
     let has_query = query.is_some_and(|it| !matches!(it.source, Source::Default));
-    let has_workers = config.platform().postgres.is_some();
+    let has_workers = config.platform.postgres.is_some();
     let own = address(current, config).ip();
     let link = |page: Page, name: &str, is_configured: bool, is_tls: bool| {
         let target = address(page, config);
@@ -56,7 +56,7 @@ fn address(page: Page, config: &Config) -> SocketAddr {
     match page {
         Page::Node => config.server.admin,
         Page::Sql => config.query.listen,
-        Page::Workers => config.platform().listen,
+        Page::Workers => config.platform.listen,
     }
 }
 

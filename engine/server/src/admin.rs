@@ -141,7 +141,6 @@ pub struct AdminState {
     configured: RwLock<Configured>,
     start_time_s: u64,
     prices: Prices,
-    client_transfer_per_gb: f64,
     buckets_allow: Vec<Glob>,
     /// `block.location`, with a final slash.
     block_location: Option<String>,
@@ -163,15 +162,14 @@ impl AdminState {
             configured: RwLock::new(Configured::new(config, Default::default())),
             start_time_s: clock.wall().0 / 1000,
             prices: config.prices.clone(),
-            client_transfer_per_gb: config.client_transfer_per_gb(),
-            buckets_allow: config.buckets_allow.clone(),
+            buckets_allow: config.buckets.allow.clone(),
             block_location: config
                 .block
                 .as_ref()
                 .map(|it| format!("s3://{}/{}", it.bucket, it.prefix)),
             is_layout_outside_s3: write_back::is_layout_outside_s3(config),
             dashboard: Dashboard::new(Page::Node, config),
-            pacer: Pacer::new(config.admin_cpu, clock.clone()),
+            pacer: Pacer::new(config.monitoring.admin_cpu, clock.clone()),
             scraped: Mutex::default(),
             reachability: Reachability::new(clock.clone()),
             watchdog: Watchdog::default(),

@@ -65,7 +65,7 @@ impl ClusterService {
         let ClusterSecrets { in_use, also_accepted } = &own.secrets;
         let service = ClusterService {
             cluster: Cluster::new(settings, origin_id, clock.clone(), Some(keys), seed)
-                .with_zone(config.zone()),
+                .with_zone(own.zone.as_deref()),
             endpoint,
             issuer: SessionIssuer::of_cluster(in_use, also_accepted.as_ref()),
             failed_lookups: Arc::default(),

@@ -17,7 +17,6 @@ mod write_back;
 
 pub use error::StartError;
 pub use live::LiveSettings;
-pub use wal::wal_server;
 pub use write_back::store_released;
 
 use std::net::SocketAddr;
@@ -173,7 +172,7 @@ impl Node {
             signals: Arc::default(),
             devices: Vec::new(),
             write_back: plan.write_back().cloned(),
-            stop_timeout: config.stop_timeout(),
+            stop_timeout: config.stop_timeout,
             blocks: plan.blocks().cloned(),
             wal,
             shards: Vec::new(),

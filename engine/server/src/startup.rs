@@ -70,7 +70,7 @@ pub fn probe(config: &Config) -> Result<ProbeReport, Refusal> {
     findings.extend(write_back::check(config, false).and_then(Result::err));
     findings.extend(listeners::all(config).iter().filter_map(listeners::Listener::probe));
     findings.extend(config.cluster.as_ref().and_then(cluster::exposed_secret));
-    findings.extend(config.wal.iter().filter_map(|stream| unusable_wal_file(config, stream)));
+    findings.extend(config.wal.iter().filter_map(unusable_wal_file));
     findings.extend(unusable_tls(config));
     findings.extend(config.log.audit_file.as_deref().and_then(audit::probe));
     findings.extend(config.telemetry.access_log_file.as_deref().and_then(audit::probe_access_log));
@@ -151,8 +151,8 @@ fn few_pipes(config: &Config) -> Option<Finding> {
     ))
 }
 
-fn unusable_wal_file(config: &Config, stream: &nilas_config::WalConfig) -> Option<Finding> {
-    let cause = nilas_wal::Connector::check_files(&config.wal_connection(stream)).err()?;
+fn unusable_wal_file(stream: &nilas_config::WalConfig) -> Option<Finding> {
+    let cause = nilas_wal::Connector::check_files(&stream.connection).err()?;
     let cure = "Correct the file, or its name in wal.connection.".to_owned();
     Some(fatal(format!("{cause}."), "TLS to Postgres would fail.", cure))
 }
@@ -169,7 +169,8 @@ fn unusable_tls(config: &Config) -> Option<Finding> {
     let load = |section, settings: &TlsSettings| {
         Certificates::load(section, settings, nilas_base::Clock::system()).err()
     };
-    let cause = load("tls", settings).or_else(|| load("block", &config.block_tls()?))?;
+    let cause =
+        load("tls", settings).or_else(|| load("block", config.block.as_ref()?.tls.as_ref()?))?;
     let cure = "Correct the file, or configure another one.".to_owned();
     Some(fatal(format!("{cause}."), "Clients would be unable to connect.", cure))
 }

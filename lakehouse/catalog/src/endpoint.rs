@@ -23,7 +23,7 @@ impl S3Endpoint {
         let scheme = if is_tls { "https" } else { "http" };
         Self {
             internal: config.query.node.clone(),
-            public: config.platform().s3_endpoint,
+            public: config.platform.s3_endpoint.clone(),
             on_any_host: is_on_any_host.then_some((scheme, listen.port())),
         }
     }

@@ -59,7 +59,7 @@ impl LakeClock {
         Self {
             storage,
             system: Clock::system(),
-            tick: config.platform().maintenance_interval.clamp(TICK_MIN, TICK_MAX),
+            tick: config.platform.maintenance_interval.clamp(TICK_MIN, TICK_MAX),
             has_origin_clock: !config.origins().any(is_local),
             trust: OnceCell::new(),
         }

@@ -36,10 +36,11 @@ pub struct Storage {
 impl Storage {
     /// Fails with a message for the operator if the settings are wrong. It sends no request.
     pub fn new(config: &Config, keys: &Arc<Keys>, transport: &Transport) -> Result<Self, String> {
-        let settings = config.platform();
+        let settings = &config.platform;
         let root = Location::parse(&settings.location)
             .map_err(|problem| format!("platform.location: {problem}"))?;
-        let Some(access_key) = settings.access_key.filter(|key| keys.get(key).is_some()) else {
+        let Some(access_key) = settings.access_key.clone().filter(|key| keys.get(key).is_some())
+        else {
             return Err("set platform.access_key to the access key of one of the [[credentials]] \
                         with the mode admin"
                 .to_owned());

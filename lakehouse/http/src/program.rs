@@ -58,9 +58,8 @@ impl Program {
             // This process runs no shards, so its cores say nothing about the node's budgets.
             cores: 1,
         };
-        let (order, warnings) = nilas_config::load_with_warnings(&inputs)?;
-        match order {
-            Order::Validated => {
+        match nilas_config::load(&inputs)? {
+            Order::Validated { warnings } => {
                 warnings.iter().for_each(|warning| print(&format!("warning: {warning}\n")));
                 print("ok: the configuration is valid\n");
             }

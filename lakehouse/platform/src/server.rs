@@ -42,7 +42,7 @@ pub fn run() -> ExitCode {
 }
 
 fn start(startup: Startup) -> Result<(), Failure> {
-    let address = startup.config.platform().listen;
+    let address = startup.config.platform.listen;
     // Bound before the user is switched, so that the port may be below 1024.
     let socket = (!startup.check_only).then(|| Socket::bind(address)).transpose();
     let socket =

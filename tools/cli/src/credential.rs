@@ -13,7 +13,7 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
-use nilas_config::{ClientCredential, credentials_file_warnings, exposure, read_credentials_file};
+use nilas_config::{ClientCredential, exposure, read_credentials_file};
 use nilas_engine::startup::generate_credential;
 
 use document::Document;
@@ -96,8 +96,10 @@ impl CredentialsFile {
     pub fn list(&self) -> Result<Changed<Vec<Listed>>, String> {
         let text = place::read(&self.path)?.ok_or_else(|| self.missing())?;
         let mut warnings: Vec<String> = exposure(&self.path).into_iter().collect();
-        warnings.extend(credentials_file_warnings(&self.path).iter().map(ToString::to_string));
-        if let Err(errors) = read_credentials_file(&self.path) {
+        let mut of_settings = Vec::new();
+        let read = read_credentials_file(&self.path, &mut of_settings);
+        warnings.extend(of_settings.iter().map(ToString::to_string));
+        if let Err(errors) = read {
             warnings.push(format!("a node would reject this file:\n{errors}"));
         }
         Ok(Changed { value: self.parse_any(&text)?.list()?, warnings })
@@ -120,7 +122,7 @@ impl CredentialsFile {
 
     /// A file that is broken is the operator's to mend: a change could hide what is wrong.
     fn parse(&self, text: &str) -> Result<Document, String> {
-        read_credentials_file(&self.path).map_err(|errors| {
+        read_credentials_file(&self.path, &mut Vec::new()).map_err(|errors| {
             format!(
                 "{} is invalid and was not changed; any file or variable that it refers to \
                  must also be available to this command:\n{errors}",
@@ -138,7 +140,7 @@ impl CredentialsFile {
     /// Puts the new text in the file's place, if a node could use it.
     fn replace(&self, place: &Place, document: &Document) -> Result<Vec<String>, String> {
         let draft = place.draft(&document.text())?;
-        read_credentials_file(draft.path()).map_err(|errors| {
+        read_credentials_file(draft.path(), &mut Vec::new()).map_err(|errors| {
             let errors = errors.to_string();
             let named = self.path.display().to_string();
             let errors = errors.replace(&draft.path().display().to_string(), &named);
@@ -148,7 +150,10 @@ impl CredentialsFile {
         })?;
         let mut warnings: Vec<String> = draft.take_place()?.into_iter().collect();
         warnings.extend(exposure(&self.path));
-        warnings.extend(credentials_file_warnings(&self.path).iter().map(ToString::to_string));
+        // Read again, so that the warnings name the file and not its draft.
+        let mut of_settings = Vec::new();
+        let _ = read_credentials_file(&self.path, &mut of_settings);
+        warnings.extend(of_settings.iter().map(ToString::to_string));
         Ok(warnings)
     }
 }

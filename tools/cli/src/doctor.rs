@@ -119,7 +119,7 @@ impl DoctorArguments {
         checks.extend(buckets::missing(config, timeout).await);
         let unmatched = unmatched.await.expect("a check does not panic");
         checks.extend(unmatched.into_iter().map(|finding| Check::found("tables", finding)));
-        if !config.buckets_read_only.is_empty()
+        if !config.buckets.read_only.is_empty()
             && let Ok(origin) =
                 config.build_origin(&nilas_base::Clock::system(), &Default::default())
         {
@@ -145,7 +145,7 @@ impl DoctorArguments {
             checks.extend(write_back::check(node).await);
         }
         for stream in &config.wal {
-            checks.extend(wal::check(config, stream, node("").ok()).await);
+            checks.extend(wal::check(stream, node("").ok()).await);
         }
         checks.extend(query::check(config, running.is_some()).await);
         checks.extend(platform::check(config, running.is_some()).await);

@@ -64,8 +64,8 @@ impl UpArguments {
         let ports = Ports::reserve(&config, self.port, self.listen)?;
         let mut running = Running::new(&config, &ports, !directory.is_new)?;
         directory.complete(self.bucket.is_none())?;
-        if let Some(path) = config.platform().path {
-            directory::request_take_over(&path, self.take_over)?;
+        if let Some(path) = &config.platform.path {
+            directory::request_take_over(path, self.take_over)?;
         }
         running.add_credentials_file(&config, &directory.path);
         let _published = running.publish()?;
@@ -86,7 +86,7 @@ impl UpArguments {
             failure = supervisor.keep_running() => Err(failure),
             not_ready = announce => not_ready,
         };
-        supervisor.stop(config.platform().path.as_deref()).await;
+        supervisor.stop(config.platform.path.as_deref()).await;
         outcome
     }
 

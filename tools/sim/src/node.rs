@@ -303,15 +303,11 @@ fn with_area(store_bytes: u64, area_bytes: Option<u64>, sector_bytes: u64) -> u6
 }
 
 /// The defaults, which take longer to load than a node takes to assemble.
-static DEFAULTS: LazyLock<Config> = LazyLock::new(|| config_of_flags(&[]));
-
-pub(crate) fn config_of_flags(flags: &[&str]) -> Config {
-    let arguments = flags.iter().map(|&flag| flag.to_owned()).collect();
-    let inputs = Inputs { arguments, variables: Vec::new(), cores: 1 };
-    let order = load(&inputs).unwrap_or_else(|errors| panic!("the flags are valid: {errors}"));
-    let Order::Run { config, .. } = order else { unreachable!("no flag asks for less") };
+static DEFAULTS: LazyLock<Config> = LazyLock::new(|| {
+    let order = load(&Inputs { cores: 1, ..Inputs::default() });
+    let Ok(Order::Run { config, .. }) = order else { panic!("the defaults are valid: {order:?}") };
     *config
-}
+});
 
 pub(crate) fn config(shape: &NodeShape) -> Config {
     let mut config = DEFAULTS.clone();

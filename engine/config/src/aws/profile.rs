@@ -4,19 +4,20 @@
 use nilas_origin::{Endpoint, ProfileAddress};
 
 use super::Service;
-use crate::{ConfigError, Source};
+use crate::table::{disk, origin, write_back};
+use crate::{ConfigError, KeyIndex, Source};
 
 impl Service<'_> {
     pub(super) fn profile(&self) -> ProfileAddress {
-        if self.is_set("access_key") {
+        if self.is_set(origin::access_key) {
             return ProfileAddress::default();
         }
-        ProfileAddress::read(self.text("profile"), self.variables)
+        ProfileAddress::read(self.text(origin::profile), self.variables)
     }
 
     /// The same for an S3 origin.
     pub(super) fn origin_profile(&self) -> ProfileAddress {
-        if self.text("credentials") == Some("anonymous") {
+        if self.text(origin::credentials) == Some("anonymous") {
             return ProfileAddress::default();
         }
         let profile = self.profile();
@@ -24,22 +25,21 @@ impl Service<'_> {
             // A profile that names this node is meant for its clients.
             Some(url) => !Endpoint::parse(url).is_ok_and(|it| self.is_own_address(&it)),
             // Stored data belongs to one endpoint, which must not move with a profile's region. Redirects find the bucket.
-            None => self.is_set("endpoint") || !self.has_stored_data(),
+            None => self.is_set(origin::endpoint) || !self.has_stored_data(),
         };
         if is_usable { profile } else { ProfileAddress::default() }
     }
 
     fn has_stored_data(&self) -> bool {
-        let keys = [("write_back", "path"), ("disk", "path"), ("disk", "devices")];
-        let mut settings =
-            keys.iter().filter_map(|(section, key)| self.settings.named(section, key));
-        settings.any(|it| !matches!(it.source, Source::Default))
+        [write_back::path, disk::path, disk::devices]
+            .into_iter()
+            .any(|key| self.settings.is_set(key))
     }
 
     /// Gives a key a value from the profile, unless the key is set.
     pub(super) fn take_from_profile(
         &mut self,
-        key: &str,
+        key: KeyIndex,
         profile: &ProfileAddress,
         text: Option<&str>,
     ) -> Result<(), ConfigError> {

@@ -55,6 +55,6 @@ fn a_listener_beyond_loopback_needs_client_certificates() {
     }
     assert!(load(&[&open[..], &tls, &bundle].concat()).is_ok());
     let own = load(&[&open[..], &tls, &["--block.client_ca_bundle=b"]].concat()).unwrap();
-    assert!(own.block_tls().unwrap().client_ca_bundle.is_some());
+    assert!(own.block.unwrap().tls.unwrap().client_ca_bundle.is_some());
     assert_eq!(own.server.tls.unwrap().client_ca_bundle, None);
 }

@@ -7,8 +7,11 @@
 use nilas_base::{KIB, MIB};
 use nilas_shards::device::{SHARDS_MAX, area_budget_min};
 
-use super::{Reader, cache, disk};
+use crate::item::Item;
 use crate::key::{CATALOGS, WAL_STREAMS};
+use crate::table::{
+    block, cache, catalog, disk, heat, limits, origin, server, tables, tls, write_back,
+};
 use crate::validate::{Stores, budget_min, disk_budgets};
 use crate::{ConfigWarning, KeyIndex, SettingId, Settings, Source, Value, size_text};
 
@@ -31,8 +34,7 @@ const WAL_STREAM_BYTES: u64 = 192 * MIB;
 
 /// One of the four memory budgets. If it is configured, both sizes are that value.
 struct Budget {
-    section: &'static str,
-    name: &'static str,
+    key: KeyIndex,
     /// Without this much, the shards cannot run.
     needed_bytes: u64,
     wanted_bytes: u64,
@@ -40,41 +42,42 @@ struct Budget {
 
 /// Raises the unset limits for a machine. If its memory is unknown, the budgets grow only as far as they must.
 pub(crate) fn derive(settings: &mut Settings, cores: usize, memory_bytes: Option<u64>) {
-    let reader = Reader::new(settings);
-    let (cache, disk) = (cache(&reader), disk(&reader));
-    let stores = Stores { cache: &cache, disk: disk.as_ref() };
+    let (cache, disk) = (cache(settings), disk(settings));
+    let stores = Stores::new(&cache, &disk);
     let usable_bytes = memory_bytes.map_or(0, |bytes| bytes - bytes / UNUSED_DIVISOR);
     let spare_bytes = |shards| {
-        let needed: u64 = budgets(&reader, stores, shards).iter().map(|it| it.needed_bytes).sum();
-        usable_bytes.checked_sub(needed + other_bytes(&reader, shards))
+        let needed: u64 = budgets(settings, stores, shards).iter().map(|it| it.needed_bytes).sum();
+        usable_bytes.checked_sub(needed + other_bytes(settings, shards))
     };
-    let (shards, shards_auto_max) = match reader.value("server", "shards") {
-        Value::Count(count) => (u16::try_from(*count).expect("the table bounds it"), None),
-        _ => {
-            let allowed = most(shards_for(cores), |shards| can_grow_for(&reader, stores, shards));
+    let (shards, shards_auto_max) = match configured_shards(settings) {
+        Some(shards) => (shards, None),
+        None => {
+            let allowed = most(shards_for(cores), |shards| can_grow_for(settings, stores, shards));
             let shards = most(allowed, |it| spare_bytes(it).is_some() || fits_as_is(stores, it));
             (shards, (shards < allowed).then_some(shards))
         }
     };
     let spare_bytes = spare_bytes(shards).unwrap_or(0);
-    let budgets = budgets(&reader, stores, shards);
+    let budgets = budgets(settings, stores, shards);
     settings.shards_auto_max = shards_auto_max;
     let growth_bytes: u64 = budgets.iter().map(|it| it.wanted_bytes - it.needed_bytes).sum();
     let granted = (spare_bytes as f64 / growth_bytes.max(1) as f64).min(1.0);
-    for Budget { section, name, needed_bytes, wanted_bytes } in budgets {
+    for Budget { key, needed_bytes, wanted_bytes } in budgets {
         let more_bytes = ((wanted_bytes - needed_bytes) as f64 * granted) as u64 / MIB * MIB;
-        raise(settings, section, name, needed_bytes + more_bytes);
+        raise(settings, key, needed_bytes + more_bytes);
     }
     let shards = u64::from(shards);
-    raise(settings, "origin", "in_flight_requests_max", 64 * shards);
-    raise(settings, "tables", "requests_max", 16 * shards.saturating_sub(2));
-    raise(settings, "tables", "bytes_per_second", 64 * MIB * shards);
+    raise(settings, origin::in_flight_requests_max, 64 * shards);
+    raise(settings, tables::requests_max, 16 * shards.saturating_sub(2));
+    raise(settings, tables::bytes_per_second, 64 * MIB * shards);
 }
 
 /// Whether every budget that is too small for so many shards is an unset memory budget.
-fn can_grow_for(reader: &Reader<'_>, stores: Stores<'_>, shards: u16) -> bool {
+fn can_grow_for(settings: &Settings, stores: Stores<'_>, shards: u16) -> bool {
     let mut shortages = stores.shortages(shards).into_iter();
-    shortages.all(|(section, name, _)| section == "cache" && reader.is_default(section, name))
+    shortages.all(|(key, _)| {
+        matches!(key, cache::data_bytes | cache::metadata_bytes) && !settings.is_set(key)
+    })
 }
 
 /// Whether so many shards need neither a larger budget nor a pooled device. The estimate of memory is cautious, so it
@@ -86,61 +89,51 @@ fn fits_as_is(stores: Stores<'_>, shards: u16) -> bool {
     shards <= SHARDS_UNCHECKED_MAX && has_own_areas && stores.shortages(shards).is_empty()
 }
 
-fn budgets(reader: &Reader<'_>, stores: Stores<'_>, shards: u16) -> [Budget; 4] {
+fn budgets(settings: &Settings, stores: Stores<'_>, shards: u16) -> [Budget; 4] {
     let (shards, data_bytes) = (u64::from(shards), stores.cache.data_bytes);
     let store_bytes_min = budget_min(stores.cache, shards, stores.disk.is_some());
     [
-        ("cache", "data_bytes", store_bytes_min, 64 * MIB * shards),
-        ("cache", "metadata_bytes", store_bytes_min, (32 * MIB * shards).max(data_bytes / 32)),
-        ("cache", "mapping_bytes", 0, (4 * MIB * shards).max(data_bytes / 64)),
-        ("limits", "buffer_bytes", 0, 32 * MIB * shards),
+        (cache::data_bytes, store_bytes_min, 64 * MIB * shards),
+        (cache::metadata_bytes, store_bytes_min, (32 * MIB * shards).max(data_bytes / 32)),
+        (cache::mapping_bytes, 0, (4 * MIB * shards).max(data_bytes / 64)),
+        (limits::buffer_bytes, 0, 32 * MIB * shards),
     ]
-    .map(|(section, name, needed, wanted)| {
-        let bytes = reader.size(section, name);
-        let (needed, wanted) =
-            if reader.is_default(section, name) { (needed, wanted) } else { (0, 0) };
+    .map(|(key, needed, wanted)| {
+        let bytes: u64 = settings.read(key);
+        let (needed, wanted) = if settings.is_set(key) { (0, 0) } else { (needed, wanted) };
         let needed_bytes = bytes.max(needed);
-        Budget { section, name, needed_bytes, wanted_bytes: needed_bytes.max(wanted) }
+        Budget { key, needed_bytes, wanted_bytes: needed_bytes.max(wanted) }
     })
 }
 
 /// An estimate of the most that the node takes beside the four budgets.
-fn other_bytes(reader: &Reader<'_>, shards: u16) -> u64 {
-    let has = |section, name| reader.optional(section, name).is_some();
-    let connections = reader.count("limits", "connections_per_shard_max") as u64;
+fn other_bytes(settings: &Settings, shards: u16) -> u64 {
+    let number = |key| settings.read::<u64>(key);
+    let connections = number(limits::connections_per_shard_max);
     let mut shard_bytes = SHARD_OVERHEAD_BYTES + connections * CONNECTION_BYTES;
-    if has("tls", "certificate") {
-        shard_bytes +=
-            reader.size("tls", "buffer_bytes_per_shard") + connections * TLS_CONNECTION_BYTES;
+    if settings.is_set(tls::certificate) {
+        shard_bytes += number(tls::buffer_bytes_per_shard) + connections * TLS_CONNECTION_BYTES;
     }
-    if has("tls", "client_ca_bundle") {
+    if settings.is_set(tls::client_ca_bundle) {
         shard_bytes += connections * CLIENT_CHAIN_BYTES;
     }
     let mut bytes = NODE_OVERHEAD_BYTES + shard_bytes * u64::from(shards);
-    if reader.settings.items(CATALOGS) > 0 {
-        bytes += reader.size("tables", "memory_bytes") + reader.size("tables", "footer_bytes");
-        bytes += reader.size("heat", "memory_bytes");
+    if settings.items(CATALOGS) > 0 {
+        bytes += number(tables::memory_bytes) + number(tables::footer_bytes);
+        bytes += number(heat::memory_bytes);
     }
-    for item in 0..reader.settings.items(CATALOGS) {
-        let value = |name| {
-            let key = KeyIndex::find(CATALOGS, name).expect("the table has it");
-            reader.settings.get(SettingId { item, key }).map(|it| &it.value)
-        };
-        if let (Some(_), Some(Value::Size(size))) =
-            (value("proxy_listen"), value("proxy_memory_bytes"))
-        {
-            bytes += size;
-        }
+    for item in Item::all(settings, CATALOGS).filter(|item| item.is_set(catalog::proxy_listen)) {
+        bytes += item.read::<u64>(catalog::proxy_memory_bytes);
     }
-    bytes += reader.settings.items(WAL_STREAMS) as u64 * WAL_STREAM_BYTES;
-    if has("write_back", "bytes") {
-        bytes += reader.size("write_back", "bytes") / 1000 + reader.size("block", "dirty_bytes");
+    bytes += settings.items(WAL_STREAMS) as u64 * WAL_STREAM_BYTES;
+    if settings.is_set(write_back::bytes) {
+        bytes += number(write_back::bytes) / 1000 + number(block::dirty_bytes);
     }
     bytes
 }
 
-fn raise(settings: &mut Settings, section: &str, name: &str, least: u64) {
-    let id = SettingId::of(KeyIndex::find(section, name).expect("the table has it"));
+fn raise(settings: &mut Settings, key: KeyIndex, least: u64) {
+    let id = SettingId::of(key);
     let value = match settings.get(id).map(|it| (&it.source, &it.value)) {
         Some((Source::Default, Value::Size(bytes))) => Value::Size(least.max(*bytes)),
         Some((Source::Default, Value::Count(count))) => Value::Count(least.max(*count)),
@@ -160,25 +153,35 @@ fn most(shards_max: u16, fits: impl Fn(u16) -> bool) -> u16 {
     (2..=shards_max).rev().find(|shards| fits(*shards)).unwrap_or(1)
 }
 
+/// `server.shards`, unless it is `auto`.
+pub(crate) fn configured_shards(settings: &Settings) -> Option<u16> {
+    let Value::Count(count) = settings.value(server::shards)? else { return None };
+    Some(u16::try_from(*count).expect("the table bounds it"))
+}
+
+pub(super) fn shard_count(settings: &Settings, stores: Stores<'_>, cores: usize) -> u16 {
+    configured_shards(settings).unwrap_or_else(|| shard_count_auto(settings, stores, cores))
+}
+
 /// The shards of `auto`: as many as the cores, the memory and the budgets allow.
-pub(super) fn shard_count_auto(reader: &Reader<'_>, stores: Stores<'_>, cores: usize) -> u16 {
-    let shards_max = reader.settings.shards_auto_max.unwrap_or(shards_for(cores));
+fn shard_count_auto(settings: &Settings, stores: Stores<'_>, cores: usize) -> u16 {
+    let shards_max = settings.shards_auto_max.unwrap_or(shards_for(cores));
     most(shards_max, |shards| stores.shortages(shards).is_empty())
 }
 
 /// Says what keeps `auto` from using all cores.
 pub(super) fn unused_cores(
-    reader: &Reader<'_>,
+    settings: &Settings,
     stores: Stores<'_>,
     cores: usize,
 ) -> Option<ConfigWarning> {
-    let (shards, wanted) = (shard_count_auto(reader, stores, cores), shards_for(cores));
-    if shards == wanted || *reader.value("server", "shards") != Value::Auto {
+    let (shards, wanted) = (shard_count_auto(settings, stores, cores), shards_for(cores));
+    if shards == wanted || configured_shards(settings).is_some() {
         return None;
     }
-    let advice = |(section, name, least)| format!("{section}.{name} to {}", size_text(least));
+    let advice = |(key, least)| format!("{key} to {}", size_text(least));
     let raises: Vec<String> = stores.shortages(wanted).into_iter().map(advice).collect();
-    let (cause, cure) = if reader.settings.shards_auto_max.is_some() {
+    let (cause, cure) = if settings.shards_auto_max.is_some() {
         let cure = "lower cache.data_bytes or limits.connections_per_shard_max, add memory";
         ("the memory is", cure.to_owned())
     } else {

@@ -7,15 +7,20 @@ use crate::error::ConfigError;
 use crate::item::Item;
 use crate::kind::Value;
 use crate::setting::Settings;
+use crate::table::{auth, catalog, origin, server, tls};
 
 /// Every holder of a session can test guesses of the secret offline.
 const SESSION_SECRET_BYTES_MIN: usize = 32;
 
 impl Item<'_> {
     pub(super) fn proxy(&self, proof: &ProofSource) -> Result<Option<ProxySettings>, ConfigError> {
-        let Some(&Value::Address(listen)) = self.value("proxy_listen") else {
-            let keys = ["proxy_s3_endpoint", "proxy_ttl", "proxy_memory_bytes"];
-            let Some(idle) = keys.iter().find(|name| self.is_set(name)) else { return Ok(None) };
+        let Some(&Value::Address(listen)) = self.value(catalog::proxy_listen) else {
+            let keys =
+                [catalog::proxy_s3_endpoint, catalog::proxy_ttl, catalog::proxy_memory_bytes];
+            let Some(idle) = keys.into_iter().find(|key| self.is_set(*key)) else {
+                return Ok(None);
+            };
+            let idle = idle.name();
             return Err(self
                 .wrong(&format!("{idle}, but no proxy"), "set proxy_listen, or remove that key"));
         };
@@ -25,9 +30,8 @@ impl Item<'_> {
                 self.wrong(problem, "listen on 127.0.0.1, or enable authentication at the catalog")
             );
         }
-        let s3_endpoint = self.text("proxy_s3_endpoint");
-        let kind = self.settings.named("origin", "kind").map(|setting| &setting.value);
-        if s3_endpoint.is_some() && !matches!(kind, Some(Value::Text(kind)) if kind == "s3") {
+        let s3_endpoint = self.text(catalog::proxy_s3_endpoint);
+        if s3_endpoint.is_some() && self.settings.text(origin::kind) != Some("s3") {
             let problem = "proxy_s3_endpoint, but only an S3 origin can check vended credentials";
             return Err(self.wrong(
                 problem,
@@ -38,31 +42,30 @@ impl Item<'_> {
             let problem = "an http:// proxy_s3_endpoint, but with [tls] that port accepts only TLS";
             return Err(self.wrong(problem, "change it to https://"));
         }
-        let (ttl, memory_bytes) = (self.duration("proxy_ttl"), self.number("proxy_memory_bytes"));
+        let (ttl, memory_bytes) =
+            (self.read(catalog::proxy_ttl), self.read(catalog::proxy_memory_bytes));
         Ok(Some(ProxySettings { listen, ttl, memory_bytes, s3_endpoint }))
     }
 }
 
 /// Another port may be that of a sidecar that adds TLS.
 fn is_http_to_tls_port(settings: &Settings, url: &str) -> bool {
-    let listen = settings.named("server", "listen").map(|setting| &setting.value);
+    let listen = settings.value(server::listen);
     let (Some(Value::Address(listen)), Ok(url)) = (listen, url.parse::<http::Uri>()) else {
         return false;
     };
-    settings.named("tls", "certificate").is_some()
+    settings.setting(tls::certificate).is_some()
         && url.scheme_str() == Some("http")
         && url.port_u16().unwrap_or(80) == listen.port()
 }
 
 pub(super) fn check_exchange(settings: &Settings) -> Option<ConfigError> {
-    let value = |section, name| settings.named(section, name).map(|setting| &setting.value);
-    if !matches!(value("auth", "exchange"), Some(Value::Boolean(true))) {
+    if !settings.read::<bool>(auth::exchange) {
         return None;
     }
-    let (problem, cure) = if !matches!(value("origin", "kind"), Some(Value::Text(it)) if it == "s3")
-    {
+    let (problem, cure) = if settings.text(origin::kind) != Some("s3") {
         ("only an S3 origin can check the keys", "set origin.kind = \"s3\", or remove it")
-    } else if value("auth", "session_secret").is_none() {
+    } else if !settings.is_set(auth::session_secret) {
         // Engines keep a session until it expires, so it must outlive a restart.
         ("auth.session_secret is not", "generate one with `openssl rand -hex 32`")
     } else {
@@ -73,7 +76,7 @@ pub(super) fn check_exchange(settings: &Settings) -> Option<ConfigError> {
 }
 
 pub(super) fn check_session_secret(settings: &Settings) -> Option<ConfigError> {
-    let Value::Secret(secret) = &settings.named("auth", "session_secret")?.value else {
+    let Value::Secret(secret) = &settings.setting(auth::session_secret)?.value else {
         return None;
     };
     (secret.expose().len() < SESSION_SECRET_BYTES_MIN).then(|| ConfigError::Conflict {

@@ -6,6 +6,7 @@ use nilas_net::tls::SECRET_BYTES_MIN;
 
 use crate::credential::read_file;
 use crate::placeholder::is_placeholder;
+use crate::table::cluster;
 use crate::{ConfigError, Settings, Value};
 
 /// The content of `cluster.secret_file`.
@@ -19,7 +20,7 @@ pub struct ClusterSecrets {
 
 /// `None` if no file is configured, or after an error.
 pub(crate) fn read(settings: &Settings, errors: &mut Vec<ConfigError>) -> Option<ClusterSecrets> {
-    let setting = settings.named("cluster", "secret_file")?;
+    let setting = settings.setting(cluster::secret_file)?;
     let Value::Path(path) = &setting.value else { return None };
     let place = format!("cluster.secret_file ({})", setting.source);
     let error = match read_file(path).map(|text| parse(&text)) {

@@ -2,13 +2,14 @@
 //! No test opens a port or resolves a name.
 
 use std::io::Write;
+use std::time::Duration;
 
 use nilas_base::{GIB, Secret};
 use tempfile::NamedTempFile;
 
 use super::*;
 use crate::tests::attempt;
-use crate::{Config, Inputs};
+use crate::{ClusterConfig, Config, Inputs};
 
 const OLD: &str = "0123456789abcdef0123456789abcdef";
 const NEW: &str = "fedcba9876543210fedcba9876543210";
@@ -53,10 +54,16 @@ fn the_weight_defaults_to_the_data_capacity() {
 #[test]
 fn an_empty_zone_is_no_zone() {
     let secret = secret_file(OLD);
-    assert_eq!(load(&secret, "zone = 'us-east-1a'", &[]).unwrap().zone(), Some("us-east-1a"));
-    assert_eq!(load(&secret, "", &[]).unwrap().zone(), None);
-    assert_eq!(load(&secret, "zone = ''", &[]).unwrap().zone(), None);
-    assert_eq!(load(&secret, "zone = 'a'", &["--cluster.zone="]).unwrap().zone(), None);
+    assert_eq!(
+        load(&secret, "zone = 'us-east-1a'", &[]).unwrap().cluster.unwrap().zone.as_deref(),
+        Some("us-east-1a")
+    );
+    assert_eq!(load(&secret, "", &[]).unwrap().cluster.unwrap().zone.as_deref(), None);
+    assert_eq!(load(&secret, "zone = ''", &[]).unwrap().cluster.unwrap().zone.as_deref(), None);
+    assert_eq!(
+        load(&secret, "zone = 'a'", &["--cluster.zone="]).unwrap().cluster.unwrap().zone.as_deref(),
+        None
+    );
     assert!(attempt("", &[("NILAS_CLUSTER_ZONE", "")], &[]).config().cluster.is_none());
 }
 

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::tests::attempt;
-use crate::{Config, KEYS, Kind};
+use crate::{Config, KeyIndex, Kind};
 
 /// Loads a configuration that has an entry of every repeated section, with `key` set by a flag.
 fn with(key: &str, value: &str) -> Result<Config, String> {
@@ -23,11 +23,11 @@ fn patterns(config: &Config, key: &str) -> Vec<String> {
 }
 
 fn bucket_keys() -> impl Iterator<Item = String> {
-    let takes_patterns = |key: &&Key| matches!(key.kind, Kind::Globs);
-    KEYS.iter()
+    let takes_patterns = |key: &KeyIndex| matches!(key.key().kind, Kind::Globs);
+    KeyIndex::all()
         .filter(takes_patterns)
-        .filter(|key| subject(key) == Subject::Bucket)
-        .map(Key::dotted)
+        .filter(|key| subject(*key) == Subject::Bucket)
+        .map(|key| key.to_string())
 }
 
 #[test]
@@ -47,11 +47,11 @@ fn plain_forms_name_their_buckets() {
     }
     for written in ["'lake, raw'", "['lake, raw']"] {
         let config = attempt(&format!("buckets.read_only = {written}"), &[], &[]).config();
-        assert_eq!(config.buckets_read_only, ["lake", "raw"].map(Glob::new));
+        assert_eq!(config.buckets.read_only, ["lake", "raw"].map(Glob::new));
     }
     let variables = [("NILAS_BUCKETS_READ_ONLY", r#"["lake","raw"]"#)];
     let config = attempt("", &variables, &[]).config();
-    assert_eq!(config.buckets_read_only, ["lake", "raw"].map(Glob::new));
+    assert_eq!(config.buckets.read_only, ["lake", "raw"].map(Glob::new));
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn a_dead_protection_is_refused_and_so_is_serving_nothing() {
 fn a_protection_is_not_overridden_in_silence() {
     let config =
         attempt("", &[], &["--buckets.read_only=lake", "--buckets.read_only=raw"]).config();
-    assert_eq!(config.buckets_read_only, ["lake", "raw"].map(Glob::new));
+    assert_eq!(config.buckets.read_only, ["lake", "raw"].map(Glob::new));
     let config =
         attempt("buckets.read_only = 'lake'", &[("NILAS_BUCKETS_READ_ONLY", "")], &[]).config();
     assert!(config.warnings[0].problem.contains("no bucket is read-only"));
@@ -125,7 +125,7 @@ fn an_existing_directory_of_a_local_origin_may_have_any_name() {
     let root = tempfile::tempdir().unwrap();
     std::fs::create_dir(root.path().join("sales, 2026")).unwrap();
     let file = format!("origin.path = {:?}\nbuckets.read_only = ['sales, 2026']", root.path());
-    assert_eq!(attempt(&file, &[], &[]).config().buckets_read_only, [Glob::new("sales, 2026")]);
+    assert_eq!(attempt(&file, &[], &[]).config().buckets.read_only, [Glob::new("sales, 2026")]);
 }
 
 #[test]
@@ -133,8 +133,10 @@ fn the_credentials_file_is_read_in_the_same_way() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let entry = "[[credentials]]\naccess_key = 'a'\nsecret_key = 's'\nbuckets = 's3://lake, raw/x'";
     std::fs::write(&file, entry).unwrap();
-    assert!(crate::read_credentials_file(file.path()).unwrap()[0].scope.covers_bucket("lake"));
-    assert_eq!(crate::credentials_file_warnings(file.path()).len(), 1);
+    let mut warnings = Vec::new();
+    let credentials = crate::read_credentials_file(file.path(), &mut warnings).unwrap();
+    assert!(credentials[0].scope.covers_bucket("lake"));
+    assert_eq!(warnings.len(), 1);
 }
 
 proptest! {

@@ -2,9 +2,8 @@
 
 use nilas_base::{GIB, MIB};
 
-use super::*;
-use crate::Inputs;
 use crate::tests::attempt;
+use crate::{Inputs, QueryRole};
 
 #[test]
 fn the_defaults_are_the_documented_ones() {

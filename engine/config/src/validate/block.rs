@@ -4,7 +4,8 @@
 use super::Rules;
 use crate::block::{PREFIX_BYTES_MAX, parse_location};
 use crate::kind::quoted;
-use crate::{ConfigError, KEYS, Settings, Value};
+use crate::table::{block, server, tls, write_back};
+use crate::{ConfigError, KeyIndex, Settings, Value};
 
 /// Checks the section, if any of its keys is set.
 pub(crate) fn check(settings: &Settings) -> Vec<ConfigError> {
@@ -13,9 +14,9 @@ pub(crate) fn check(settings: &Settings) -> Vec<ConfigError> {
         rules.incomplete_block(),
         rules.block_location(),
         rules.block_exposure(),
-        rules.block_key_needs("client_ca_bundle", ("tls", "certificate")),
-        rules.block_key_needs("client_crl", ("block", "client_ca_bundle")),
-        rules.shared_port("block"),
+        rules.block_key_needs(block::client_ca_bundle, tls::certificate),
+        rules.block_key_needs(block::client_crl, block::client_ca_bundle),
+        rules.shared_port(block::listen),
         rules.block_socket(),
     ];
     found.into_iter().flatten().collect()
@@ -23,26 +24,22 @@ pub(crate) fn check(settings: &Settings) -> Vec<ConfigError> {
 
 impl Rules<'_> {
     fn incomplete_block(&self) -> Option<ConfigError> {
-        let mut keys = KEYS.iter().filter(|key| key.section == "block");
-        let set = keys.find(|key| self.is_set("block", key.name))?;
-        let missing = if !self.is_set("block", "location") {
+        let set = KeyIndex::of_section("block").find(|key| self.settings.is_set(*key))?;
+        let missing = if !self.settings.is_set(block::location) {
             "block.location"
-        } else if !self.is_set("write_back", "path") {
+        } else if !self.settings.is_set(write_back::path) {
             "write_back.path, write_back.bytes and write_back.layout"
         } else {
             return None;
         };
         Some(ConfigError::Conflict {
-            problem: format!(
-                "{} is set, but block devices also need {missing}",
-                self.said("block", set.name)
-            ),
+            problem: format!("{} is set, but block devices also need {missing}", self.said(set)),
             cure: format!("set {missing}, or remove all [block] settings"),
         })
     }
 
     fn block_location(&self) -> Option<ConfigError> {
-        let setting = self.settings.named("block", "location")?;
+        let setting = self.settings.setting(block::location)?;
         let Value::Text(text) = &setting.value else { return None };
         parse_location(text).is_none().then(|| ConfigError::Value {
             place: format!("block.location ({})", setting.source),
@@ -56,18 +53,18 @@ impl Rules<'_> {
     }
 
     fn block_exposure(&self) -> Option<ConfigError> {
-        let Value::Address(listen) = self.settings.named("block", "listen")?.value else {
+        let Value::Address(listen) = self.settings.setting(block::listen)?.value else {
             return None;
         };
-        let client_auth = &self.settings.named("tls", "client_auth")?.value;
-        let is_authenticated = self.is_set("block", "client_ca_bundle")
-            || (self.is_set("tls", "client_ca_bundle")
+        let client_auth = &self.settings.setting(tls::client_auth)?.value;
+        let is_authenticated = self.settings.is_set(block::client_ca_bundle)
+            || (self.settings.is_set(tls::client_ca_bundle)
                 && *client_auth == Value::Text("required".to_owned()));
         (!listen.ip().is_loopback() && !is_authenticated).then(|| ConfigError::Conflict {
             problem: format!(
                 "{} is not a loopback address, and NBD has no authentication without client \
                  certificates",
-                self.said("block", "listen")
+                self.said(block::listen)
             ),
             cure: "set tls.certificate, tls.private_key and block.client_ca_bundle, or listen on \
                    127.0.0.1"
@@ -75,24 +72,21 @@ impl Rules<'_> {
         })
     }
 
-    fn block_key_needs(&self, name: &str, (section, needed): (&str, &str)) -> Option<ConfigError> {
-        let is_idle = self.is_set("block", name) && !self.is_set(section, needed);
+    fn block_key_needs(&self, key: KeyIndex, needed: KeyIndex) -> Option<ConfigError> {
+        let is_idle = self.settings.is_set(key) && !self.settings.is_set(needed);
         is_idle.then(|| ConfigError::Conflict {
-            problem: format!(
-                "{} is set, but there is no {section}.{needed}",
-                self.said("block", name)
-            ),
-            cure: format!("set {section}.{needed}, or remove block.{name}"),
+            problem: format!("{} is set, but there is no {needed}", self.said(key)),
+            cure: format!("set {needed}, or remove {key}"),
         })
     }
 
     fn block_socket(&self) -> Option<ConfigError> {
-        let path = |section| self.settings.named(section, "unix_socket").map(|it| &it.value);
-        (path("block")? == path("server")?).then(|| ConfigError::Conflict {
+        let path = |key| self.settings.value(key);
+        (path(block::unix_socket)? == path(server::unix_socket)?).then(|| ConfigError::Conflict {
             problem: format!(
                 "{} is the same path as {}",
-                self.said("block", "unix_socket"),
-                self.said("server", "unix_socket")
+                self.said(block::unix_socket),
+                self.said(server::unix_socket)
             ),
             cure: "give block.unix_socket a path of its own".to_owned(),
         })

@@ -8,7 +8,8 @@ use nilas_net::peer::NAME_BYTES_MAX;
 
 use super::{Rules, share_a_port};
 use crate::kind::quoted;
-use crate::{ConfigError, ConfigWarning, KEYS, PeerAddress, Settings, Value};
+use crate::table::cluster;
+use crate::{ConfigError, ConfigWarning, KeyIndex, PeerAddress, Settings, Value};
 
 /// Each seed that is a DNS name has a task, and a thread during its lookup.
 const SEEDS_MAX: usize = 256;
@@ -19,14 +20,14 @@ const WEIGHT_PLAUSIBLE_MIN: u64 = MIB;
 
 /// Warns about a weight such as `2`, which is nothing beside the default weights of other nodes.
 pub(crate) fn warning(settings: &Settings) -> Option<ConfigWarning> {
-    let Value::Size(1..WEIGHT_PLAUSIBLE_MIN) = settings.named("cluster", "weight")?.value else {
+    let Value::Size(1..WEIGHT_PLAUSIBLE_MIN) = settings.setting(cluster::weight)?.value else {
         return None;
     };
     Some(ConfigWarning {
         problem: format!(
             "{} is a size in bytes, so this node would own almost no keys beside nodes with the \
              default weight, which is their cache capacity",
-            Rules { settings }.said("cluster", "weight")
+            Rules { settings }.said(cluster::weight)
         ),
         cure: "write a size such as 500GiB, or remove it".to_owned(),
     })
@@ -37,34 +38,32 @@ impl Rules<'_> {
         let mut errors = Vec::from_iter(self.incomplete_cluster());
         errors.extend(self.node_name());
         errors.extend(self.zone());
-        if let Some(Value::Address(listen)) = self.cluster_value("listen") {
-            errors.extend(self.shared_port("cluster"));
+        if let Some(Value::Address(listen)) = self.settings.value(cluster::listen) {
+            errors.extend(self.shared_port(cluster::listen));
             errors.extend(self.seeds(*listen));
         }
         errors
     }
 
     fn incomplete_cluster(&self) -> Option<ConfigError> {
-        let mut keys = KEYS.iter().filter(|key| key.section == "cluster");
-        let is_blank = |name: &str| self.cluster_value(name) == Some(&Value::Text(String::new()));
-        let set = keys.find(|key| self.is_set("cluster", key.name) && !is_blank(key.name))?;
-        let missing = match ["listen", "secret_file"].map(|name| self.is_set("cluster", name)) {
-            [true, true] => return None,
-            [true, false] => "cluster.secret_file",
-            [false, true] => "cluster.listen",
-            [false, false] => "cluster.listen and cluster.secret_file",
-        };
+        let mut keys = KeyIndex::of_section("cluster");
+        let is_blank = |key| self.settings.value(key) == Some(&Value::Text(String::new()));
+        let set = keys.find(|key| self.settings.is_set(*key) && !is_blank(*key))?;
+        let missing =
+            match [cluster::listen, cluster::secret_file].map(|key| self.settings.is_set(key)) {
+                [true, true] => return None,
+                [true, false] => "cluster.secret_file",
+                [false, true] => "cluster.listen",
+                [false, false] => "cluster.listen and cluster.secret_file",
+            };
         Some(ConfigError::Conflict {
-            problem: format!(
-                "{} is set, but a cluster also needs {missing}",
-                self.said("cluster", set.name)
-            ),
+            problem: format!("{} is set, but a cluster also needs {missing}", self.said(set)),
             cure: format!("set {missing}, or remove all [cluster] settings to run a single node"),
         })
     }
 
     fn node_name(&self) -> Option<ConfigError> {
-        let setting = self.settings.named("cluster", "name")?;
+        let setting = self.settings.setting(cluster::name)?;
         let Value::Text(name) = &setting.value else { return None };
         let is_valid = name.len() <= NAME_BYTES_MAX && name.bytes().all(|it| it.is_ascii_graphic());
         (!is_valid).then(|| ConfigError::Value {
@@ -76,7 +75,7 @@ impl Rules<'_> {
 
     /// The few characters also catch a placeholder that a template has left, such as `$(ZONE)`.
     fn zone(&self) -> Option<ConfigError> {
-        let setting = self.settings.named("cluster", "zone")?;
+        let setting = self.settings.setting(cluster::zone)?;
         let Value::Text(zone) = &setting.value else { return None };
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
         if zone.len() <= ZONE_BYTES_MAX && zone.bytes().all(is_allowed) {
@@ -93,27 +92,27 @@ impl Rules<'_> {
     }
 
     /// Refuses a section's `listen` if another section uses its port.
-    pub(super) fn shared_port(&self, section: &str) -> Option<ConfigError> {
-        let Value::Address(listen) = self.settings.named(section, "listen")?.value else {
+    pub(super) fn shared_port(&self, key: KeyIndex) -> Option<ConfigError> {
+        let Value::Address(listen) = self.settings.setting(key)?.value else {
             return None;
         };
         let (id, other) = self.settings.iter().find(|(id, setting)| {
-            id.key.key().section != section
+            id.key.section != key.section
                 && matches!(setting.value, Value::Address(other) if share_a_port(listen, other))
         })?;
         Some(ConfigError::Conflict {
             problem: format!(
                 "{} and {} ({}) share a port",
-                self.said(section, "listen"),
+                self.said(key),
                 id.dotted(),
                 other.source
             ),
-            cure: format!("give {section}.listen a port of its own"),
+            cure: format!("give {key} a port of its own"),
         })
     }
 
     fn seeds(&self, listen: SocketAddr) -> Option<ConfigError> {
-        let Some(Value::Names(seeds)) = self.cluster_value("seeds") else { return None };
+        let Some(Value::Names(seeds)) = self.settings.value(cluster::seeds) else { return None };
         if seeds.len() > SEEDS_MAX {
             return Some(ConfigError::Conflict {
                 problem: format!("cluster.seeds has {} entries", seeds.len()),
@@ -125,13 +124,9 @@ impl Rules<'_> {
         Some(ConfigError::Conflict {
             problem: format!(
                 "{portless} in cluster.seeds has no port, and {} gives no default",
-                self.said("cluster", "listen")
+                self.said(cluster::listen)
             ),
             cure: "write the seed as host:port".to_owned(),
         })
-    }
-
-    fn cluster_value(&self, name: &str) -> Option<&Value> {
-        self.settings.named("cluster", name).map(|setting| &setting.value)
     }
 }

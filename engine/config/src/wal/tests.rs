@@ -1,6 +1,8 @@
 //! `[[wal]]`: its defaults, and the error for each bad value or combination.
 //! No test opens a store or contacts a server.
 
+use nilas_net::postgres::Roots;
+
 use super::*;
 use crate::tests::attempt;
 
@@ -18,11 +20,12 @@ fn load(arguments: &[&str]) -> Result<Vec<WalConfig>, String> {
 fn an_entry_needs_only_a_name_a_server_and_a_location() {
     let [stream] = &load(&[]).unwrap()[..] else { panic!("one entry") };
     assert_eq!([&stream.slot, &stream.bucket, &stream.prefix], ["orders", "lake", "a/b"]);
-    assert_eq!((stream.connection.port, &stream.connection.ca_bundle), (5432, &None));
-    assert_eq!(stream.durability, Durability::Local);
+    assert_eq!((stream.connection.hosts[0].port, &stream.connection.ssl.roots), (5432, &None));
+    assert_eq!(stream.durability, None);
+    assert_eq!(load(&["--wal.durability=local"]).unwrap()[0].durability, Some(Durability::Local));
     let remote = load(&["--wal.connection= host=db  port=6 user=u sslrootcert=ca.pem "]);
     let remote = remote.unwrap().remove(0).connection;
-    assert_eq!((remote.port, remote.ca_bundle), (6, Some("ca.pem".into())));
+    assert_eq!((remote.hosts[0].port, remote.ssl.roots), (6, Some(Roots::File("ca.pem".into()))));
 }
 
 #[test]
@@ -55,11 +58,11 @@ fn entries_that_cannot_work_are_refused_with_the_remedy() {
 fn a_password_in_the_connection_is_used_and_hidden() {
     let text = format!("{NODE}{STORE}{ENTRY}");
     let connection = "--wal.connection=postgres://u:hunter2@a,b:7";
-    let mut config = attempt(&text, &[], &[connection]).load().unwrap();
+    let config = attempt(&text, &[], &[connection]).load().unwrap();
     assert!(!format!("{config:?}").contains("hunter2"));
-    let string = config.wal_connection(&config.wal[0]);
+    let string = config.wal[0].connection.clone();
     assert_eq!((string.hosts.len(), string.password), (2, Some(Secret::new("hunter2"))));
     assert!(load(&[connection, "--wal.password=x"]).unwrap_err().contains("two passwords"));
-    config.wal[0].connection.host = "c".to_owned();
-    assert_eq!(config.wal_connection(&config.wal[0]).hosts[0].name, "c");
+    let separate = load(&["--wal.password=x"]).unwrap().remove(0).connection;
+    assert_eq!(separate.password, Some(Secret::new("x")));
 }

@@ -3,9 +3,8 @@
 
 use nilas_base::GIB;
 
-use super::*;
 use crate::tests::attempt;
-use crate::{Config, Inputs};
+use crate::{Config, Inputs, WriteBackConfig};
 
 const S3: &str =
     "[origin]\nkind = 's3'\nendpoint = 'http://127.0.0.1:1'\ncredentials = 'anonymous'\n";

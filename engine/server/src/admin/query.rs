@@ -16,7 +16,7 @@ use axum::response::{IntoResponse, Json, Response};
 use http::header::{AUTHORIZATION, HOST};
 use hyper_util::rt::TokioIo;
 use nilas_base::{Secret, human_duration};
-use nilas_config::{Config, SettingId, Source, endpoint_url};
+use nilas_config::{Config, endpoint_url};
 use nilas_origin::Endpoint;
 use serde::Serialize;
 use serde_json::json;
@@ -60,9 +60,8 @@ pub struct CacheCounters {
 impl QueryProcess {
     /// `None` unless `query.listen` is set to a fixed port.
     pub fn of(config: &Config) -> Option<QueryProcess> {
-        let source = &config.settings.get(SettingId::from_dotted("query.listen")?)?.source;
         let address = config.query.listen;
-        (!matches!(source, Source::Default) && address.port() != 0).then(|| QueryProcess {
+        (config.query.listen_is_set && address.port() != 0).then(|| QueryProcess {
             address,
             certificate: config.server.tls.as_ref().map(|tls| tls.certificate.clone()),
             token: config.server.admin_token.clone(),

@@ -17,7 +17,7 @@ pub(super) fn total(state: &AdminState, node: &NodeView, origin: Option<&OriginS
     let uploaded_bytes = node.metrics.total(|shard| shard.received_bytes.get());
     let traffic_bytes = node.metrics.served_bytes() + uploaded_bytes;
     let savings = state.prices.savings(&node.metrics, origin);
-    json!(savings.less_traffic(traffic_bytes, state.client_transfer_per_gb))
+    json!(savings.less_traffic(traffic_bytes, state.prices.client_transfer_per_gb))
 }
 
 /// Responds with the tables. In a cluster, they are this member's share.
@@ -30,7 +30,8 @@ pub(super) async fn tables(State(state): State<Arc<AdminState>>) -> Response {
         table.table = names.remove(&table.location).map(|id| id.to_string());
         let (requests, bytes) = (table.total.saved_requests(), table.total.saved_bytes());
         let savings = state.prices.of_balance(requests, bytes);
-        let savings = savings.less_traffic(table.total.served_bytes, state.client_transfer_per_gb);
+        let savings =
+            savings.less_traffic(table.total.served_bytes, state.prices.client_transfer_per_gb);
         let mut row = json!(table);
         row["savings"] = json!(savings);
         row

@@ -39,9 +39,8 @@ fn main() -> ExitCode {
 fn run() -> Result<ExitCode, Failure> {
     nilas_origin::use_environment();
     let inputs = inputs();
-    let (order, warnings) = nilas_config::load_with_warnings(&inputs)?;
-    match order {
-        Order::Validated => {
+    match nilas_config::load(&inputs)? {
+        Order::Validated { warnings } => {
             warnings.iter().for_each(|warning| print(&format!("warning: {warning}\n")));
             print("ok: the configuration is valid\n");
         }

@@ -131,7 +131,7 @@ impl Plan {
         let shards = config.server.shard_count;
         let share = |bytes: u64| bytes / u64::from(shards);
         let shares = Shares::default();
-        shares.set_rules(config.shares());
+        shares.set_rules(config.shares.clone());
         Plan {
             settings: Arc::new(settings(config)),
             limits: ClientLimits::from(&config.limits),
@@ -140,9 +140,9 @@ impl Plan {
             audit: AuditLog::default(),
             tracer: Tracer::default(),
             samples: HeatSamples::default(),
-            scans: config.prefetches().then(Arc::default),
-            uploads: Arc::new(Uploads::new(shards, config.caches_written_data_files())),
-            permits: Arc::new(TablePermits::new(config.table_checks())),
+            scans: config.cache.prefetch.then(Arc::default),
+            uploads: Arc::new(Uploads::new(shards, config.cache.caches_written_data_files())),
+            permits: Arc::new(TablePermits::new(config.cache.table_checks)),
             telemetry: Telemetry::default(),
             pressure: None,
             geometry: Geometry { origin_id, block_bytes: config.cache.block_bytes, shards },
@@ -155,10 +155,10 @@ impl Plan {
             buffers: NodeBuffers::new(clients_share(config.limits.buffer_bytes), shards),
             eviction: config.cache.eviction,
             shares,
-            estimated_bytes: config.estimates_sizes().then_some(config.cache.data_bytes),
+            estimated_bytes: config.monitoring.size_estimate.then_some(config.cache.data_bytes),
             paths: paths::PathPlan::new(config),
             hot_reads_min: HOT_READS_MIN,
-            policies: config.disk.as_ref().map(|disk| disk.policies).unwrap_or_default(),
+            policies: config.disk.policies,
             pools: Vec::new(),
             clock,
             origins: vec![(origin, OriginHealth::default())],
@@ -466,9 +466,9 @@ fn settings(config: &Config) -> NodeSettings {
         routes: Routes::new(&config.bucket_groups),
         origin_authorities: config.origins().map(OriginSettings::authority).collect(),
         proxy: config.server.proxy.clone(),
-        bucket_globs: config.buckets_allow.clone(),
-        read_only_globs: config.buckets_read_only.clone(),
-        public_globs: config.buckets_public.clone(),
+        bucket_globs: config.buckets.allow.clone(),
+        read_only_globs: config.buckets.read_only.clone(),
+        public_globs: config.buckets.public.clone(),
         freshness: FreshnessRules {
             mutable_ttl: config.cache.mutable_ttl,
             stale_if_error: config.cache.stale_if_error,

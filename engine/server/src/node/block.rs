@@ -21,7 +21,7 @@ pub(super) fn start(config: &Config, write_back: &WriteBack) -> Option<Blocks> {
         ..Settings::new(own.bucket.clone(), own.prefix.clone())
     };
     let blocks = Blocks::new(settings, write_back.durable(), config.server.shard_count);
-    Some(blocks.with_read_ahead(config.prefetches()))
+    Some(blocks.with_read_ahead(config.cache.prefetch))
 }
 
 impl Node {

@@ -25,7 +25,7 @@ pub(super) fn watch_tables(
     let secret = nilas_base::random_bytes().map_err(StartError::Randomness)?;
     let chance = (clock, &secret);
     let tables = Tables::new(&config.tables, places(config), &ports, chance, runtime);
-    tables.shares().set_rules(config.shares());
+    tables.shares().set_rules(config.shares.clone());
     let (settings, rng, telling) = (&config.catalogs, Rng::from_seed(seed), tables.clone());
     let mut lender = VendedKeyUpdater::new(places(config), lent);
     let tell = move |event: &CatalogEvent| {
@@ -60,7 +60,7 @@ pub(super) fn start_proxies(
     if is_shared || config.catalogs.iter().any(|catalog| catalog.issues_sessions()) {
         plan.access().trust(issuer.clone());
     }
-    if config.exchanges_keys() {
+    if config.auth.exchange {
         plan.access().allow_exchanges();
     }
     let (places, clock) = (places(config), plan.clock().clone());
@@ -86,5 +86,5 @@ fn places(config: &Config) -> Locations {
         OriginSettings::LocalDirectory(local) => std::path::absolute(&local.path).ok(),
         OriginSettings::S3(_) | OriginSettings::Cloud(_) => None,
     };
-    Locations { buckets: config.buckets_allow.clone(), directory }
+    Locations { buckets: config.buckets.allow.clone(), directory }
 }

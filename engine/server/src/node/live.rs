@@ -56,8 +56,8 @@ impl LiveSettings {
             control.spawn(certificates.insert(LiveCertificates::new(loaded)).clone().follow());
         }
         let mut block_certificates = None;
-        if let Some(settings) = config.block_tls() {
-            let loaded = Certificates::load("block", &settings, plan.clock().clone());
+        if let Some(settings) = config.block.as_ref().and_then(|block| block.tls.as_ref()) {
+            let loaded = Certificates::load("block", settings, plan.clock().clone());
             let live = LiveCertificates::new(loaded.map_err(StartError::Tls)?);
             control.spawn(block_certificates.insert(live).clone().follow());
         }
@@ -88,10 +88,12 @@ impl LiveSettings {
     /// Applies the reloadable keys of `config`; after an error nothing has changed.
     pub(crate) fn apply(&self, config: &Config) -> Result<(), String> {
         // First, because it reads the server's files too, and is the only one that reads its clients' files.
-        if let Some((certificates, settings)) =
-            self.block_certificates.as_ref().zip(config.block_tls())
+        if let Some((certificates, settings)) = self
+            .block_certificates
+            .as_ref()
+            .zip(config.block.as_ref().and_then(|block| block.tls.as_ref()))
         {
-            certificates.reload(&settings)?;
+            certificates.reload(settings)?;
         }
         if let (Some(certificates), Some(settings)) = (&self.certificates, &config.server.tls) {
             certificates.reload(settings)?;
@@ -100,7 +102,7 @@ impl LiveSettings {
         self.credentials.reconfigure(config);
         self.tables.set_bytes_per_second(config.tables.bytes_per_second);
         self.tables.set_warm_rules(&config.tables);
-        self.tables.shares().set_rules(config.shares());
+        self.tables.shares().set_rules(config.shares.clone());
         if let (Some(service), Some(cluster)) = (&self.cluster, &config.cluster) {
             service.reconfigure(cluster);
         }

@@ -1,20 +1,13 @@
 //! The node's side of `[[wal]]`: turns the entries into the settings of `nilas_wal`, whose streams run on the shards.
 //! They use the store and the layout of write-back.
 
-use nilas_config::{Config, PostgresConnection, WalConfig};
+use nilas_config::Config;
 use nilas_wal::archive::Location;
 use nilas_wal::{Connector, Server, StreamSettings, Wal};
 use nilas_write_back::WriteBack;
 use tokio::runtime::Handle;
 
 use super::{Node, StartError};
-
-/// The first server of an entry. Fails if its CA file is unusable.
-pub fn wal_server(stream: &WalConfig) -> Result<Server, String> {
-    let PostgresConnection { host, port, user, ca_bundle } = stream.connection.clone();
-    let tls = ca_bundle.as_deref().map(Server::trust).transpose()?;
-    Ok(Server { host, port, user, password: stream.password.clone(), tls })
-}
 
 /// `None` without `[write_back]`.
 pub(super) fn start(
@@ -24,17 +17,18 @@ pub(super) fn start(
 ) -> Result<Option<Wal>, StartError> {
     let Some(write_back) = write_back else { return Ok(None) };
     let settings = config.wal.iter().map(|stream| {
-        let string = config.wal_connection(stream);
+        let string = stream.connection.clone();
         Connector::check_files(&string).map_err(StartError::Tls)?;
-        let PostgresConnection { host, port, user, .. } = stream.connection.clone();
+        let first = &string.hosts[0];
+        let (host, port, user) = (first.name.clone(), first.port, string.user.clone());
         let settings = StreamSettings {
             name: stream.name.clone(),
             server: Server { host, port, user, password: None, tls: None },
             slot: stream.slot.clone(),
             location: Location { bucket: stream.bucket.clone(), prefix: stream.prefix.clone() },
-            durability: stream.durability,
+            durability: stream.durability.unwrap_or_default(),
         };
-        Ok((settings, Connector::new(string, Some(control.clone())), config.wal_durability(stream)))
+        Ok((settings, Connector::new(string, Some(control.clone())), stream.durability))
     });
     let (settings, shards) =
         (settings.collect::<Result<_, StartError>>()?, config.server.shard_count);

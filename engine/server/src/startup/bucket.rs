@@ -32,8 +32,8 @@ pub(crate) async fn why_unknown(
 /// A warning for each name in `buckets.read_only` that is not a bucket. Patterns with wildcards are not checked.
 pub async fn unknown_read_only(config: &Config, origin: &Arc<dyn Origin>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for name in config.buckets_read_only.iter().filter_map(Glob::literal).take(NAMES_CHECKED_MAX) {
-        let cause = why_unknown(&name, &config.buckets_allow, origin).await;
+    for name in config.buckets.read_only.iter().filter_map(Glob::literal).take(NAMES_CHECKED_MAX) {
+        let cause = why_unknown(&name, &config.buckets.allow, origin).await;
         findings.extend(cause.map(|cause| Finding {
             cause: format!("buckets.read_only names {name:?}, but {cause}."),
             consequence: "That entry protects nothing.".to_owned(),

@@ -100,7 +100,7 @@ fn probe_origin(config: &Config) -> Result<(String, Vec<Finding>), String> {
         .enable_all()
         .build()
         .map_err(|error| format!("cannot start a runtime to probe the origin: {error}"))?;
-    let bucket = config.buckets_allow.iter().find_map(Glob::literal);
+    let bucket = config.buckets.allow.iter().find_map(Glob::literal);
     let answer = runtime.block_on(async {
         let origin = config
             .build_origin(&nilas_base::Clock::system(), &nilas_origin::VendedKeys::default())

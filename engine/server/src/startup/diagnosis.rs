@@ -111,7 +111,7 @@ fn listen(listener: &Listener<'_>, is_held: bool) -> Check {
 }
 
 fn disk(config: &Config, is_held: bool) -> Vec<Check> {
-    if config.disk.is_none() {
+    if config.disk.devices.is_empty() {
         return vec![Check::skipped("disk", "disk.path is not set: the cache is in memory only")];
     }
     let found =

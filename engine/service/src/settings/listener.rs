@@ -33,17 +33,6 @@ pub enum WriteAllocate {
     All,
 }
 
-impl WriteAllocate {
-    /// The one of a word of the configuration.
-    pub fn named(word: &str) -> WriteAllocate {
-        match word {
-            "off" => WriteAllocate::Off,
-            "all" => WriteAllocate::All,
-            _ => WriteAllocate::Metadata,
-        }
-    }
-}
-
 /// Whose PROXY headers are believed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProxyTrust {

@@ -18,6 +18,8 @@ pub struct Prices {
     pub get_per_1000: f64,
     /// Of 2^30 bytes from the origin.
     pub transfer_per_gb: f64,
+    /// Of 2^30 bytes between clients and the node.
+    pub client_transfer_per_gb: f64,
     /// A label.
     pub currency: String,
 }

@@ -51,7 +51,7 @@ impl Platform {
         listen: SocketAddr,
         acceptor: Option<CurrentAcceptor>,
     ) -> Result<Self, Failure> {
-        let mut settings = config.platform();
+        let mut settings = config.platform.clone();
         settings.listen = listen;
         settings.host.as_deref().map(check_host).transpose()?;
         let keys = Arc::new(Keys::new(config));

@@ -140,8 +140,10 @@ pub(super) struct FileCaches {
 
 impl FileCaches {
     pub(super) fn new(config: &Config) -> FileCaches {
-        let columns =
-            Arc::new(ColumnCache::new(config.column_cache_bytes(), config.tables.heat.half_life));
+        let columns = Arc::new(ColumnCache::new(
+            config.query.column_cache_bytes,
+            config.tables.heat.half_life,
+        ));
         let (derived, config) = (DerivedCache::new(config.search.cache_bytes), &config.query);
         FileCaches {
             derived,

@@ -69,7 +69,7 @@ impl Authoriser {
             OriginSettings::LocalDirectory(local) => std::path::absolute(&local.path).ok(),
             OriginSettings::S3(_) | OriginSettings::Cloud(_) => None,
         };
-        let locations = Locations { buckets: config.buckets_allow.clone(), directory };
+        let locations = Locations { buckets: config.buckets.allow.clone(), directory };
         let node = Arc::new(Node { url: config.query.node.clone(), locations, transport });
         let issuer = config.auth.session_secret.as_ref().map(SessionIssuer::of_secret);
         Authoriser { node, keys, storage_key: config.query.storage_key.clone(), issuer, clock }

@@ -26,7 +26,7 @@ pub struct NewFile {
 
 /// Each has the form `bucket/key/`.
 pub(super) fn reserved_paths(config: &Config) -> Vec<String> {
-    let location = config.platform().location;
+    let location = &config.platform.location;
     let root = location.split_once("://").map_or(location.as_str(), |(_, path)| path);
     let mut paths = vec![format!("{}/tables", root.trim_end_matches('/'))];
     paths.extend(config.wal.iter().map(|it| format!("{}/{}", it.bucket, it.prefix)));

@@ -23,7 +23,7 @@ pub(crate) fn read_only_key(is_local: bool) -> Result<Key, Failure> {
     };
     let file = CredentialsFile::new(path);
     let stored = || {
-        let all = read_credentials_file(file.path()).unwrap_or_default();
+        let all = read_credentials_file(file.path(), &mut Vec::new()).unwrap_or_default();
         all.into_iter().find(|it| it.access_key == ACCESS_KEY)
     };
     let credential = match stored() {

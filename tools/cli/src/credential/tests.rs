@@ -77,7 +77,7 @@ fn a_new_file_is_its_owners_and_holds_what_was_asked_for() {
     line.push(secret.to_str().expect("text"));
     let told: serde_json::Value =
         serde_json::from_str(&run(&file, &line).expect("it is made")).expect("JSON");
-    let found = read_credentials_file(file.path()).expect("a node can use it");
+    let found = read_credentials_file(file.path(), &mut Vec::new()).expect("a node can use it");
     assert_eq!(found.len(), 1);
     assert_eq!(told["access_key"], found[0].access_key);
     assert_eq!(told["secret_key"], found[0].secret_key.expose());
@@ -113,9 +113,14 @@ fn comments_and_order_stay_through_every_change() {
     file.revoke("bob").expect("it is there");
     let left = text(&file);
     assert!(left.contains("# the end") && !left.contains("[["), "{left}");
-    assert!(read_credentials_file(file.path()).expect("a node can use it").is_empty());
+    assert!(
+        read_credentials_file(file.path(), &mut Vec::new()).expect("a node can use it").is_empty()
+    );
     create(&file, "dora").expect("it is made");
-    assert_eq!(read_credentials_file(file.path()).expect("a node can use it").len(), 1);
+    assert_eq!(
+        read_credentials_file(file.path(), &mut Vec::new()).expect("a node can use it").len(),
+        1
+    );
 }
 
 #[test]
@@ -151,7 +156,7 @@ fn a_secret_that_stood_elsewhere_moves_into_the_file() {
     set_mode(file.path(), 0o600);
     let rotated = file.rotate("a").expect("it is there");
     assert!(rotated.warnings[0].contains("was in the file"), "{:?}", rotated.warnings);
-    let found = read_credentials_file(file.path()).expect("a node can use it");
+    let found = read_credentials_file(file.path(), &mut Vec::new()).expect("a node can use it");
     assert_eq!(found[0].secret_key, rotated.value.secret_key);
     assert_eq!(found[0].scope.mode, Mode::ReadOnly);
     assert_eq!(std::fs::read_to_string(&secret).expect("it is left alone"), "of-a-file");
@@ -227,7 +232,7 @@ fn of_many_who_change_it_at_once_none_loses_an_item() {
             });
         }
     });
-    let found = read_credentials_file(file.path()).expect("a node can use it");
+    let found = read_credentials_file(file.path(), &mut Vec::new()).expect("a node can use it");
     assert_eq!(found.len(), 2 + 4 * 5);
 }
 

@@ -22,9 +22,9 @@ fn locations(config: &Config) -> impl Iterator<Item = (&'static str, &String)> {
 pub(super) fn forbidden(config: &Config) -> impl Iterator<Item = Check> {
     locations(config).filter_map(|(key, bucket)| {
         let is_in = |globs: &[Glob]| globs.iter().any(|glob| glob.matches(bucket));
-        let (state, cure) = if !is_in(&config.buckets_allow) {
+        let (state, cure) = if !is_in(&config.buckets.allow) {
             ("not in buckets.allow", "Add it to buckets.allow")
-        } else if is_in(&config.buckets_read_only) {
+        } else if is_in(&config.buckets.read_only) {
             ("in buckets.read_only", "Remove it from buckets.read_only")
         } else {
             return None;

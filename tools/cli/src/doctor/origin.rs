@@ -32,7 +32,7 @@ pub(super) struct Target {
 pub(super) fn targets(config: &Config, bucket: Option<String>) -> Vec<Target> {
     let routes = Routes::new(&config.bucket_groups);
     let patterns = config.bucket_groups.iter().flat_map(|group| &group.buckets);
-    let named = config.buckets_allow.iter().chain(patterns).filter_map(Glob::literal);
+    let named = config.buckets.allow.iter().chain(patterns).filter_map(Glob::literal);
     let buckets: Vec<String> = bucket.into_iter().chain(named).collect();
     let target = |(number, settings): (usize, &OriginSettings)| Target {
         section: number

@@ -21,7 +21,7 @@ const TABLES_SHOWN_MAX: usize = 10;
 
 /// Finds nothing unless the catalog or workers are configured, since the process is optional.
 pub(super) async fn check(config: &Config, is_node_running: bool) -> Vec<Check> {
-    let platform = config.platform();
+    let platform = &config.platform;
     if !platform.catalog && platform.postgres.is_none() {
         return Vec::new();
     }

@@ -68,7 +68,7 @@ pub(super) fn port_conflicts(
 
 /// The addresses that `nilas-platform` binds, with their settings.
 pub(super) fn platform_listeners(config: &Config) -> Vec<(&'static str, SocketAddr)> {
-    let platform = config.platform();
+    let platform = &config.platform;
     let mut listeners = vec![("platform.listen", platform.listen)];
     if platform.postgres.is_some() {
         listeners.push(("platform.gateway_listen", platform.gateway_listen));

@@ -2,7 +2,7 @@
 //! the problem that the running node reports for the stream.
 
 use nilas_base::Clock;
-use nilas_config::{Config, WalConfig};
+use nilas_config::WalConfig;
 use nilas_engine::startup::diagnosis::Check;
 use nilas_shards::{Finding, Reactor, RingBody, RingOptions, Severity, open_ring};
 use nilas_wal::{Connector, ServerSettings};
@@ -14,12 +14,8 @@ use crate::wal::status::problem;
 const NAME: &str = "wal";
 
 /// `node` is the admin port of the running node, if there is one.
-pub(super) async fn check(
-    config: &Config,
-    stream: &WalConfig,
-    node: Option<AdminPort>,
-) -> Vec<Check> {
-    let (name, string) = (stream.name.clone(), config.wal_connection(stream));
+pub(super) async fn check(stream: &WalConfig, node: Option<AdminPort>) -> Vec<Check> {
+    let (name, string) = (stream.name.clone(), stream.connection.clone());
     let standby_name = string.application_name.clone().unwrap_or_else(|| name.clone());
     let connector = Connector::new(string, Some(Handle::current()));
     let reading = tokio::task::spawn_blocking(move || read_settings(&connector));

@@ -116,7 +116,7 @@ pub(crate) fn parse(text: &str) -> Result<BucketUrl, &'static str> {
 
 fn configured_location(config: &Config) -> Location {
     // The platform reports a location that is not valid.
-    config.platform().location.parse().unwrap_or_default()
+    config.platform.location.parse().unwrap_or_default()
 }
 
 /// A directory cannot be given another bucket, because its tables would seem to be lost.
@@ -173,7 +173,7 @@ pub(super) async fn check_access(config: &Config) -> Result<(), Failure> {
 pub(super) fn require_local_data(config: &Config, directory: &Path) -> Result<(), Failure> {
     let OriginSettings::LocalDirectory(local) = &config.origin.settings else { return Ok(()) };
     let folder = directory.join(&local.path).join(configured_location(config).bucket);
-    let needs_folder = config.platform().catalog && config.bucket_groups.is_empty();
+    let needs_folder = config.platform.catalog && config.bucket_groups.is_empty();
     if !needs_folder || !matches!(folder.try_exists(), Ok(false)) {
         return Ok(());
     }

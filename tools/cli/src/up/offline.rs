@@ -78,7 +78,7 @@ impl Lake {
             Lake::new(&config, access, format!("nilas up {}", variables::quoted(name))).await?;
         lake.is_directory = true;
         lake.secrets_path =
-            config.platform().secrets_path.and_then(|it| std::path::absolute(it).ok());
+            config.platform.secrets_path.as_ref().and_then(|it| std::path::absolute(it).ok());
         lake.platform = Running::read(Path::new("."))?.map(|it| (it.urls.platform, it.key));
         directory::change_to(&started_in)?;
         Ok(Lake { _lock: lock, ..lake })
@@ -112,7 +112,7 @@ impl Lake {
                 Access::Read => Client::for_reading(config)?,
                 Access::Change | Access::Create => Client::of_origins(config)?,
             },
-            location: config.platform().location.trim_end_matches('/').to_owned(),
+            location: config.platform.location.trim_end_matches('/').to_owned(),
             is_directory: false,
             data_path: match &config.origin.settings {
                 OriginSettings::LocalDirectory(local) => std::path::absolute(&local.path).ok(),

@@ -8,7 +8,7 @@ use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 
 use nilas_base::ReleaseWait;
 use nilas_catalog_client::{CatalogSettings, ProofSource};
-use nilas_config::{Config, SettingId, Source};
+use nilas_config::Config;
 use tokio::net::TcpSocket;
 
 use crate::exit::Failure;
@@ -62,8 +62,8 @@ impl Ports {
             })
         };
         // Without the setting, the port follows the S3 port. Nobody has asked for it, so another will do if it is taken.
-        let reserve_optional = |setting, address: SocketAddr, offset: u16| {
-            if is_set(config, setting) {
+        let reserve_optional = |setting, is_set: bool, address: SocketAddr, offset: u16| {
+            if is_set {
                 return reserve(setting, address, offset);
             }
             let s3 = first.unwrap_or(config.server.listen.port());
@@ -74,7 +74,7 @@ impl Ports {
                 .map_err(|error| format!("no port is free for {setting}: {error}"))
         };
         let opened = |it: SocketAddr| SocketAddr::new(ip.unwrap_or(it.ip()), it.port());
-        let platform = config.platform();
+        let platform = &config.platform;
         Ok(Ports {
             s3: reserve("server.listen", opened(config.server.listen), 0)?,
             admin: reserve("server.admin", config.server.admin, ADMIN_OFFSET)?,
@@ -82,11 +82,13 @@ impl Ports {
             platform: reserve("platform.listen", opened(platform.listen), PLATFORM_OFFSET)?,
             gateway: reserve_optional(
                 "platform.gateway_listen",
+                platform.gateway_listen_is_set,
                 platform.gateway_listen,
                 GATEWAY_OFFSET,
             )?,
             postgres: reserve_optional(
                 "platform.postgres_listen",
+                platform.postgres_listen_is_set,
                 platform.postgres_listen,
                 POSTGRES_OFFSET,
             )?,
@@ -115,11 +117,6 @@ impl Port {
         let name = UnixAddress::from_abstract_name(format!("nilas-up-{address}"))?;
         Ok(Port { address, setting, _socket: socket, _claim: UnixDatagram::bind_addr(&name)? })
     }
-}
-
-fn is_set(config: &Config, setting: &str) -> bool {
-    let setting = SettingId::from_dotted(setting).and_then(|id| config.settings.get(id));
-    setting.is_some_and(|it| !matches!(it.source, Source::Default))
 }
 
 /// Decided by the entry's key, because its port is out of date once `platform.listen` has been edited.

@@ -37,7 +37,7 @@ pub(crate) struct Key {
 impl Key {
     /// The one that `platform.access_key` names.
     pub(crate) fn of_platform(config: &Config) -> Option<Key> {
-        let access_key = config.platform().access_key?;
+        let access_key = config.platform.access_key.clone()?;
         let credential = config.credentials.iter().find(|it| it.access_key == access_key)?;
         Some(Key { access_key, secret_key: credential.secret_key.expose().to_owned() })
     }

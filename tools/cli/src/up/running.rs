@@ -74,12 +74,12 @@ impl Running {
         })?;
         let url = |address| endpoint_url(address, config.server.tls.is_some());
         let platform = url(ports.platform.address);
-        let has_services = config.platform().postgres.is_some();
+        let has_services = config.platform.postgres.is_some();
         let urls = Urls {
             s3: url(ports.s3.address),
             admin: endpoint_url(ports.admin.address, config.server.admin_uses_tls),
             sql: url(ports.sql.address),
-            catalog: config.platform().catalog.then(|| format!("{platform}/catalog")),
+            catalog: config.platform.catalog.then(|| format!("{platform}/catalog")),
             platform,
             gateway: has_services.then(|| url(ports.gateway.address)),
             postgres: has_services.then(|| format!("postgres://{}", ports.postgres.address)),

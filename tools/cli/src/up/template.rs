@@ -186,7 +186,10 @@ mod tests {
                 std::fs::write(&file, &text).unwrap();
                 let arguments = vec![file.path().display().to_string()];
                 let inputs = Inputs { arguments, variables: Vec::new(), cores };
-                assert!(nilas_config::load_with_warnings(&inputs).unwrap().1.is_empty());
+                let order = nilas_config::load(&inputs).unwrap();
+                assert!(
+                    matches!(order, nilas_config::Order::Run { config, .. } if config.warnings.is_empty())
+                );
 
                 let budgets = text.lines().filter(|line| !line.starts_with("query_memory_bytes"));
                 let sizes = budgets.filter_map(|line| line.split_once("_bytes = "));

@@ -9,7 +9,7 @@ use nilas_config::Config;
 use nilas_service::settings::WriteAllocate;
 use nilas_shards::NetworkCondition;
 
-use crate::node::{NodeShape, config_of_flags};
+use crate::node::NodeShape;
 use crate::scenario::{DeviceShare, SmallBudget, SmallDevice, SmallGeometry, draw_policies, pick};
 use crate::stage::small_shape;
 
@@ -84,10 +84,7 @@ impl Scenario {
 
     pub fn configure(&self, config: &mut Config) {
         config.origin.in_flight_requests_max = self.origin_requests_max;
-        if !self.prefetches {
-            // This setting has no field of its own.
-            config.settings = config_of_flags(&["--cache.prefetch", "false"]).settings;
-        }
+        config.cache.prefetch = self.prefetches;
         config.origin.hedge = self.hedges;
         config.limits.send_idle_timeout = self.send_idle_timeout;
         config.limits.send_stall_max = self.send_stall_max;

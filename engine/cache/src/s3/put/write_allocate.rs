@@ -157,9 +157,12 @@ mod tests {
     #[test]
     fn a_setting_takes_what_its_name_says() {
         let (metadata, data) = ("db/t/metadata/v1.metadata.json", "db/t/data/a.parquet");
-        for (word, taken) in [("off", [false; 2]), ("metadata", [true, false]), ("all", [true; 2])]
-        {
-            assert_eq!([metadata, data].map(|key| takes(WriteAllocate::named(word), key)), taken);
+        for (setting, taken) in [
+            (WriteAllocate::Off, [false; 2]),
+            (WriteAllocate::Metadata, [true, false]),
+            (WriteAllocate::All, [true; 2]),
+        ] {
+            assert_eq!([metadata, data].map(|key| takes(setting, key)), taken);
         }
     }
 }

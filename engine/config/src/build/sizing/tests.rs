@@ -101,7 +101,7 @@ fn auto_uses_no_more_shards_than_the_cache_device_can_be_cut_for() {
     let shards = |size: &str| {
         let flags =
             format!("--disk.path=/nvme --cache.metadata_bytes=1GiB --disk.mapping_bytes={size}");
-        let plan = on(512, 1024, &flags).device_plan().unwrap();
+        let plan = on(512, 1024, &flags).device_plans().remove(0);
         assert!(
             shared_budget_min(AreaKind::Mappings, plan.shards, plan.block_bytes)
                 <= plan.mapping_bytes

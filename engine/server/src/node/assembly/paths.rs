@@ -32,8 +32,8 @@ impl PathPlan {
         let allowed = [
             (IoPath::SendZc, server.zero_copy),
             (IoPath::Splice, server.zero_copy && server.tls.is_none()),
-            (IoPath::RegisteredRead, config.registers_devices()),
-            (IoPath::PolledRead, config.polls_devices()),
+            (IoPath::RegisteredRead, config.disk.register),
+            (IoPath::PolledRead, config.disk.poll),
         ];
         let off = allowed.into_iter().filter_map(|(path, is_on)| (!is_on).then_some(path));
         PathPlan { off: off.collect(), shards: server.shard_count, spare_memory_bytes: 0 }

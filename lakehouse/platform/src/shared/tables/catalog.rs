@@ -126,7 +126,7 @@ impl Tables {
             OriginSettings::LocalDirectory(local) => std::path::absolute(&local.path).ok(),
             _ => None,
         };
-        Locations { buckets: config.buckets_allow.clone(), directory }
+        Locations { buckets: config.buckets.allow.clone(), directory }
     }
 }
 
