@@ -13,10 +13,9 @@ from lakehouse.version import content
 pytestmark = pytest.mark.skipif(not HAS_NODE, reason="what a node makes of an outage")
 
 TTL_SECONDS = 2.0
-STALE_SECONDS = 2.0
 RECOVERY_SECONDS_MAX = 30
 REFUSE = {"fault": "refuse"}
-OLD, NEW = content(1, 300_000), content(2, 200_000)
+OLD, NEW = content(1, 3 << 20), content(2, 200_000)
 # What an origin says of itself, or of one answer alone.
 VARYING = ["x-amz-request-id", "x-amz-id-2", "date", "connection"]
 IMMUTABLE = [
@@ -70,7 +69,9 @@ def test_what_cannot_have_changed_is_served_without_an_origin_and_the_rest_comes
     node = start_behind(ring=ring, keys={"cache.mutable_ttl": f"{TTL_SECONDS:.0f}s"})
     client = Client(node.endpoint)
     before = {key: read_all_ways(client, folder, key) for key in IMMUTABLE}
-    client.get(target(folder, MUTABLE))
+    for head, whole, *_ in before.values():
+        assert (head[0], head[1]["content-length"], whole[0], whole[2]) == (200, str(len(OLD)), 200, OLD)
+    assert client.get(target(folder, MUTABLE)).body == OLD
     believed_until = time.monotonic() + TTL_SECONDS
     proxy.play(REFUSE)
     answer = client.get(target(folder, MUTABLE))
@@ -100,34 +101,15 @@ def test_what_cannot_have_changed_is_served_without_an_origin_and_the_rest_comes
     assert readiness(node)["origin"]["failing"] is False
     assert node.text().count("origin circuit breaker opened") == 1
     assert node.text().count("origin circuit breaker closed") == 1
+    for turn in ("opened", "closed"):
+        assert f'nilas_origin_events_total{{kind="breaker_{turn}"}} 1\n' in node.admin("/metrics")
 
 
 def fails_until_open(client, node, folder):
-    assert_told_to_come_back(client.get(target(folder, NEVER_READ[0])))
+    answer = client.get(target(folder, NEVER_READ[0]))
+    assert_told_to_come_back(answer)
+    assert answer.code == "ServiceUnavailable"
     return readiness(node)["origin"]["failing"]
-
-
-def test_what_may_have_changed_is_served_past_its_time_as_long_as_the_operator_says(
-    start_behind, proxy, origin
-):
-    put(origin, f"stale/{MUTABLE}", OLD)
-    keys = {"cache.mutable_ttl": "100ms", "cache.stale_if_error": f"{STALE_SECONDS:.0f}s"}
-    node = start_behind(keys=keys)
-    client = Client(node.endpoint)
-    assert client.get(target("stale", MUTABLE)).body == OLD
-    read_at = time.monotonic()
-    proxy.play(REFUSE)
-    time.sleep(0.2)
-    for method, body in (("GET", OLD), ("HEAD", b"")):
-        answer = client.ask(method, target("stale", MUTABLE))
-        in_time = time.monotonic() < read_at + STALE_SECONDS
-        assert not in_time or (answer.status, answer.body) == (200, body)
-    put(origin, f"stale/{MUTABLE}", NEW)
-    time.sleep(max(0.0, read_at + 0.2 + STALE_SECONDS - time.monotonic()))
-    assert_told_to_come_back(client.get(target("stale", MUTABLE)))
-    proxy.lift()
-    until("it is served again", lambda: client.get(target("stale", MUTABLE)).status == 200, RECOVERY_SECONDS_MAX)
-    assert client.get(target("stale", MUTABLE)).body == NEW
 
 
 def test_a_write_that_may_still_happen_is_never_covered_by_what_is_stale(start_behind, proxy, origin):

@@ -1,4 +1,5 @@
-"""Malformed requests over raw sockets: each gets its clear error, none harms the node."""
+"""Requests over raw sockets that need a real process or a real origin: its log, its open files, and what the origin
+stores. Framing and limits are tested in engine/server/tests/serving."""
 
 import datetime
 import hashlib
@@ -129,42 +130,6 @@ def endpoint(node, stored):
     assert node.endpoint.secret_key not in said
 
 
-MALFORMED_HEADS = {
-    "no request line": b"\r\n\r\n\r\n",
-    "no version": b"GET /\r\nHost: x\r\n\r\n",
-    "an unknown version": b"GET / HTTP/3.7\r\nHost: x\r\n\r\n",
-    "a bare word": b"nonsense\r\n\r\n",
-    "TLS on a plain port": bytes.fromhex("16030100c8010000c40303") + b"\0" * 64,
-    "a null in the target": b"GET /a\0b HTTP/1.1\r\nHost: x\r\n\r\n",
-    "a space in a header's name": b"GET / HTTP/1.1\r\nHo st: x\r\n\r\n",
-    "a header without a colon": b"GET / HTTP/1.1\r\nHost\r\n\r\n",
-    "a header's name that is empty": b"GET / HTTP/1.1\r\n: x\r\n\r\n",
-    "a folded header": b"GET / HTTP/1.1\r\nHost: x\r\n folded\r\n\r\n",
-    "a control character in a value": b"GET / HTTP/1.1\r\nHost: x\x01\r\n\r\n",
-    "two lengths that differ": b"PUT /b/k HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\nab",
-    "a length that is no number": b"PUT /b/k HTTP/1.1\r\nHost: x\r\nContent-Length: -1\r\n\r\n",
-    "a length beyond all bounds": b"PUT /b/k HTTP/1.1\r\nHost: x\r\nContent-Length: 99999999999999999999\r\n\r\n",
-    "a length and chunks": b"PUT /b/k HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
-    "an unknown transfer coding": b"PUT /b/k HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: gzip\r\n\r\n",
-    "no host in HTTP/1.1": b"GET / HTTP/1.1\r\n\r\n",
-    "a broken percent escape": b"GET /b/%zz HTTP/1.1\r\nHost: x\r\n\r\n",
-    "headers without end": b"GET / HTTP/1.1\r\n" + b"A: " + b"x" * 200_000,
-    "too many headers": b"GET / HTTP/1.1\r\nHost: x\r\n" + b"A: b\r\n" * 5_000 + b"\r\n",
-    "a target without end": b"GET /" + b"a" * 200_000,
-}
-
-
-@pytest.mark.parametrize("name", MALFORMED_HEADS)
-def test_a_malformed_head_is_refused_or_the_connection_closed(name, endpoint):
-    try:
-        answer = send(endpoint, MALFORMED_HEADS[name])
-    except ConnectionError:
-        return  # Closed before everything was read: an answer too.
-    if answer:
-        status, _ = read_answer(answer)
-        assert status in (400, 403, 411, 414, 431, 501, 505), answer[:300]
-
-
 def spoilt(change):
     def make(endpoint):
         signature = Signature(endpoint)
@@ -228,51 +193,6 @@ def test_a_bad_signature_gets_s3s_code(name, endpoint):
     assert read_answer(send(endpoint, make(endpoint))) == expected
 
 
-def test_a_good_presigned_address_is_served(endpoint, stored):
-    signature = Signature(endpoint)
-    answer = send(endpoint, signature.presigned(signature.presigned_target()))
-    assert read_answer(answer) == (200, "") and answer.endswith(stored)
-
-
-def test_pipelined_requests_are_answered_in_order(endpoint, stored):
-    ranges = [(0, 9), (70, 99), (69_000, 69_999)]
-    requests = [Signature(endpoint).request(f"Range: bytes={first}-{last}\r\n") for first, last in ranges]
-    requests[-1] = requests[-1].replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n")
-    answer = send(endpoint, b"".join(requests), close=False)
-    for first, last in ranges:
-        head, _, rest = answer.partition(b"\r\n\r\n")
-        assert head.startswith(b"HTTP/1.1 206"), head
-        assert rest[: last - first + 1] == stored[first : last + 1]
-        answer = rest[last - first + 1 :]
-    assert answer == b""
-
-
-def test_a_head_that_arrives_byte_by_byte_is_understood(endpoint, stored):
-    request = Signature(endpoint).request("Connection: close\r\n")
-    with socket.create_connection(("127.0.0.1", endpoint.port), timeout=ANSWER_SECONDS_MAX) as wire:
-        wire.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        for byte in request:
-            wire.sendall(bytes([byte]))
-        answer = b""
-        while received := wire.recv(65536):
-            answer += received
-    assert answer.endswith(stored)
-
-
-def test_http_1_0_is_answered_and_closed(endpoint, stored):
-    request = Signature(endpoint).request().replace(b"HTTP/1.1", b"HTTP/1.0", 1)
-    assert send(endpoint, request, close=False).endswith(stored)
-
-
-def test_a_refused_upload_gets_its_answer_at_once_and_no_100(endpoint):
-    signature = Signature(endpoint, method="PUT")
-    signature.secret_key = "wrong"
-    signature.payload = "UNSIGNED-PAYLOAD"
-    request = signature.request("Expect: 100-continue\r\nContent-Length: 1000000\r\nConnection: close\r\n")
-    answer = send(endpoint, request, close=False)
-    assert read_answer(answer) == (403, "SignatureDoesNotMatch")
-
-
 def test_an_accepted_upload_is_told_to_go_on(endpoint, origin):
     signature = Signature(endpoint, f"/{OBJECT_BUCKET}/protocol/expected", "PUT")
     signature.payload = "UNSIGNED-PAYLOAD"
@@ -284,19 +204,6 @@ def test_an_accepted_upload_is_told_to_go_on(endpoint, origin):
         assert read_answer(wire.recv(65536)) == (200, "")
     read = origin.boto3().get_object(Bucket=OBJECT_BUCKET, Key="protocol/expected")
     assert read["Body"].read() == b"body"
-
-
-def test_an_empty_upload_that_expects_100_does_not_poison_its_connection(endpoint, stored):
-    signature = Signature(endpoint, f"/{OBJECT_BUCKET}/protocol/empty", "PUT")
-    first = signature.request("Expect: 100-continue\r\nContent-Length: 0\r\n")
-    second = Signature(endpoint).request("Connection: close\r\n")
-    with socket.create_connection(("127.0.0.1", endpoint.port), timeout=ANSWER_SECONDS_MAX) as wire:
-        wire.sendall(first + second)
-        answer = b""
-        while received := wire.recv(65536):
-            answer += received
-    assert answer.startswith(b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200"), "without it, botocore misreads its next response"
-    assert answer.count(b"HTTP/1.1 200") == 2 and answer.endswith(stored)
 
 
 def test_a_payload_that_is_not_what_was_signed_leaves_the_old_object(endpoint, origin):

@@ -130,9 +130,12 @@ def test_the_origin_sends_each_byte_once_and_one_that_stalls_holds_nobody_up(
 ):
     keys = {"origin.hedge": False, "cache.mutable_ttl": "1h"}
     node = start_behind(ring=ring, keys=keys)
+    proxy.set_latency(5)
     mark = proxy.mark()
     alone = ask_together(node.endpoint, KEYS[0], clients)
     assert_each_byte_once(proxy.since(mark), KEYS[0])
+    ranges = [each["range"].removeprefix("bytes=").split("-") for each in reads_of_objects(proxy.since(mark))]
+    assert sum(int(last) + 1 - int(first) for first, last in ranges) == LENGTH, ranges
     beside = ask_together_behind_one_that_stalls(node.endpoint, KEYS[1], clients, checksum)
     assert_each_byte_once(proxy.since(mark), KEYS[1])
     ends = {(each.received, each.checksum) for each in alone + beside}

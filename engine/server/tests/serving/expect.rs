@@ -59,27 +59,32 @@ fn what_is_refused_by_its_head_gets_no_100(ring: RingBody) {
         let mut wording = client
             .wording("PUT", &format!("/{BUCKET}/object"))
             .headers(&[EXPECT, ("Content-Length", "100000")]);
-        let code = match case {
+        let (status, code) = match case {
             "secret" => {
                 wording.secret = "another".to_owned();
-                "SignatureDoesNotMatch"
+                (403, "SignatureDoesNotMatch")
             }
             "key" => {
                 wording.access_key = "AKNOBODY".to_owned();
-                "InvalidAccessKeyId"
+                (403, "InvalidAccessKeyId")
             }
             "digest" => {
                 wording = wording.header("Content-MD5", "short");
-                "InvalidDigest"
+                (400, "InvalidDigest")
             }
             _ => {
                 wording.payload = nilas_net::sigv4::PayloadHash::StreamingUnsignedTrailer;
-                "MissingContentLength"
+                (411, "MissingContentLength")
             }
         };
         client.write(&wording.head());
         let answer = client.answer(false);
-        assert_eq!(answer.code(), code, "{case}: {}", answer.text());
+        assert_eq!(
+            (answer.status, answer.code().as_str()),
+            (status, code),
+            "{case}: {}",
+            answer.text()
+        );
         if answer.header("connection") == Some("close") {
             assert!(client.is_closed(), "{case}");
         } else {
@@ -107,12 +112,24 @@ fn an_empty_body_with_an_expectation_leaves_the_connection_usable(ring: RingBody
     let node = TestNode::start(ring, &[]);
     let mut client = node.client();
     let target = format!("/{BUCKET}/empty");
-    for _ in 0..5 {
-        client.write(&client.signed_head("PUT", &target, &[EXPECT], 0));
-        assert_eq!(client.answer(false).status, 100);
+    let get = client.signed_head("GET", &target, &[], 0);
+    for is_pipelined in [false, true].repeat(3) {
+        let mut sent = client.signed_head("PUT", &target, &[EXPECT], 0);
+        if is_pipelined {
+            sent.extend_from_slice(&get);
+        }
+        client.write(&sent);
+        assert_eq!(
+            client.answer(false).status,
+            100,
+            "without it, botocore misreads its next response"
+        );
         let put = client.answer(false);
         assert_eq!(put.status, 200, "{}", put.text());
-        let read = client.get(&target, &[]);
+        if !is_pipelined {
+            client.write(&get);
+        }
+        let read = client.answer(false);
         assert_eq!((read.status, read.body.len()), (200, 0));
     }
 }

@@ -34,6 +34,9 @@ fn check(node: &TestNode, about: &str, sent: &[u8], (status, code): (u16, &str))
     );
     assert_eq!(answer.header("connection"), Some("close"), "{about}");
     assert!(answer.header("x-amz-request-id").is_some(), "{about}");
+    for element in ["<Message>", "<Resource>", "<RequestId>"] {
+        assert!(answer.text().contains(element), "{about}: {}", answer.text());
+    }
     assert!(client.is_closed(), "{about}");
 }
 
@@ -53,7 +56,7 @@ fn what_is_over_a_limit_is_refused_with_its_code(ring: RingBody) {
             format!("GET /{} HTTP/1.1\r\nHost: h\r\n\r\n", long(9000)),
             (400, "InvalidURI"),
         ),
-        ("a line without end", format!("GET /{}", long(20_000)), (400, "InvalidURI")),
+        ("a line without end", format!("GET /{}", long(200_000)), (400, "InvalidURI")),
         (
             "a long header",
             format!("GET / HTTP/1.1\r\nHost: h\r\nx: {}\r\n\r\n", long(9000)),
@@ -61,10 +64,15 @@ fn what_is_over_a_limit_is_refused_with_its_code(ring: RingBody) {
         ),
         (
             "a header without end",
-            format!("GET / HTTP/1.1\r\nHost: h\r\nx: {}", long(30_000)),
+            format!("GET / HTTP/1.1\r\nHost: h\r\nx: {}", long(200_000)),
             too_large,
         ),
         ("many headers", format!("GET / HTTP/1.1\r\nHost: h\r\n{many}\r\n"), too_large),
+        (
+            "thousands of headers",
+            format!("GET / HTTP/1.1\r\nHost: h\r\n{}\r\n", "A: b\r\n".repeat(5000)),
+            too_large,
+        ),
         (
             "much metadata",
             format!("PUT /b/k HTTP/1.1\r\nHost: h\r\n{metadata}\r\n"),
@@ -95,6 +103,7 @@ fn what_could_be_read_in_two_ways_is_refused(ring: RingBody) {
         ("Content-Length: 5 5\r\n", bad),
         ("Content-Length: \r\n", bad),
         ("Content-Length: 99999999999999999999999\r\n", bad),
+        ("Transfer-Encoding: gzip\r\n", (501, "NotImplemented")),
         ("Transfer-Encoding: gzip, chunked\r\n", (501, "NotImplemented")),
         ("Transfer-Encoding: chunked, chunked\r\n", (501, "NotImplemented")),
         ("Transfer-Encoding: xchunked\r\n", (501, "NotImplemented")),
@@ -106,6 +115,8 @@ fn what_could_be_read_in_two_ways_is_refused(ring: RingBody) {
         ("Host: other\r\n", bad),
         ("X\0: a\r\n", bad),
         ("X: a\0b\r\n", bad),
+        ("X: a\x01\r\n", bad),
+        ("X Y: a\r\n", bad),
     ] {
         let head = format!("PUT /{BUCKET}/x HTTP/1.1\r\nHost: h\r\n{headers}\r\nhello");
         check(&node, headers, head.as_bytes(), expected);
@@ -132,11 +143,13 @@ fn what_is_no_request_is_refused(ring: RingBody) {
         ("GET / HTTP/1.1\r\nno colon\r\n\r\n", bad),
         ("GET / HTTP/1.1\r\n: empty\r\nHost: h\r\n\r\n", bad),
         ("G\x01T / HTTP/1.1\r\nHost: h\r\n\r\n", bad),
+        ("GET /a\0b HTTP/1.1\r\nHost: h\r\n\r\n", bad),
         ("GET x HTTP/1.1\r\nHost: h\r\n\r\n", (400, "InvalidURI")),
         ("GET https://h/ HTTP/1.1\r\nHost: h\r\n\r\n", (400, "InvalidURI")),
         ("CONNECT h:80 HTTP/1.1\r\nHost: h\r\n\r\n", (400, "InvalidURI")),
         ("GET http://other/ HTTP/1.1\r\nHost: h\r\n\r\n", bad),
         ("GET / HTTP/2.0\r\nHost: h\r\n\r\n", (505, "UnsupportedHttpVersion")),
+        ("GET / HTTP/3.7\r\nHost: h\r\n\r\n", (505, "UnsupportedHttpVersion")),
         ("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", (505, "UnsupportedHttpVersion")),
         ("GET /b/%zz HTTP/1.1\r\nHost: h\r\n\r\n", (400, "InvalidURI")),
         ("GET /b/%ff HTTP/1.1\r\nHost: h\r\n\r\n", (400, "InvalidURI")),
@@ -145,6 +158,10 @@ fn what_is_no_request_is_refused(ring: RingBody) {
     ] {
         check(&node, text, text.as_bytes(), expected);
     }
+    let mut client = node.client();
+    client.write(b"\r\n\r\n\r\n");
+    client.end_sending();
+    assert!(client.is_closed(), "empty lines and no request");
     is_healthy(&node);
 }
 

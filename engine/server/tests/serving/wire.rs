@@ -8,6 +8,7 @@ use crate::{noise, on_both_bodies};
 
 on_both_bodies! {
     pipelined_requests_are_answered_in_order
+    pipelined_ranges_are_answered_in_order_before_the_connection_closes
     what_is_pipelined_behind_a_write_is_answered_after_it
     a_head_may_arrive_in_any_two_pieces
     a_head_may_arrive_byte_by_byte
@@ -45,6 +46,28 @@ fn pipelined_requests_are_answered_in_order(ring: RingBody) {
             assert!(is_head || answer.body == *bytes, "{round} {number}");
         }
     }
+}
+
+fn pipelined_ranges_are_answered_in_order_before_the_connection_closes(ring: RingBody) {
+    let node = TestNode::start(ring, &[]);
+    let bytes = noise(1, 70_000);
+    node.place("object", &bytes);
+    let mut client = node.client();
+    let reads = [(0, 9, "keep-alive"), (70, 99, "keep-alive"), (69_000, 69_999, "close")];
+    let mut heads = Vec::new();
+    for (first, last, connection) in reads {
+        let range = format!("bytes={first}-{last}");
+        let mut wording =
+            client.wording("GET", &format!("/{BUCKET}/object")).header("Range", &range);
+        wording.unsigned_headers.push(("Connection".into(), connection.into()));
+        heads.extend(wording.head());
+    }
+    client.write(&heads);
+    for (first, last, _) in reads {
+        let answer = client.answer(false);
+        assert!(answer.status == 206 && answer.body == bytes[first..=last], "{first}-{last}");
+    }
+    assert!(client.is_closed());
 }
 
 fn what_is_pipelined_behind_a_write_is_answered_after_it(ring: RingBody) {
@@ -119,6 +142,7 @@ fn a_connection_lives_on_as_its_version_and_its_header_say(ring: RingBody) {
             let expected = if lives_on { "keep-alive" } else { "close" };
             let about = format!("{version} {connection:?} {path}");
             assert_eq!(told.as_deref(), Some(expected), "{about}");
+            assert!(path != "object" || answer.text() == "content", "{about}");
             if lives_on {
                 assert_eq!(client.send(&wording, b"").status, answer.status, "{about}");
             } else {
