@@ -15,7 +15,7 @@ use nilas_shards::mutation::ReshardMutation;
 use crate::device::DeviceCounts;
 use crate::flood;
 use crate::mistake::{Mistake, plant};
-use crate::run::{Outcome, run, run_with};
+use crate::run::{Outcome, run};
 use crate::scenario::DeviceShare;
 
 /// Which seeds, and how.
@@ -100,8 +100,13 @@ pub fn one(
     mistake: Option<Mistake>,
     keeps_journal: bool,
 ) -> Outcome {
-    let play =
-        || if flood::is_flood(seed) { flood::run(seed) } else { run(seed, devices, keeps_journal) };
+    let play = || {
+        if flood::is_flood(seed) {
+            flood::run(seed)
+        } else {
+            run(seed, devices, keeps_journal, false)
+        }
+    };
     catch_panic(seed, mistake, play)
 }
 
@@ -113,7 +118,7 @@ pub fn one_resharding(
     keeps_journal: bool,
 ) -> Outcome {
     ReshardMutation::plant(mutation);
-    let outcome = catch_panic(seed, None, || run_with(seed, devices, keeps_journal, true));
+    let outcome = catch_panic(seed, None, || run(seed, devices, keeps_journal, true));
     ReshardMutation::plant(None);
     outcome
 }

@@ -106,25 +106,6 @@ impl SimulatedNode {
     }
 }
 
-/// Assembles a node in a world, on a device or on none, and gives the queue of what it asks of its origin.
-pub fn assemble(
-    world: &SimulatedWorld,
-    shape: &NodeShape,
-    device: Option<&Device>,
-) -> (SimulatedNode, OriginQueue) {
-    assemble_with_calls_max(world, shape, device, usize::MAX)
-}
-
-/// The same, with at most `calls_max` calls in flight on each lane between two shards.
-pub fn assemble_with_calls_max(
-    world: &SimulatedWorld,
-    shape: &NodeShape,
-    device: Option<&Device>,
-    calls_max: usize,
-) -> (SimulatedNode, OriginQueue) {
-    assemble_at(world, shape, device, &Placement::alone(shape, calls_max, None))
-}
-
 /// Where and how a node runs.
 pub(crate) struct Placement<'a> {
     pub config: Config,
@@ -170,6 +151,7 @@ impl<'a> Placement<'a> {
     }
 }
 
+/// Assembles a node in a world, on a device or on none, and returns the queue of its origin requests.
 pub(crate) fn assemble_at(
     world: &SimulatedWorld,
     shape: &NodeShape,

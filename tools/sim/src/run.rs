@@ -95,17 +95,8 @@ impl Scene {
 }
 
 /// Runs a seed, with a cache device if it is among those that have one, and keeps a journal of it or not.
-pub fn run(seed: u64, share: DeviceShare, keeps_journal: bool) -> Outcome {
-    run_with(seed, share, keeps_journal, false)
-}
-
-/// The same; with `reshards`, every restart draws a shard count.
-pub(crate) fn run_with(
-    seed: u64,
-    share: DeviceShare,
-    keeps_journal: bool,
-    reshards: bool,
-) -> Outcome {
+/// With `reshards`, every restart draws a shard count.
+pub fn run(seed: u64, share: DeviceShare, keeps_journal: bool, reshards: bool) -> Outcome {
     let mut rng = Rng::from_seed(seed);
     let weather = Scenario::draw(&mut rng).with_device(seed, share);
     let weather = if reshards { weather.for_resharding(seed) } else { weather };

@@ -104,17 +104,7 @@ pub struct Stage {
 impl Stage {
     /// A world with these keys, none of which has a version; with a blank cache device, if the node is to have one.
     pub fn new(shape: &NodeShape, keys: Vec<Key>, weather: OriginWeather) -> Stage {
-        Stage::with_calls_max(shape, keys, weather, usize::MAX)
-    }
-
-    /// The same, with at most `calls_max` calls in flight on each lane between two shards.
-    pub fn with_calls_max(
-        shape: &NodeShape,
-        keys: Vec<Key>,
-        weather: OriginWeather,
-        calls_max: usize,
-    ) -> Stage {
-        Stage::build(shape, keys, weather, Wiring { calls_max, ..Wiring::DEFAULT })
+        Stage::build(shape, keys, weather, Wiring::DEFAULT)
     }
 
     /// As [`Stage::new`], with several disks.

@@ -173,8 +173,7 @@ fn main() -> ExitCode {
         }
         _ if arguments.block => {
             plant_loss(loss);
-            let (outcome, covered, fleet) =
-                block::run_with_fleet_coverage(seed, mistake, arguments.journal);
+            let (outcome, covered, fleet) = block::run(seed, mistake, arguments.journal);
             coverage.lock().expect("adding does not panic").fleet.add(&fleet);
             block_coverage.lock().expect("adding does not panic").add(&covered);
             outcome

@@ -75,13 +75,7 @@ impl fmt::Display for Coverage {
 }
 
 /// Runs one seed, with a planted fault or none. A panic is reported as a violation.
-pub fn run(seed: u64, mistake: Option<Mistake>, keeps_journal: bool) -> (Outcome, Coverage) {
-    let (outcome, coverage, _) = run_with_fleet_coverage(seed, mistake, keeps_journal);
-    (outcome, coverage)
-}
-
-/// The same, and also counts the faults of a fleet.
-pub fn run_with_fleet_coverage(
+pub fn run(
     seed: u64,
     mistake: Option<Mistake>,
     keeps_journal: bool,

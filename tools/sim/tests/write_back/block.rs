@@ -19,7 +19,7 @@ fn seeds_that_once_failed_are_right() {
 fn one_seed_gives_one_run_of_block_devices() {
     let mut coverage = Coverage::default();
     let mut trace = |seed| {
-        let (outcome, covered) = run(seed, None, true);
+        let (outcome, covered, _) = run(seed, None, true);
         assert_eq!(outcome.violations, Vec::<String>::new(), "seed {seed}");
         coverage.add(&covered);
         (outcome.trace_hash, outcome.journal)
@@ -46,7 +46,7 @@ fn each_planted_fault_of_block_devices_is_found() {
     assert_eq!(known.map(|(mutation, ..)| mutation), Mutation::ALL);
     for (mutation, first_seed, words) in known {
         let shows_it = |seed: &u64| {
-            let (outcome, _) = run(*seed, Some(Mistake::Block(mutation)), false);
+            let (outcome, _, _) = run(*seed, Some(Mistake::Block(mutation)), false);
             outcome.violations.iter().any(|found| found.contains(words))
         };
         let seed = (first_seed..=first_seed + SEEDS_MORE_MAX).find(shows_it);
