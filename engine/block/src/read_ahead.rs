@@ -67,7 +67,7 @@ impl Content {
 /// Counts a sequence among the node's readers, and returns the bytes that each of them may have ahead.
 fn share_of_cache(store: &Rc<Store>, sequence: &mut Sequence) -> u64 {
     let (shard, readers) = (&store.local.shard, &store.shared.sequential_readers);
-    let shard_bytes = shard.stores.borrow().data.usage().budget_bytes;
+    let shard_bytes = shard.owner.stores.borrow().data.usage().budget_bytes;
     let bytes = shard_bytes * u64::from(shard.geometry.shards) / CACHE_DIVISOR;
     let now = store.local.now();
     if sequence.counted_until.is_none_or(|until| until <= now)

@@ -42,7 +42,7 @@ pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
         Call::Forget(_) => invalidate::serve_forget(shard, delivered),
         Call::Refuse(..) => invalidate::serve_refuse(shard, delivered),
         Call::Vouch(vouchers) => {
-            shard.judge.borrow_mut().take_vouchers(std::mem::take(vouchers));
+            shard.home.judge.borrow_mut().take_vouchers(std::mem::take(vouchers));
             delivered.reply();
         }
         Call::Unlisted(_) => table_index::serve_unlisted(shard, delivered),
@@ -66,8 +66,8 @@ pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
         }
         Call::DecideRoot(_) => open::table::serve_decide(shard, delivered),
         Call::NoteRoot(name, is_table, since) => {
-            if shard.purges.borrow().heard() <= *since {
-                shard.judge.borrow_mut().note_root(&name.bucket, &name.key, *is_table);
+            if shard.home.purges.borrow().heard() <= *since {
+                shard.home.judge.borrow_mut().note_root(&name.bucket, &name.key, *is_table);
             }
             delivered.reply();
         }

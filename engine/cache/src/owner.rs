@@ -5,3 +5,40 @@ pub mod disk;
 pub mod fill;
 pub(crate) mod protect;
 pub mod stall;
+
+use std::cell::{Cell, RefCell};
+
+use nilas_base::HashMap;
+use nilas_shards::Delivered;
+use nilas_shards::store::BlockId;
+
+use crate::call::Call;
+use crate::shard::Stores;
+use disk::DiskTier;
+use fill::wait_queue::WaitQueues;
+
+/// The blocks that a shard owns, and the reads that wait for them.
+pub struct OwnerState {
+    /// They also hold copies of other shards' hot blocks.
+    pub stores: RefCell<Stores>,
+    /// The shard's part of the cache devices, if there are any.
+    pub disk: Option<DiskTier>,
+    /// Reads that wait for bytes of a block.
+    pub waiting: RefCell<HashMap<BlockId, Vec<Delivered<Call>>>>,
+    /// Reads that wait for memory.
+    pub(crate) lines: RefCell<WaitQueues>,
+    /// Whether a task looks for stalled sends that others wait for.
+    pub(crate) seeks_relief: Cell<bool>,
+}
+
+impl OwnerState {
+    pub(crate) fn new(stores: Stores, disk: Option<DiskTier>) -> OwnerState {
+        OwnerState {
+            stores: RefCell::new(stores),
+            disk,
+            waiting: RefCell::default(),
+            lines: RefCell::default(),
+            seeks_relief: Cell::new(false),
+        }
+    }
+}

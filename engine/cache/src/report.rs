@@ -21,18 +21,18 @@ const USE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 impl Shard {
     /// Tells the counters what is in use now.
     pub fn report_use(&self) {
-        let mappings = self.mappings.borrow();
+        let mappings = self.home.mappings.borrow();
         self.counters.in_use(Resource::MappingBytes, mappings.held_bytes());
         self.counters.in_use(Resource::Mappings, mappings.len() as u64);
         self.counters.in_use(Resource::ExchangeCalls, self.calls_in_flight.get() as u64);
-        let waiting: usize = self.waiting.borrow().values().map(Vec::len).sum();
-        let in_line = self.lines.borrow().waiting();
+        let waiting: usize = self.owner.waiting.borrow().values().map(Vec::len).sum();
+        let in_line = self.owner.lines.borrow().waiting();
         self.counters.in_use(Resource::WaitingReads, (waiting + in_line) as u64);
-        self.counters.in_use(Resource::Flights, self.flights.borrow().len() as u64);
+        self.counters.in_use(Resource::Flights, self.home.flights.borrow().len() as u64);
         if let Some(tls) = &self.s3.tls {
             self.counters.in_use(Resource::TlsBytes, tls.slabs.taken_bytes());
         }
-        let mut stores = self.stores.borrow_mut();
+        let mut stores = self.owner.stores.borrow_mut();
         stores.data.take_returns();
         stores.metadata.take_returns();
         let (data, metadata) = (stores.data.usage(), stores.metadata.usage());
@@ -51,7 +51,7 @@ impl Shard {
 
     /// Tells the counters what has happened so far, and what is in use.
     pub(crate) fn report_disk(&self) {
-        let Some(disk) = &self.disk else { return };
+        let Some(disk) = &self.owner.disk else { return };
         let [data, metadata] =
             [&disk.data, &disk.metadata].map(|it| AreaUsage::from_iter(it.iter()));
         let tables = [data, metadata].map(|it| it.index_bytes + it.header_bytes + it.buffer_bytes);
@@ -64,7 +64,7 @@ impl Shard {
         counters
             .in_use(Resource::DiskTableBytes, tables.iter().chain(&lists).chain(&protected).sum());
         counters.in_use(Resource::DiskBlocks, data.blocks + metadata.blocks);
-        let journals = self.persist.iter().flat_map(Persist::usages);
+        let journals = self.home.persist.iter().flat_map(Persist::usages);
         let error = self.count_disk([data, metadata], journals, |what, count| {
             counters.disk_so_far(what, count)
         });
@@ -93,7 +93,7 @@ impl Shard {
 
     /// The same for each device on its own.
     fn report_devices(&self) {
-        let (Some(disk), Some(persist)) = (&self.disk, &self.persist) else { return };
+        let (Some(disk), Some(persist)) = (&self.owner.disk, &self.home.persist) else { return };
         for device in 0..disk.devices().len() {
             let usages =
                 [&disk.data, &disk.metadata].map(|it| AreaUsage::from_iter(it.on_device(device)));
@@ -133,7 +133,7 @@ impl Shard {
             (DiskCount::ReadFailures, data.read_failures + metadata.read_failures),
             (DiskCount::ReadTimeouts, data.read_timeouts + metadata.read_timeouts),
             (DiskCount::WriteFailures, data.write_failures + metadata.write_failures),
-            (DiskCount::JournalTimeouts, self.persist.as_ref().map_or(0, Persist::timeouts)),
+            (DiskCount::JournalTimeouts, self.home.persist.as_ref().map_or(0, Persist::timeouts)),
             (DiskCount::JournalFailures, failed),
             (DiskCount::JournalsFull, full),
         ] {
@@ -155,7 +155,7 @@ pub(crate) async fn repeat(shard: Weak<Shard>) {
         replica::sweep(&shard);
         protect::expire(&shard);
         disk::report_memory_hits(&shard);
-        shard.counters.evicted(Tier::Mapping, shard.mappings.borrow_mut().take_evicted());
+        shard.counters.evicted(Tier::Mapping, shard.home.mappings.borrow_mut().take_evicted());
         shard.report_use();
         // Not in `report_use`, which every fill calls: this reads the floors of all shards.
         shard.counters.in_use(Resource::BufferBytes, shard.buffers.reserved_bytes());

@@ -1,51 +1,41 @@
-//! One shard of the node: its reactor, its stores, its mappings, and the doors to the other shards
-//! and the origin. Everything here is changed by this shard's thread alone; the stories
-//! (`connection`, `get`, `open`, `fill`, …) are written as functions over it.
+//! One shard of the node: its state as the home of objects, as the owner of blocks and as an S3 listener, and its
+//! connections to the other shards and the origin. Only the shard's own thread changes any of it. The request handlers
+//! (`connection`, `get`, `open`, `fill`, …) are functions over it.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nilas_base::{HashMap, ShardId};
+use nilas_base::ShardId;
 use nilas_service::access::AccessView;
-use nilas_shards::store::{BlockId, ReadKind, Store};
-use nilas_shards::{CALLS_IN_FLIGHT_MAX, Delivered, Exchange, Lane, LocalSemaphore, Reactor};
+use nilas_shards::store::{ReadKind, Store};
+use nilas_shards::{CALLS_IN_FLIGHT_MAX, Exchange, ExchangeSeat, Lane, LocalSemaphore, Reactor};
 
 use crate::call::{BlockWant, Call, CallPool, ReadAnswer, ReadCall, Requester};
 use crate::cluster::ShardCluster;
-use crate::home::open::table::RootChecks;
-use crate::home::open::{Flight, SequentialReads};
-use crate::home::persist::Persist;
-use crate::home::replica::Replicas;
-use crate::home::written::WrittenTable;
+use crate::home::{HomeSetup, HomeState};
 use crate::metrics::{ShardCounters, Tier};
 use crate::mutation::Mutation;
-use crate::object::epoch::{Moment, WriteEpochs};
-use crate::object::freshness::FreshnessJudge;
-use crate::object::hold::WriteHolds;
-use crate::object::identity::{Geometry, HomeHash, NameRef, ObjectName};
-use crate::object::mapping::{MappingTable, PartTable, StoreClass};
-use crate::object::purge_log::PurgeLog;
-use crate::object::revocation::Watched;
+use crate::object::epoch::Moment;
+use crate::object::identity::{Geometry, HomeHash, NameRef};
+use crate::object::mapping::StoreClass;
+use crate::owner::OwnerState;
 use crate::owner::disk::DiskTier;
-use crate::owner::fill::wait_queue::WaitQueues;
 use crate::s3::buffers::Buffers;
 use crate::s3::state::S3State;
 use crate::settings::NodeSettings;
 use crate::source::{Origins, Sources};
+use crate::telemetry::scan_feed::ScanFeed;
 
-/// A shard.
 pub struct Shard {
-    /// Which one.
     pub id: ShardId,
-    /// Runs its tasks.
     pub reactor: Reactor,
     /// The other shards.
-    pub exchange: Exchange<Call>,
+    pub(crate) exchange: Exchange<Call>,
     /// Where a miss is answered from.
-    pub sources: Sources,
-    /// The last of them, which also answers what is no miss.
+    pub(crate) sources: Sources,
+    /// The last of the sources, which also takes the requests that are not misses.
     pub origin: Rc<Origins>,
     /// Its part of the cluster, if the node is a member of one.
     pub cluster: Option<Box<ShardCluster>>,
@@ -53,55 +43,41 @@ pub struct Shard {
     pub settings: Arc<NodeSettings>,
     /// How objects are cut and spread; the same on every shard.
     pub geometry: Geometry,
-    /// What is counted.
     pub counters: Rc<ShardCounters>,
-    /// The mappings of the objects at home here.
-    pub mappings: RefCell<MappingTable>,
-    /// Questions to the origin about them, and who waits for the answers.
-    pub flights: RefCell<HashMap<Arc<ObjectName>, Rc<Flight>>>,
-    /// What writes to them have brought, while the origin is asked about it.
-    pub written: RefCell<WrittenTable>,
-    /// Who reads the objects at home here from front to back.
-    pub sequential_reads: RefCell<SequentialReads>,
-    /// What the origin has told this shard of parts of objects.
-    pub parts: RefCell<PartTable>,
-    /// The write epochs of the keys at home here.
-    pub epochs: Watched<WriteEpochs>,
-    /// The writes of unknown outcome to them.
-    pub holds: Watched<WriteHolds>,
-    /// What of all this outlives the shard, where it has a disk.
-    pub persist: Option<Persist>,
-    /// What was purged.
-    pub purges: Watched<PurgeLog>,
-    /// What is immutable.
-    pub judge: Watched<FreshnessJudge>,
-    /// `data/` folders that may belong to a table and have yet to be checked.
-    pub root_checks: RootChecks,
-    /// What it keeps of other shards' hot mappings and blocks.
-    pub replicas: Replicas,
-    /// The blocks owned here, and copies of hot ones.
-    pub stores: RefCell<Stores>,
-    /// Its part of the cache device, if there is one.
-    pub disk: Option<DiskTier>,
-    /// Reads that wait for bytes of a block.
-    pub waiting: RefCell<HashMap<BlockId, Vec<Delivered<Call>>>>,
-    /// Who may ask.
-    pub access: Rc<AccessView>,
+    pub home: HomeState,
+    pub owner: OwnerState,
+    /// The identities that may send requests.
+    pub(crate) access: Rc<AccessView>,
     /// Used boxes of [`Call::Open`], with their strings.
-    pub open_calls: CallPool,
+    pub(crate) open_calls: CallPool,
     /// Used boxes of [`Call::Read`], emptied.
-    pub read_calls: CallPool,
+    read_calls: CallPool,
     /// Calls that have not come back.
     pub calls_in_flight: Cell<usize>,
-    /// Reads that wait for memory.
-    pub lines: RefCell<WaitQueues>,
     /// Memory for bytes that are in no store.
-    pub buffers: Buffers,
+    pub(crate) buffers: Buffers,
     /// Places of large reads, by the shard they are asked of.
-    pub large_reads: Vec<LocalSemaphore>,
-    /// Whether a task looks for stalled sends that others wait for.
-    pub seeks_relief: Cell<bool>,
-    /// The S3 listener's state.
+    large_reads: Vec<LocalSemaphore>,
+    pub s3: S3State,
+}
+
+/// What [`Shard::new`] makes a shard from.
+pub struct ShardSetup {
+    pub id: ShardId,
+    pub reactor: Reactor,
+    pub seat: ExchangeSeat<Call>,
+    pub origins: Origins,
+    /// `None` if prefetch is off.
+    pub scans: Option<Arc<ScanFeed>>,
+    pub cluster: Option<ShardCluster>,
+    pub settings: Arc<NodeSettings>,
+    pub geometry: Geometry,
+    pub counters: Rc<ShardCounters>,
+    pub home: HomeSetup,
+    pub stores: Stores,
+    pub disk: Option<DiskTier>,
+    pub access: Rc<AccessView>,
+    pub buffers: Buffers,
     pub s3: S3State,
 }
 
@@ -151,9 +127,46 @@ impl Drop for CallInFlight<'_> {
 
 /// Reads of large answers that one shard asks of another at a time: half of the calls, so that
 /// readers who wait in line for memory leave places to everybody else.
-pub const LARGE_READS_MAX: usize = CALLS_IN_FLIGHT_MAX / 2;
+const LARGE_READS_MAX: usize = CALLS_IN_FLIGHT_MAX / 2;
 
 impl Shard {
+    /// Makes a shard with an empty cache. It runs no task before [`crate::tasks::start`].
+    pub fn new(setup: ShardSetup) -> Shard {
+        let ShardSetup { reactor, settings, geometry, .. } = setup;
+        let origin = Rc::new(setup.origins);
+        let mut sources = Sources::of_origin(Rc::clone(&origin));
+        if let Some(scans) = setup.scans {
+            sources = sources.with_prefetch(scans);
+        }
+        let home = HomeState::new(setup.home, &settings.freshness, &reactor, setup.disk.is_some());
+        if setup.cluster.is_some() {
+            // Other nodes may have written while this one was stopped.
+            home.epochs.borrow_mut().unconfirm_all();
+        }
+        Shard {
+            id: setup.id,
+            exchange: setup.seat.sit(&reactor),
+            reactor,
+            sources,
+            origin,
+            cluster: setup.cluster.map(Box::new),
+            settings,
+            geometry,
+            counters: setup.counters,
+            home,
+            owner: OwnerState::new(setup.stores, setup.disk),
+            access: setup.access,
+            open_calls: CallPool::default(),
+            read_calls: CallPool::default(),
+            calls_in_flight: Cell::new(0),
+            buffers: setup.buffers,
+            large_reads: (0..geometry.shards)
+                .map(|_| LocalSemaphore::new(LARGE_READS_MAX))
+                .collect(),
+            s3: setup.s3,
+        }
+    }
+
     /// Asks a block's owner for bytes. Clients' large reads first wait, in turn, for a place among those asked of it.
     pub async fn read(&self, owner: ShardId, want: BlockWant, kind: ReadKind) -> ReadCall {
         let _place = match kind {
@@ -183,33 +196,33 @@ impl Shard {
 
     /// The present moment of a key: an answer to a question that was asked in another one is late.
     pub fn moment(&self, name: NameRef<'_>, hash: HomeHash) -> Moment {
-        let era = self.purges.borrow().era(name, hash);
-        self.epochs.borrow().moment(hash, name.bucket, era, self.is_held(name, hash))
+        let era = self.home.purges.borrow().era(name, hash);
+        self.home.epochs.borrow().moment(hash, name.bucket, era, self.is_held(name, hash))
     }
 
     /// Whether another node is writing a key or the outcome of a write to it is unknown, so that nobody may be told of the object
     /// but what the origin says after they asked.
     pub fn is_held(&self, name: NameRef<'_>, hash: HomeHash) -> bool {
-        let holds = self.holds.borrow();
+        let holds = self.home.holds.borrow();
         !holds.is_empty() && holds.is_held(hash, name.bucket, self.reactor.clock().now())
     }
 
     /// From now on, revalidates mutable objects under these buckets and prefixes for every read. An empty bucket is any.
     pub fn set_strict_prefixes(&self, prefixes: Vec<(String, String)>) {
-        if self.judge.borrow_mut().set_strict_prefixes(prefixes) && self.cluster.is_some() {
+        if self.home.judge.borrow_mut().set_strict_prefixes(prefixes) && self.cluster.is_some() {
             self.unconfirm_all();
         }
     }
 
     /// Stops trusting all mappings, and the origin requests in flight, because writes may have gone unnoticed.
     pub(crate) fn unconfirm_all(&self) {
-        self.epochs.borrow_mut().unconfirm_all();
-        self.flights.borrow_mut().clear();
+        self.home.epochs.borrow_mut().unconfirm_all();
+        self.home.flights.borrow_mut().clear();
     }
 
     /// Takes memory for a replica from the budget for mappings, unless replicas have their share.
     pub(crate) fn reserve_for_replica(&self, bytes: u64) -> bool {
-        let mut mappings = self.mappings.borrow_mut();
+        let mut mappings = self.home.mappings.borrow_mut();
         let is_reserved = mappings.reserve_replica(bytes);
         self.counters.evicted(Tier::Mapping, mappings.take_evicted());
         is_reserved

@@ -3,9 +3,8 @@
 
 use std::rc::Rc;
 
-use nilas_shards::{Exchange, ExchangeSeat, Listener, Reactor};
+use nilas_shards::Listener;
 
-use crate::call::Call;
 use crate::home::{open, persist};
 use crate::owner::{disk, fill};
 use crate::port::pressure::Pressure;
@@ -25,7 +24,7 @@ pub fn start(shard: &Rc<Shard>, listener: Listener, pressure: Option<Pressure>) 
     shard.reactor.add_hook(move || {
         serving.upgrade().is_some_and(|shard| fill::wait_queue::serve_lines(&shard))
     });
-    if shard.disk.is_some() {
+    if shard.owner.disk.is_some() {
         shard.spawn(persist::recover(Rc::clone(shard)));
     }
     accept(shard, listener);
@@ -49,9 +48,4 @@ pub fn accept_peers(shard: &Rc<Shard>, listener: Listener) {
     if shard.id.0 == 0 {
         shard.spawn_caller(peer::upkeep(Rc::clone(shard)));
     }
-}
-
-/// Connects a shard to the others.
-pub fn join_exchange(seat: ExchangeSeat<Call>, reactor: &Reactor) -> Exchange<Call> {
-    seat.sit(reactor)
 }

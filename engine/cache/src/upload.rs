@@ -69,7 +69,7 @@ impl Uploads {
     pub fn start(self: &Arc<Self>, shard: &Rc<Shard>) {
         let (queue, jobs) = mpsc::channel(JOBS_MAX);
         if self.queues[shard.id.index()].set(queue).is_ok() {
-            shard.written.borrow_mut().uploads = Some(Rc::new(ShardUploads {
+            shard.home.written.borrow_mut().uploads = Some(Rc::new(ShardUploads {
                 node: Arc::clone(self),
                 open_bytes: Cell::new(0),
                 assemblies: Assemblies::default(),
@@ -121,7 +121,7 @@ impl Shard {
     }
 
     pub(crate) fn uploads(&self) -> Option<Rc<ShardUploads>> {
-        self.written.borrow().uploads.clone()
+        self.home.written.borrow().uploads.clone()
     }
 }
 

@@ -83,7 +83,7 @@ pub(crate) async fn read(
 
 fn is_immutable(service: &Service, name: &Name) -> bool {
     let name = NameRef { bucket: &name.bucket, key: &name.key };
-    service.shard.judge.borrow().mutability(name) == Mutability::Immutable
+    service.shard.home.judge.borrow().mutability(name) == Mutability::Immutable
 }
 
 fn is_plain(request: &OriginRequest, range: RangeForm) -> bool {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use nilas_base::{ByteRange, Clock, MIB, ShardId, UnixMillis};
 use nilas_cache::metrics::{Metrics, Tier};
-use nilas_cache::owner::disk::ShardDisk;
+use nilas_cache::owner::disk::DeviceAreas;
 use nilas_cache::telemetry::Telemetry;
 use nilas_config::{ClientCredential, Inputs, Order, load};
 use nilas_engine::node::assembly::{Plan, ShardParts};
@@ -65,7 +65,8 @@ impl Rig {
             address = address.or(listener.local_address().ok());
             reactors.push(reactor.clone());
             let disk = (case.tier == Some(Tier::Disk)).then(blank_disk).transpose()?;
-            plan.assemble(ShardParts { id, seat, counters, disk, reactor }, listener)?;
+            let devices = Vec::from_iter(disk);
+            plan.assemble(ShardParts { id, seat, counters, devices, reactor }, listener)?;
         }
         let origin_requests = Rc::default();
         reactors[0].spawn(serve_origin(queue, Rc::clone(&origin_requests)));
@@ -120,7 +121,7 @@ pub(super) fn key() -> SigningKey {
 }
 
 /// The areas of one shard in a sparse, nameless file.
-fn blank_disk() -> io::Result<ShardDisk> {
+fn blank_disk() -> io::Result<DeviceAreas> {
     let kinds = [AreaKind::Mappings, AreaKind::Metadata, AreaKind::Data];
     let areas = kinds.map(|kind| (kind, 0, 16 * SEGMENT_BYTES));
     let layout =
@@ -128,7 +129,7 @@ fn blank_disk() -> io::Result<ShardDisk> {
     let [mappings, metadata, data] = kinds.map(|it| layout.place(it, 0).expect("it was laid out"));
     let file = tempfile::tempfile()?;
     file.set_len(layout.device_bytes)?;
-    Ok(ShardDisk { file: file.into(), data, metadata, mappings })
+    Ok(DeviceAreas::single(file.into(), data, metadata, mappings))
 }
 
 fn plan(case: &Case, mut port: OriginPort) -> io::Result<Plan> {

@@ -9,7 +9,7 @@ pub use outage::{Outages, dead};
 
 use nilas_base::ShardId;
 use nilas_cache::metrics::{DiskCount, Metrics};
-use nilas_cache::owner::disk::{DeviceAreas, ShardDisk};
+use nilas_cache::owner::disk::DeviceAreas;
 use nilas_shards::area::DevicePools;
 use nilas_shards::disk::{AreaKind, AreaPlace, DeviceId, Layout, SEGMENT_BYTES_MIN, Superblock};
 use nilas_shards::{File, SimulatedWorld};
@@ -83,7 +83,7 @@ impl Device {
         let present = disks.filter(|(number, _)| self.absent != Some(*number));
         let areas = |disk: &Device| match disk.stored.as_ref().and_then(DevicePools::new) {
             Some(pools) => DeviceAreas::pooled(String::new(), disk.file.clone(), &pools, shard),
-            None => disk.of_shard(shard).into(),
+            None => disk.of_shard(shard),
         };
         present.map(|(_, disk)| areas(disk)).collect()
     }
@@ -95,13 +95,11 @@ impl Device {
     }
 
     /// One shard's part of the first disk.
-    pub fn of_shard(&self, shard: ShardId) -> ShardDisk {
-        ShardDisk {
-            file: self.file.clone(),
-            data: self.place(AreaKind::Data, shard, self.size.data_segments),
-            metadata: self.place(AreaKind::Metadata, shard, self.size.metadata_segments),
-            mappings: self.whole_place(AreaKind::Mappings, shard),
-        }
+    fn of_shard(&self, shard: ShardId) -> DeviceAreas {
+        let data = self.place(AreaKind::Data, shard, self.size.data_segments);
+        let metadata = self.place(AreaKind::Metadata, shard, self.size.metadata_segments);
+        let mappings = self.whole_place(AreaKind::Mappings, shard);
+        DeviceAreas::single(self.file.clone(), data, metadata, mappings)
     }
 
     /// The beginning of an area, in shorter segments than the superblock may name.

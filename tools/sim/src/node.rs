@@ -195,8 +195,8 @@ pub(crate) fn assemble_at(
         let id = ShardId(number as u16);
         let devices = device.map_or_else(Vec::new, |device| device.areas(id));
         let seat = seat.with_calls_max(placement.calls_max);
-        let parts = ShardParts { id, seat, counters, disk: None, reactor: reactor.clone() };
-        let shard = plan.assemble_on(parts, devices, listener).expect("the geometry is one");
+        let parts = ShardParts { id, seat, counters, devices, reactor: reactor.clone() };
+        let shard = plan.assemble(parts, listener).expect("the geometry is one");
         if let Some(cluster) = cluster {
             tasks::accept_peers(&shard, listen(cluster.settings.advertise));
         }
@@ -214,21 +214,21 @@ pub(crate) fn assemble_at(
 
 fn watch(shard: Rc<Shard>) -> Watch {
     Box::new(move |when| {
-        let mut stores = shard.stores.borrow_mut();
+        let mut stores = shard.owner.stores.borrow_mut();
         if when == When::AtEnd {
             stores.data.reclaim();
             stores.metadata.reclaim();
             drop(stores);
             shard.report_use();
-            stores = shard.stores.borrow_mut();
+            stores = shard.owner.stores.borrow_mut();
         }
         Sight {
             data: stores.data.usage(),
             metadata: stores.metadata.usage(),
-            mapping_bytes: shard.mappings.borrow().held_bytes(),
+            mapping_bytes: shard.home.mappings.borrow().held_bytes(),
             calls: shard.calls_in_flight.get(),
-            flights: shard.flights.borrow().len(),
-            waiting: shard.waiting.borrow().len(),
+            flights: shard.home.flights.borrow().len(),
+            waiting: shard.owner.waiting.borrow().len(),
             connections: shard.s3.connections.get(),
             tasks: shard.reactor.task_count(),
         }

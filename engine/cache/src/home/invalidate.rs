@@ -157,7 +157,7 @@ pub fn serve_keys(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::InvalidateKeys(keys, stage) = &mut *delivered else { return };
     let (stage, write) = (*stage, keys.write);
     keys_here(shard, keys, stage);
-    let Some(persist) = &shard.persist else { return delivered.reply() };
+    let Some(persist) = &shard.home.persist else { return delivered.reply() };
     let hash = |key: &String| shard.geometry.home_hash(NameRef { bucket: &keys.bucket, key });
     let hashes: Box<[HomeHash]> = keys.keys.iter().map(hash).collect();
     if stage == Stage::Begins {
@@ -167,7 +167,7 @@ pub fn serve_keys(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     if !end_here(persist, write, stage) && persist.must_know_gone(&hashes) {
         let (shard, told) = (Rc::clone(shard), delivered);
         return Rc::clone(&shard).spawn(async move {
-            if let Some(persist) = &shard.persist {
+            if let Some(persist) = &shard.home.persist {
                 persist.gone(&hashes).await;
             }
             told.reply();
@@ -181,7 +181,7 @@ pub fn serve_bucket(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::InvalidateBucket(call, stage) = &*delivered else { return };
     let (stage, write) = (*stage, call.write);
     bucket_here(shard, &call.bucket, stage);
-    let Some(persist) = &shard.persist else { return delivered.reply() };
+    let Some(persist) = &shard.home.persist else { return delivered.reply() };
     if stage == Stage::Begins {
         let written = Written::Bucket((*call.bucket).into());
         return begin_here(shard, write, written, delivered);
@@ -191,13 +191,13 @@ pub fn serve_bucket(shard: &Rc<Shard>, delivered: Delivered<Call>) {
 }
 
 fn begin_here(shard: &Rc<Shard>, id: WriteId, written: Written, mut delivered: Delivered<Call>) {
-    let Some(persist) = &shard.persist else { return };
+    let Some(persist) = &shard.home.persist else { return };
     if persist.begin(id, written) {
         return delivered.reply();
     }
     let waiting = Rc::clone(shard);
     shard.spawn(async move {
-        let Some(persist) = &waiting.persist else { return };
+        let Some(persist) = &waiting.home.persist else { return };
         let is_refused = persist.have_begun(id).await.is_err();
         // Once more: the write is relayed from now on, and what was asked during the wait was asked before it.
         match &mut *delivered {
@@ -239,17 +239,17 @@ fn keys_here(shard: &Shard, keys: &mut KeysCall, stage: Stage) {
 /// The home's part for a key.
 pub fn key_here(shard: &Shard, bucket: &str, key: &str) {
     let name = NameRef { bucket, key };
-    shard.epochs.borrow_mut_for_dropped_key().bump_key(shard.geometry.home_hash(name));
+    shard.home.epochs.borrow_mut_for_dropped_key().bump_key(shard.geometry.home_hash(name));
     forget(shard, name);
     // Who asks from now on must not join a question that was sent before the write.
-    shard.flights.borrow_mut().remove(&name);
+    shard.home.flights.borrow_mut().remove(&name);
 }
 
 fn hold_key(shard: &Shard, name: NameRef<'_>) {
     let hash = shard.geometry.home_hash(name);
     let now = shard.reactor.clock().now();
     let until = now.after(shard.settings.ambiguous_write_hold);
-    if shard.holds.borrow_mut().hold_key(hash, name.bucket, now, until) == Held::Wider {
+    if shard.home.holds.borrow_mut().hold_key(hash, name.bucket, now, until) == Held::Wider {
         tracing::warn!(
             bucket = name.bucket,
             "too many writes with an unknown outcome to track by key; every read of this bucket \
@@ -264,14 +264,14 @@ fn bucket_here(shard: &Shard, bucket: &str, stage: Stage) {
     if stage == Stage::Unknown {
         let now = shard.reactor.clock().now();
         let until = now.after(shard.settings.ambiguous_write_hold);
-        shard.holds.borrow_mut().hold_bucket(bucket, now, until);
+        shard.home.holds.borrow_mut().hold_bucket(bucket, now, until);
     }
 }
 
 /// Voids this shard's mappings of a bucket, and the requests in flight for them.
 pub(super) fn all_of_bucket_here(shard: &Shard, bucket: &str) {
-    shard.epochs.borrow_mut().bump_bucket(bucket);
-    shard.flights.borrow_mut().retain(|name, _| &*name.bucket != bucket);
+    shard.home.epochs.borrow_mut().bump_bucket(bucket);
+    shard.home.flights.borrow_mut().retain(|name, _| &*name.bucket != bucket);
 }
 
 /// Answers [`Call::Forget`], at the home: a version has gone, and its mapping is void, unless a newer
@@ -279,7 +279,7 @@ pub(super) fn all_of_bucket_here(shard: &Shard, bucket: &str) {
 pub fn serve_forget(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Forget(gone) = &*delivered else { return };
     let name = gone.name.as_ref().as_ref();
-    let current = shard.mappings.borrow_mut().get(name).map(|entry| entry.mapping.version);
+    let current = shard.home.mappings.borrow_mut().get(name).map(|entry| entry.mapping.version);
     let is_newer_known = current.is_some_and(|version| version != gone.version);
     if !is_newer_known {
         forget(shard, name);
@@ -304,7 +304,7 @@ pub fn serve_refuse(shard: &Rc<Shard>, delivered: Delivered<Call>) {
 
 fn reply_when_gone(shard: &Rc<Shard>, gone: Option<HomeHash>, delivered: Delivered<Call>) {
     let is_known =
-        |hash: &HomeHash| shard.persist.as_ref().is_some_and(|it| it.must_know_gone(&[*hash]));
+        |hash: &HomeHash| shard.home.persist.as_ref().is_some_and(|it| it.must_know_gone(&[*hash]));
     let Some(hash) = gone.filter(is_known) else { return delivered.reply() };
     let telling = Rc::clone(shard);
     shard.spawn(async move {
@@ -315,7 +315,7 @@ fn reply_when_gone(shard: &Rc<Shard>, gone: Option<HomeHash>, delivered: Deliver
 
 /// The home's part when an object that was forgotten is not to be believed at the next start either.
 pub async fn gone_here(shard: &Shard, hash: HomeHash) {
-    if let Some(persist) = shard.persist.as_ref().filter(|it| it.must_know_gone(&[hash])) {
+    if let Some(persist) = shard.home.persist.as_ref().filter(|it| it.must_know_gone(&[hash])) {
         persist.gone(&[hash]).await;
     }
 }
@@ -323,9 +323,10 @@ pub async fn gone_here(shard: &Shard, hash: HomeHash) {
 /// The home's part when the origin refuses an object to an identity: others may still be shown it.
 /// Says whether nobody is any more.
 pub fn refuse_here(shard: &Shard, name: NameRef<'_>, identity: IdentityId) -> bool {
-    let is_unshared = || shard.mappings.borrow_mut().peek(name).is_some_and(|it| it.is_vended_only);
+    let is_unshared =
+        || shard.home.mappings.borrow_mut().peek(name).is_some_and(|it| it.is_vended_only);
     let has_others = !shard.access.has_one_identity() || identity.is_isolated() || is_unshared();
-    let is_left = has_others && shard.mappings.borrow_mut().refuse(name, identity);
+    let is_left = has_others && shard.home.mappings.borrow_mut().refuse(name, identity);
     if !is_left {
         forget(shard, name);
     }
@@ -335,7 +336,7 @@ pub fn refuse_here(shard: &Shard, name: NameRef<'_>, identity: IdentityId) -> bo
 /// The home's part when the origin refuses to show an object, or has it no more: nothing that was
 /// known of it is to be served.
 pub fn forget(shard: &Shard, name: NameRef<'_>) {
-    if shard.mappings.borrow_mut().forget(name) {
+    if shard.home.mappings.borrow_mut().forget(name) {
         shard.counters.mappings_invalidated(1);
     }
 }

@@ -175,7 +175,7 @@ fn join_flight(shard: &Rc<Shard>, delivered: Delivered<Call>) -> Option<Rc<Fligh
     let name = NameRef { bucket: &call.name.bucket, key: &call.name.key };
     let shares = may_share(shard, name);
     let class = fill::schedule::class_of(call.want.is_own);
-    if let Some(flight) = shard.flights.borrow().get(&name)
+    if let Some(flight) = shard.home.flights.borrow().get(&name)
         && shares
         && flight.signer == call.signer
         && !Mutation::SingleflightDropped.is_planted()
@@ -188,7 +188,7 @@ fn join_flight(shard: &Rc<Shard>, delivered: Delivered<Call>) -> Option<Rc<Fligh
     let flight = Flight::new(signer, Purpose::Read, class);
     flight.waiters.replace(vec![delivered]);
     if shares {
-        shard.flights.borrow_mut().insert(Arc::clone(&name), Rc::clone(&flight));
+        shard.home.flights.borrow_mut().insert(Arc::clone(&name), Rc::clone(&flight));
     }
     shard.spawn(fly(Rc::clone(shard), Rc::clone(&flight), name, want));
     Some(flight)
@@ -203,7 +203,7 @@ pub fn ask_beforehand(
 ) -> (Beforehand, impl Future<Output = ()> + 'static) {
     let flight = Flight::new(signer, Purpose::AfterWrite, Class::Demand);
     if may_share(shard, name.as_ref().as_ref()) {
-        shard.flights.borrow_mut().insert(Arc::clone(name), Rc::clone(&flight));
+        shard.home.flights.borrow_mut().insert(Arc::clone(name), Rc::clone(&flight));
     }
     let want = OpenWant { checksums: true, ..OpenWant::HEAD };
     let asked = Beforehand(Rc::clone(&flight));
@@ -222,7 +222,7 @@ pub fn let_go(shard: &Rc<Shard>, name: &ObjectName, asked: &Beforehand) {
 
 /// Nobody joins this question any more; another of the same name stays.
 fn unlist(shard: &Shard, name: &ObjectName, flight: &Rc<Flight>) {
-    let mut flights = shard.flights.borrow_mut();
+    let mut flights = shard.home.flights.borrow_mut();
     if flights.get(&name.as_ref()).is_some_and(|listed| Rc::ptr_eq(listed, flight)) {
         flights.remove(&name.as_ref());
     }
@@ -231,7 +231,8 @@ fn unlist(shard: &Shard, name: &ObjectName, flight: &Rc<Flight>) {
 /// Whether readers may share one question. Not while a write of unknown outcome may happen at any
 /// time: each is told what is so after it asked.
 fn may_share(shard: &Shard, name: NameRef<'_>) -> bool {
-    shard.judge.borrow().may_share(name) && !shard.is_held(name, shard.geometry.home_hash(name))
+    shard.home.judge.borrow().may_share(name)
+        && !shard.is_held(name, shard.geometry.home_hash(name))
 }
 
 async fn fly(shard: Rc<Shard>, flight: Rc<Flight>, name: Arc<ObjectName>, want: OpenWant) {
@@ -374,12 +375,12 @@ async fn ask(
         signer,
         tails,
         want,
-        was_listed: shard.judge.borrow().is_vouched(name.as_ref().as_ref()),
+        was_listed: shard.home.judge.borrow().is_vouched(name.as_ref().as_ref()),
         is_doubted,
         lease: None,
         written: written.as_deref(),
     };
-    let is_strict = || shard.judge.borrow().is_strict(name.as_ref().as_ref());
+    let is_strict = || shard.home.judge.borrow().is_strict(name.as_ref().as_ref());
     if written.is_none() && (shard.cluster.is_some() || is_strict()) {
         return Box::pin(ask_in_cluster(shard, asking, plan, known)).await;
     }
@@ -424,10 +425,10 @@ async fn ask_in_cluster(
 /// Whether a member that has just restarted may hold an object's bytes without its mapping. Only the mappings of
 /// immutable objects are journaled.
 fn may_be_on_device(shard: &Shard, name: &ObjectName) -> bool {
-    let (Some(local), Some(persist)) = (&shard.cluster, &shard.persist) else { return false };
+    let (Some(local), Some(persist)) = (&shard.cluster, &shard.home.persist) else { return false };
     persist.recovered.get() == Some(Recovered::Whole)
         && local.shared.uptime() < local.shared.settings.warm_window
-        && shard.judge.borrow().mutability(name.as_ref()) != Mutability::Immutable
+        && shard.home.judge.borrow().mutability(name.as_ref()) != Mutability::Immutable
 }
 
 /// Whom a question is about, when it was sent, and as whom the origin is asked.

@@ -128,7 +128,7 @@ pub fn purges(persist: Option<&Persist>) -> PurgeLog {
 
 /// Keeps what is known of an immutable object, where that is not done already.
 pub fn keep(shard: &Shard, known: &mut Known) {
-    if let Some(persist) = &shard.persist
+    if let Some(persist) = &shard.home.persist
         && !persist.keep(shard, known)
         && !persist.journal().has_failed()
     {
@@ -142,7 +142,7 @@ pub fn keep(shard: &Shard, known: &mut Known) {
 
 /// Waits until everything that was to be kept is durable, for a clean stop.
 pub async fn flush(shard: &Shard) {
-    if let Some(persist) = &shard.persist {
+    if let Some(persist) = &shard.home.persist {
         persist.known().await;
         checkpoint::deferred(shard, persist).await;
         persist.journal().flush().await;
@@ -231,7 +231,7 @@ impl Persist {
         }
         let voucher = match known.is_hearsay {
             true => Voucher::Catalog,
-            false => shard.judge.borrow().voucher(name),
+            false => shard.home.judge.borrow().voucher(name),
         };
         let bytes = Entry::Learnt(Learnt::of(mapping, voucher)).encode();
         // One with longer headers than an entry may have is asked for again after a start.

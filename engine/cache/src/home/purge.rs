@@ -57,13 +57,13 @@ pub(crate) async fn lift_fence(shard: &Shard, what: &Purge) {
 /// Answers [`Call::Purge`]: at once, or when it is on the disk.
 pub fn serve_here(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Purge(call) = &*delivered else { return };
-    if shard.persist.is_none() {
+    if shard.home.persist.is_none() {
         purge_here(shard, &call.what);
         return delivered.reply();
     }
     let purging = Rc::clone(shard);
     shard.spawn(async move {
-        if let (Call::Purge(call), Some(persist)) = (&mut *delivered, &purging.persist) {
+        if let (Call::Purge(call), Some(persist)) = (&mut *delivered, &purging.home.persist) {
             // Its number follows those of the purges before the start.
             persist.known().await;
             let PurgeCall { what, is_passing } = call;
@@ -88,13 +88,14 @@ fn purge_here(shard: &Shard, what: &Purge) -> (Era, Option<HomeHash>) {
         }
         PurgeScope::Prefix(_) | PurgeScope::Bucket => None,
     };
-    let era = shard.purges.borrow_mut().note(bucket, scope, at_home);
-    shard.judge.borrow_mut().forget_roots(bucket, scope);
+    let era = shard.home.purges.borrow_mut().note(bucket, scope, at_home);
+    shard.home.judge.borrow_mut().forget_roots(bucket, scope);
     match (scope, at_home) {
         (PurgeScope::Key(key), Some(_)) => invalidate::key_here(shard, bucket, key),
         (PurgeScope::Key(_), None) => {}
         // Who asks from now on must not join a question that was sent before the purge.
         (PurgeScope::Prefix(_) | PurgeScope::Bucket, _) => shard
+            .home
             .flights
             .borrow_mut()
             .retain(|name, _| !(*name.bucket == **bucket && scope.contains(&name.key))),

@@ -61,7 +61,7 @@ fn invalidate_here(shard: &Shard, scope: &Scope, change: WriteChange, hold: Opti
     let (bucket, now) = (scope.bucket.as_str(), shard.reactor.clock().now());
     let Some(keys) = &scope.keys else {
         invalidate::all_of_bucket_here(shard, bucket);
-        let mut holds = shard.holds.borrow_mut();
+        let mut holds = shard.home.holds.borrow_mut();
         match change {
             WriteChange::Begins => holds.open_bucket(bucket),
             WriteChange::Ends => holds.close_bucket(bucket),
@@ -76,7 +76,7 @@ fn invalidate_here(shard: &Shard, scope: &Scope, change: WriteChange, hold: Opti
             continue;
         }
         invalidate::key_here(shard, bucket, key);
-        let mut holds = shard.holds.borrow_mut_for_dropped_key();
+        let mut holds = shard.home.holds.borrow_mut_for_dropped_key();
         match change {
             WriteChange::Begins => holds.open_key(hash),
             WriteChange::Ends => holds.close_key(hash),
@@ -85,7 +85,7 @@ fn invalidate_here(shard: &Shard, scope: &Scope, change: WriteChange, hold: Opti
         drop(holds);
         if let Some(hold) = hold {
             // This may widen to the bucket.
-            shard.holds.borrow_mut().hold_key(hash, bucket, now, now.after(hold));
+            shard.home.holds.borrow_mut().hold_key(hash, bucket, now, now.after(hold));
         }
     }
 }

@@ -127,7 +127,7 @@ fn find_with_bytes(
     want: &OpenWant,
     signer: &Signer,
 ) -> Option<Found> {
-    let mut replicas = shard.replicas.mappings.borrow_mut();
+    let mut replicas = shard.home.replicas.mappings.borrow_mut();
     let slot = replicas.get(&hash.0)?;
     let replica = &slot.value;
     if !replica.serves(shard, name, want, signer) {
@@ -171,7 +171,7 @@ pub(super) fn note(shard: &Rc<Shard>, mapping: &Arc<Mapping>, want: &OpenWant, s
         true => 0,
         false => (slice.start ^ slice.len().rotate_right(20)).wrapping_mul(0x9E37_79B9_7F4A_7C15),
     };
-    let replicas = &shard.replicas;
+    let replicas = &shard.home.replicas;
     let mut counts = replicas.counts.borrow_mut();
     if let Some(reads) = counts.add(mapping.home_hash.0 ^ range)
         && *reads >= replicas.hot_reads_min
@@ -182,7 +182,7 @@ pub(super) fn note(shard: &Rc<Shard>, mapping: &Arc<Mapping>, want: &OpenWant, s
             (Rc::clone(shard), Arc::clone(mapping), signer.clone());
         shard.spawn(async move {
             replicate(&replicating, &mapping, signer, slice).await;
-            replicating.replicas.is_replicating.set(false);
+            replicating.home.replicas.is_replicating.set(false);
         });
     }
 }
@@ -202,7 +202,14 @@ async fn obtain(shard: &Shard, mapping: &Mapping, signer: Signer) -> bool {
         replica.is_of(shard, mapping.name.as_ref().as_ref()) && replica.allows(shard, identity)
     };
     let key = mapping.home_hash.0;
-    if shard.replicas.mappings.borrow_mut().get(&key).is_some_and(|slot| is_allowed(&slot.value)) {
+    if shard
+        .home
+        .replicas
+        .mappings
+        .borrow_mut()
+        .get(&key)
+        .is_some_and(|slot| is_allowed(&slot.value))
+    {
         return true;
     }
     let permit = ask_home(shard, mapping, signer).await;
@@ -221,7 +228,7 @@ async fn ask_home(shard: &Shard, mapping: &Mapping, signer: Signer) -> Option<Pe
 /// Keeps a permit, unless there is no room.
 fn install(shard: &Shard, permit: Permit, identity: IdentityId) -> bool {
     let mapping = &permit.mapping;
-    let mut replicas = shard.replicas.mappings.borrow_mut();
+    let mut replicas = shard.home.replicas.mappings.borrow_mut();
     let (name, key) = (mapping.name.as_ref().as_ref(), mapping.home_hash.0);
     // A replica that is still valid was so when the permit was issued, so both are of the same entry.
     if let Some(slot) = replicas.get(&key).filter(|slot| slot.value.is_of(shard, name)) {
@@ -229,7 +236,7 @@ fn install(shard: &Shard, permit: Permit, identity: IdentityId) -> bool {
         return true;
     }
     if let Some(void) = replicas.remove(&key) {
-        shard.mappings.borrow_mut().release_replica(weight_bytes(&void.mapping));
+        shard.home.mappings.borrow_mut().release_replica(weight_bytes(&void.mapping));
     }
     if replicas.is_full() || !shard.reserve_for_replica(weight_bytes(mapping)) {
         replicas.note_refusal();
@@ -241,12 +248,12 @@ fn install(shard: &Shard, permit: Permit, identity: IdentityId) -> bool {
 
 /// Drops what has cooled down or was revoked. Called once a second.
 pub(crate) fn sweep(shard: &Shard) {
-    let replicas = &shard.replicas;
+    let replicas = &shard.home.replicas;
     // Half the threshold, so that a request near it is not replicated again every second.
     let reads_min = replicas.hot_reads_min.div_ceil(2);
     replicas.counts.borrow_mut().clear();
     replicas.mappings.borrow_mut().sweep(reads_min, |_, replica| {
-        shard.mappings.borrow_mut().release_replica(weight_bytes(&replica.mapping));
+        shard.home.mappings.borrow_mut().release_replica(weight_bytes(&replica.mapping));
     });
     copy::sweep(shard, reads_min);
     ranges::sweep(shard);

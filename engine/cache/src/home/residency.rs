@@ -27,7 +27,7 @@ pub(crate) async fn resident_by_tier(
 ) -> [Vec<ByteRange>; 2] {
     let Some(mapping) = peek(shard, name).await else { return Default::default() };
     let in_memory = ask_owners(shard, &mapping, range, ResidentScope::Memory).await;
-    let in_either = match shard.disk {
+    let in_either = match shard.owner.disk {
         Some(_) => ask_owners(shard, &mapping, range, ResidentScope::BothTiers).await,
         None => in_memory.clone(),
     };
@@ -125,7 +125,7 @@ async fn call_owners(shard: &Shard, mapping: &Mapping, range: ByteRange, call: C
 
 /// Answers [`Call::Peek`].
 pub fn peek_here(shard: &Shard, name: NameRef<'_>) -> Option<Arc<Mapping>> {
-    let mappings = shard.mappings.borrow();
+    let mappings = shard.home.mappings.borrow();
     let entry = mappings.entry(name)?;
     (!open::is_void(shard, &entry)).then(|| Arc::clone(&entry.mapping))
 }
@@ -137,7 +137,7 @@ pub fn resident_here(shard: &Shard, call: &mut ResidentCall) {
         while !want.range.is_empty() {
             let (at, mut held) = (want.range.start, held_bytes(shard, &want, call.scope));
             if call.scope == ResidentScope::BothTiersAndFills {
-                let mut stores = shard.stores.borrow_mut();
+                let mut stores = shard.owner.stores.borrow_mut();
                 let gap = stores.of(want.class).missing(want.id(), want.range, block.len());
                 held = held.max(gap.map_or(want.range.end, |gap| gap.start).saturating_sub(at));
             }
@@ -152,7 +152,7 @@ pub fn resident_here(shard: &Shard, call: &mut ResidentCall) {
 
 /// How many of the first wanted bytes one tier holds.
 fn held_bytes(shard: &Shard, want: &BlockWant, scope: ResidentScope) -> u64 {
-    let mut stores = shard.stores.borrow_mut();
+    let mut stores = shard.owner.stores.borrow_mut();
     let pieces = stores.of(want.class).pieces(want.id(), want.range);
     let in_memory: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
     match scope {
@@ -166,7 +166,7 @@ fn gap_end(shard: &Shard, want: &BlockWant, scope: ResidentScope) -> u64 {
     let at = want.range.start;
     let in_memory = fill::missing(shard, want, want.range).filter(|gap| gap.start <= at);
     let mut end = in_memory.map_or(at, |gap| gap.end);
-    if let Some(disk) = shard.disk.as_ref().filter(|_| scope != ResidentScope::Memory) {
+    if let Some(disk) = shard.owner.disk.as_ref().filter(|_| scope != ResidentScope::Memory) {
         end = end.min(at + disk.of(want.class).gap(want.id(), want.range));
     }
     end.max(at + 1).next_multiple_of(shard.settings.sector_bytes(want.class))
@@ -175,8 +175,8 @@ fn gap_end(shard: &Shard, want: &BlockWant, scope: ResidentScope) -> u64 {
 /// Answers [`Call::Demote`].
 pub fn demote_here(shard: &Shard, mapping: &Arc<Mapping>) {
     for want in owned(shard, mapping, whole(mapping)) {
-        shard.stores.borrow_mut().of(want.class).demote(want.id());
-        if let Some(disk) = &shard.disk {
+        shard.owner.stores.borrow_mut().of(want.class).demote(want.id());
+        if let Some(disk) = &shard.owner.disk {
             disk.of(want.class).unprotect(want.id());
         }
     }

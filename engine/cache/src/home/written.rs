@@ -86,7 +86,7 @@ pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let hash = shard.geometry.home_hash(name);
     let is_alone = shard.moment(name, hash) == call.began && !shard.is_held(name, hash);
     invalidate::key_here(shard, name.bucket, name.key);
-    if let Some(persist) = shard.persist.as_ref().filter(|_| call.stage == Stage::Settled) {
+    if let Some(persist) = shard.home.persist.as_ref().filter(|_| call.stage == Stage::Settled) {
         persist.end(call.write, End::Settled);
     }
     if let Some(brought) = call.brought.take() {
@@ -102,7 +102,7 @@ fn why_not(shard: &Shard, name: NameRef<'_>, is_alone: bool) -> Option<WriteAllo
     if !is_alone {
         return Some(WriteAllocation::Overtaken);
     }
-    let is_crowded = shard.written.borrow().asking >= WRITTEN_MAX;
+    let is_crowded = shard.home.written.borrow().asking >= WRITTEN_MAX;
     (is_crowded || !shard.origin.of(name.bucket).is_at_ease(name))
         .then_some(WriteAllocation::NoRoom)
 }
@@ -111,7 +111,7 @@ fn keep(shard: &Rc<Shard>, name: NameRef<'_>, brought: Brought, signer: Signer) 
     let moment = shard.moment(name, shard.geometry.home_hash(name));
     let end = Cell::new(WriteAllocation::Unproven);
     let (name, written) = (name.to_name(), Rc::new(Written { brought, moment, end }));
-    let mut table = shard.written.borrow_mut();
+    let mut table = shard.home.written.borrow_mut();
     table.by_name.insert(Arc::clone(&name), Rc::clone(&written));
     table.asking += 1;
     drop(table);
@@ -126,7 +126,7 @@ fn keep(shard: &Rc<Shard>, name: NameRef<'_>, brought: Brought, signer: Signer) 
             asking.await;
         }
         forget(&keeping, &name, &written);
-        keeping.written.borrow_mut().asking -= 1;
+        keeping.home.written.borrow_mut().asking -= 1;
         keeping.counters.write_allocation(written.end.get());
     });
 }
@@ -143,18 +143,18 @@ pub(crate) fn read_back(shard: &Rc<Shard>, name: NameRef<'_>) {
         tail_start: None,
         gives_bytes: false,
     };
-    shard.written.borrow_mut().asking += 1;
+    shard.home.written.borrow_mut().asking += 1;
     let reading = Rc::clone(shard);
     shard.spawn_caller(async move {
         // After a failure, the first client's read fills the cache.
         drop(read::read(&reading, &request, WRITTEN_USES, Requester::Local).await);
-        reading.written.borrow_mut().asking -= 1;
+        reading.home.written.borrow_mut().asking -= 1;
     });
 }
 
 /// A later write may have brought something else in the meantime.
 fn forget(shard: &Shard, name: &ObjectName, written: &Rc<Written>) {
-    let mut table = shard.written.borrow_mut();
+    let mut table = shard.home.written.borrow_mut();
     if table.by_name.get(&name.as_ref()).is_some_and(|kept| Rc::ptr_eq(kept, written)) {
         table.by_name.remove(&name.as_ref());
     }
@@ -163,7 +163,7 @@ fn forget(shard: &Shard, name: &ObjectName, written: &Rc<Written>) {
 /// What the last write to a key has brought, if that is still what a question asked at `moment` may be
 /// answered with.
 pub fn find(shard: &Shard, name: &ObjectName, moment: Moment) -> Option<Rc<Written>> {
-    let table = shard.written.borrow();
+    let table = shard.home.written.borrow();
     table.by_name.get(&name.as_ref()).filter(|written| written.moment == moment).map(Rc::clone)
 }
 

@@ -56,7 +56,7 @@ pub(crate) fn pieces(
 /// Whether this shard's store has the wanted bytes. Counts as a read of their copy.
 pub(crate) fn is_here(shard: &Shard, want: &BlockWant) -> bool {
     let is_here = missing(shard, want, want.range).is_none();
-    let mut copies = shard.replicas.copies.borrow_mut();
+    let mut copies = shard.home.replicas.copies.borrow_mut();
     if is_here && let Some(slot) = copies.copies.get(&key(want)) {
         slot.note_read();
     }
@@ -84,7 +84,7 @@ pub(crate) async fn fetch(shard: &Shard, want: &BlockWant) {
 /// Handles [`Call::Copy`]. It starts no fill.
 pub(crate) fn serve(shard: &Shard, call: &mut CopyCall) {
     let Some(leases) = fill::read_now(shard, &call.want, ReadKind::Small) else { return };
-    let pins = &mut shard.replicas.copies.borrow_mut().pins;
+    let pins = &mut shard.home.replicas.copies.borrow_mut().pins;
     let key = key(&call.want);
     if pins.contains_key(&key) || (pins.len() < PINS_MAX && shard.reserve_for_replica(RECORD_BYTES))
     {
@@ -100,10 +100,10 @@ fn keep(shard: &Shard, CopyCall { want, leases, pin }: CopyCall) -> u64 {
         some => some / sector_bytes * sector_bytes,
     };
     // Reads that wait for memory go first.
-    let Some(pin) = pin.filter(|_| bytes > 0 && shard.lines.borrow().waiting() == 0) else {
+    let Some(pin) = pin.filter(|_| bytes > 0 && shard.owner.lines.borrow().waiting() == 0) else {
         return 0;
     };
-    let mut copies = shard.replicas.copies.borrow_mut();
+    let mut copies = shard.home.replicas.copies.borrow_mut();
     let Copies { copies, store_bytes, .. } = &mut *copies;
     if copies.get(&key(&want)).is_none() {
         if !shard.reserve_for_replica(RECORD_BYTES) {
@@ -114,7 +114,7 @@ fn keep(shard: &Shard, CopyCall { want, leases, pin }: CopyCall) -> u64 {
     }
     let permit = fill::evicting(shard, want.class, |store| store.begin_fill(want.id(), want.range));
     let (Ok(mut permit), Some(copy)) = (permit, copies.get(&key(&want))) else { return 0 };
-    let mut stores = shard.stores.borrow_mut();
+    let mut stores = shard.owner.stores.borrow_mut();
     let store = stores.of(want.class);
     leases.iter().for_each(|lease| store.append(&mut permit, lease));
     store.end_fill(permit);
@@ -125,7 +125,7 @@ fn keep(shard: &Shard, CopyCall { want, leases, pin }: CopyCall) -> u64 {
 
 /// Whether a run may be copied.
 fn has_room(shard: &Shard, want: &BlockWant, run: ByteRange) -> bool {
-    let mut copies = shard.replicas.copies.borrow_mut();
+    let mut copies = shard.home.replicas.copies.borrow_mut();
     let Copies { copies, store_bytes, .. } = &mut *copies;
     let store_bytes = &mut store_bytes[want.class as usize];
     let (copy, block) = (copies.get(&key(want)), whole_block(shard, want));
@@ -135,7 +135,8 @@ fn has_room(shard: &Shard, want: &BlockWant, run: ByteRange) -> bool {
         *store_bytes -= std::mem::take(&mut evicted.value.store_bytes);
     }
     let bytes = run.len().next_multiple_of(shard.settings.sector_bytes(want.class));
-    let bytes_max = shard.stores.borrow_mut().of(want.class).usage().budget_bytes / STORE_DIVISOR;
+    let bytes_max =
+        shard.owner.stores.borrow_mut().of(want.class).usage().budget_bytes / STORE_DIVISOR;
     let has_room = *store_bytes + bytes <= bytes_max && !(is_new && copies.is_full());
     if !has_room && bytes <= bytes_max {
         copies.note_refusal();
@@ -145,9 +146,10 @@ fn has_room(shard: &Shard, want: &BlockWant, run: ByteRange) -> bool {
 
 /// Ends an interval: removes the copies with fewer than `reads_min` reads, and credits the blocks that are still pinned.
 pub(crate) fn sweep(shard: &Shard, reads_min: u32) {
-    let mut copies = shard.replicas.copies.borrow_mut();
+    let mut copies = shard.home.replicas.copies.borrow_mut();
     let Copies { copies, store_bytes, pins } = &mut *copies;
-    let (mut stores, mut mappings) = (shard.stores.borrow_mut(), shard.mappings.borrow_mut());
+    let (mut stores, mut mappings) =
+        (shard.owner.stores.borrow_mut(), shard.home.mappings.borrow_mut());
     copies.sweep(reads_min, |(block, class), copy| {
         stores.of(class).remove(block);
         store_bytes[class as usize] -= copy.store_bytes;

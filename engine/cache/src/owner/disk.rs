@@ -26,7 +26,7 @@ use nilas_shards::store::{BlockId, FillPermit, leased_bytes};
 use nilas_shards::{Delivered, LocalSemaphore, Reactor};
 
 pub use budget::{DiskBudget, StoreBudget};
-pub use place::{DeviceAreas, ShardDisk};
+pub use place::DeviceAreas;
 pub use watch::{DevicePlace, watch};
 
 pub use crate::call::FillSource;
@@ -82,17 +82,8 @@ impl DiskTier {
     pub fn new(
         reactor: &Reactor,
         devices: Vec<DeviceAreas>,
-        budgets: (DiskBudget, DiskBudget),
-        policies: AreaPolicies,
-    ) -> DiskTier {
-        DiskTier::with_pools(reactor, devices, (&[], ShardId(0)), budgets, policies)
-    }
-
-    /// The same for a shard of a node that may have pooled devices.
-    pub fn with_pools(
-        reactor: &Reactor,
-        devices: Vec<DeviceAreas>,
-        (pools, shard): (&[DevicePools], ShardId),
+        pools: &[DevicePools],
+        shard: ShardId,
         (data, metadata): (DiskBudget, DiskBudget),
         policies: AreaPolicies,
     ) -> DiskTier {
@@ -166,7 +157,7 @@ impl DiskTier {
 
 /// Finds what was there before; the shard serves meanwhile.
 pub async fn recover(shard: Rc<Shard>) {
-    let Some(disk) = &shard.disk else { return };
+    let Some(disk) = &shard.owner.disk else { return };
     let clock = shard.reactor.clock();
     let began = clock.now();
     let recover_device = async |device: usize| {
@@ -186,7 +177,7 @@ pub async fn recover(shard: Rc<Shard>) {
         }
     };
     join::all((0..disk.devices.len()).map(recover_device)).await;
-    if let Some(persist) = &shard.persist {
+    if let Some(persist) = &shard.home.persist {
         persist.taken_back().await;
     }
     let micros = clock.now().since(began).as_micros();
@@ -202,7 +193,7 @@ pub fn serve_recovered(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Recovered(class) = *delivered else { return };
     let waiting = Rc::clone(shard);
     shard.spawn(async move {
-        if let (Some(persist), Some(disk)) = (&waiting.persist, &waiting.disk) {
+        if let (Some(persist), Some(disk)) = (&waiting.home.persist, &waiting.owner.disk) {
             persist.taken_back().await;
             while !disk.of(class).is_recovered() {
                 waiting.reactor.sleep(LOOK_INTERVAL).await;
@@ -214,7 +205,7 @@ pub fn serve_recovered(shard: &Rc<Shard>, delivered: Delivered<Call>) {
 
 /// Writes what is on its way and the newest runs that are only in memory, then seals the areas for a fast start.
 pub async fn close(shard: &Shard) {
-    let Some(disk) = &shard.disk else { return };
+    let Some(disk) = &shard.owner.disk else { return };
     let is_known = || disk.metadata.is_recovered() && disk.data.is_recovered();
     let deadline = shard.reactor.clock().now().after(UNWRITTEN_TIME_MAX);
     // What waits for a device that is not known yet is not waited for.
@@ -263,18 +254,18 @@ fn note_unwritten(shard: &Shard, disk: &DiskTier, want: &BlockWant, range: ByteR
 /// A block is evicted whole, so the first byte stands for the run.
 fn is_in_memory(shard: &Shard, class: StoreClass, run: &UnwrittenRun) -> bool {
     let first = ByteRange::new(run.range.start, run.range.start + 1);
-    shard.stores.borrow_mut().of(class).missing(run.block, first, first.end).is_none()
+    shard.owner.stores.borrow_mut().of(class).missing(run.block, first, first.end).is_none()
 }
 
 /// How many of the first wanted bytes of a block one record of the device holds.
 pub fn held_bytes(shard: &Shard, want: &BlockWant) -> u64 {
-    let Some(disk) = &shard.disk else { return 0 };
+    let Some(disk) = &shard.owner.disk else { return 0 };
     disk.of(want.class).find(want.id(), want.range).map_or(0, |(_, held)| held.len())
 }
 
 /// The beginning of a missing run that comes from one source, whole sectors of it.
 pub fn first_part(shard: &Shard, want: &BlockWant, run: ByteRange) -> (ByteRange, FillSource) {
-    let Some(disk) = &shard.disk else { return (run, FillSource::Origin) };
+    let Some(disk) = &shard.owner.disk else { return (run, FillSource::Origin) };
     let area = disk.of(want.class);
     let sector_bytes = shard.settings.sector_bytes(want.class);
     let held = area.find(want.id(), run).map_or(run.start, |(_, held)| held.end);
@@ -290,7 +281,7 @@ pub fn first_part(shard: &Shard, want: &BlockWant, run: ByteRange) -> (ByteRange
 /// Brings what the device has of a fill, from its first byte on, into the store's own memory. Where that ends because
 /// what is found there is another object's, it will be found there again: the origin is to bring the rest.
 pub async fn read_into(shard: &Rc<Shard>, want: &BlockWant, permit: &mut FillPermit) -> FillSource {
-    let Some(disk) = &shard.disk else { return FillSource::Disk };
+    let Some(disk) = &shard.owner.disk else { return FillSource::Disk };
     // An object without a mapping in the journal has no share after a restart.
     disk.of(want.class).set_share(want.id(), share_of(shard, &want.mapping));
     let _permit = disk.readers.acquire().await;
@@ -298,7 +289,7 @@ pub async fn read_into(shard: &Rc<Shard>, want: &BlockWant, permit: &mut FillPer
     while let Some((area, held)) =
         disk.of(want.class).find(want.id(), next_read(shard, want, permit))
     {
-        let rooms = shard.stores.borrow_mut().of(want.class).lend(permit, held.len());
+        let rooms = shard.owner.stores.borrow_mut().of(want.class).lend(permit, held.len());
         let is_lent = !rooms.is_empty();
         match area.read_into(want.id(), &identity, held, rooms).await {
             Ok(bytes) if is_lent => {
@@ -333,7 +324,7 @@ fn next_read(shard: &Shard, want: &BlockWant, permit: &FillPermit) -> ByteRange 
 /// Keeps a run of a block that the origin has brought, if it is worth it, as far as its store still holds it when there
 /// is room.
 pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
-    let Some(disk) = &shard.disk else { return };
+    let Some(disk) = &shard.owner.disk else { return };
     if run.is_empty() {
         return;
     }
@@ -376,8 +367,8 @@ pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
 
 /// Tells the device what was read again from memory.
 pub(crate) fn report_memory_hits(shard: &Shard) {
-    let Some(disk) = &shard.disk else { return };
-    let mut stores = shard.stores.borrow_mut();
+    let Some(disk) = &shard.owner.disk else { return };
+    let mut stores = shard.owner.stores.borrow_mut();
     for class in [StoreClass::Metadata, StoreClass::Data] {
         stores.of(class).take_repeated_reads(|block, read| disk.of(class).note_use(block, read));
     }
@@ -386,7 +377,7 @@ pub(crate) fn report_memory_hits(shard: &Shard) {
 /// Waits until the device has taken the warmed data that waits for it. If warming outran the device, memory would evict
 /// that data before it is written.
 pub(crate) async fn wait_for_backlog(shard: &Shard) {
-    let Some(disk) = &shard.disk else { return };
+    let Some(disk) = &shard.owner.disk else { return };
     let deadline = shard.reactor.clock().now().after(BACKLOG_WAIT_MAX);
     let is_behind = || disk.backlog.borrow().iter().any(|(want, ..)| want.uses > 0);
     while is_behind() && shard.reactor.clock().now() < deadline {
@@ -414,7 +405,7 @@ fn admits_replica(shard: &Shard, disk: &DiskTier, want: &BlockWant, run: ByteRan
 
 /// Keeps what has waited, in order, as there is room.
 async fn keep_backlog(shard: Rc<Shard>) {
-    let Some(disk) = &shard.disk else { return };
+    let Some(disk) = &shard.owner.disk else { return };
     loop {
         let next = disk.backlog.borrow().front().cloned();
         let Some((want, run, number)) = next else { return };
@@ -444,7 +435,7 @@ fn offer(
     (class, (block, share), identity): (StoreClass, (BlockId, ShareId), &[u8]),
     run: ByteRange,
 ) -> ByteRange {
-    let mut stores = shard.stores.borrow_mut();
+    let mut stores = shard.owner.stores.borrow_mut();
     let store = stores.of(class);
     let longest = u64::from(RECORD_DATA_BYTES_MAX);
     let nothing = ByteRange::new(run.end, run.end);

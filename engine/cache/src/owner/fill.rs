@@ -104,10 +104,10 @@ pub fn read_kind(answer: ByteRange) -> ReadKind {
 /// Leases the first wanted bytes if they are held and nobody waits for leases.
 pub fn read_now(shard: &Shard, want: &BlockWant, kind: ReadKind) -> Option<Leases> {
     let class = want.class;
-    if shard.lines.borrow().has(class, Lack::Leases(kind)) {
+    if shard.owner.lines.borrow().has(class, Lack::Leases(kind)) {
         return None;
     }
-    match shard.stores.borrow_mut().of(class).read(want.id(), want.range, kind) {
+    match shard.owner.stores.borrow_mut().of(class).read(want.id(), want.range, kind) {
         Read::Hit(leases) => {
             shard.counters.leased(leases.len() as u64);
             Some(leases)
@@ -120,7 +120,7 @@ pub fn read_now(shard: &Shard, want: &BlockWant, kind: ReadKind) -> Option<Lease
 pub fn serve_read(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Read(call) = &*delivered else { return };
     let (class, lack) = (call.want.class, Lack::Leases(call.kind));
-    if shard.lines.borrow().has(class, lack) {
+    if shard.owner.lines.borrow().has(class, lack) {
         wait_queue::join(shard, class, lack, delivered);
     } else if let Some((delivered, lack)) = attempt(shard, delivered, Turn::New) {
         wait_queue::join(shard, class, lack, delivered);
@@ -152,7 +152,7 @@ fn attempt(
     if is_preload {
         protect(shard, want);
     }
-    let read = match shard.stores.borrow_mut().of(want.class) {
+    let read = match shard.owner.stores.borrow_mut().of(want.class) {
         store if is_preload => store.peek(want.id(), want.range, kind),
         store if is_batched => store.read_batch(want.id(), want.range, kind),
         store => store.read(want.id(), want.range, kind),
@@ -186,7 +186,7 @@ fn attempt(
         Read::Miss => {
             shard.sources.fills.promote(want);
             let others_first =
-                turn == Turn::New && shard.lines.borrow().has(want.class, Lack::Fill);
+                turn == Turn::New && shard.owner.lines.borrow().has(want.class, Lack::Fill);
             let is_short =
                 others_first || begin_missing(shard, want, class_of(want.is_own)) == Begun::Nothing;
             call.joined &= is_short;
@@ -202,7 +202,7 @@ fn attempt(
         };
     }
     let id = call.want.id();
-    shard.waiting.borrow_mut().entry(id).or_default().push(delivered);
+    shard.owner.waiting.borrow_mut().entry(id).or_default().push(delivered);
     None
 }
 
@@ -227,7 +227,7 @@ fn refuse<T>(mut delivered: Delivered<Call>, answer: ReadAnswer) -> Option<T> {
 /// Begins what a reader will come to next, unless others wait for the memory.
 fn begin_rest(shard: &Rc<Shard>, want: &BlockWant) {
     shard.sources.fills.promote(want);
-    if !shard.lines.borrow().has(want.class, Lack::Fill) {
+    if !shard.owner.lines.borrow().has(want.class, Lack::Fill) {
         begin_missing(shard, want, class_of(want.is_own));
     }
 }
@@ -244,7 +244,7 @@ enum Begun {
 /// The first run in a range of the wanted block that is neither held nor in flight.
 pub(crate) fn missing(shard: &Shard, want: &BlockWant, range: ByteRange) -> Option<ByteRange> {
     let block_bytes = shard.geometry.block_range(want.index, want.mapping.length).len();
-    shard.stores.borrow_mut().of(want.class).missing(want.id(), range, block_bytes)
+    shard.owner.stores.borrow_mut().of(want.class).missing(want.id(), range, block_bytes)
 }
 
 /// Begins fills for what is neither held nor in flight of a want, as far as there is memory.
@@ -272,7 +272,7 @@ fn begin_missing(shard: &Rc<Shard>, want: &BlockWant, class: Class) -> Begun {
 fn permit(shard: &Shard, want: &BlockWant, run: ByteRange) -> Option<FillPermit> {
     let share = share_of(shard, &want.mapping);
     // A device keeps this node's own blocks, so memory is then best left to whatever is read most.
-    let is_replica = shard.disk.is_none() && disk::is_replica(shard, want);
+    let is_replica = shard.owner.disk.is_none() && disk::is_replica(shard, want);
     evicting(shard, want.class, |store| {
         let permit = store.begin_fill_in(want.id(), run, share).ok()?;
         if is_replica {
@@ -288,7 +288,7 @@ pub(crate) fn evicting<T>(
     class: StoreClass,
     reserve: impl FnOnce(&mut Store) -> T,
 ) -> T {
-    let mut stores = shard.stores.borrow_mut();
+    let mut stores = shard.owner.stores.borrow_mut();
     let store = stores.of(class);
     let evictions = store.evictions();
     let reserved = reserve(store);
@@ -327,10 +327,10 @@ pub fn begin_ahead(shard: &Rc<Shard>, want: &BlockWant) {
         return shard.sources.fills.remove_reader(want);
     }
     shard.sources.fills.add_reader(want);
-    let usage = || shard.stores.borrow_mut().of(want.class).usage();
+    let usage = || shard.owner.stores.borrow_mut().of(want.class).usage();
     // In this order: the origin's health is behind a lock, which a warm read must not take.
     if missing(shard, want, want.range).is_some()
-        && !shard.lines.borrow().has(want.class, Lack::Fill)
+        && !shard.owner.lines.borrow().has(want.class, Lack::Fill)
         && has_room_ahead(&usage(), want.range.len())
         && shard
             .origin
@@ -342,7 +342,7 @@ pub fn begin_ahead(shard: &Rc<Shard>, want: &BlockWant) {
             sizing::note_load(shard, want, Protection::Ahead);
         }
     }
-    match shard.stores.borrow_mut().of(want.class) {
+    match shard.owner.stores.borrow_mut().of(want.class) {
         // The scan follower predicts exact chunks, which may share their block with chunks that are read earlier.
         store if want.is_own => store.protect(want.id(), want.range, Protection::Ahead, 0),
         store => store.await_read(want.id()),
@@ -394,7 +394,7 @@ pub fn accept(
     permit: &mut FillPermit,
     (rooms, bytes): (Vec<Buffer>, u64),
 ) {
-    shard.stores.borrow_mut().of(want.class).accept(permit, rooms, bytes);
+    shard.owner.stores.borrow_mut().of(want.class).accept(permit, rooms, bytes);
     wake(shard, want.id(), FillSource::Disk);
 }
 
@@ -406,7 +406,7 @@ pub fn append(
     bytes: &[u8],
     source: FillSource,
 ) {
-    shard.stores.borrow_mut().of(want.class).append(permit, bytes);
+    shard.owner.stores.borrow_mut().of(want.class).append(permit, bytes);
     wake(shard, want.id(), source);
 }
 
@@ -438,7 +438,7 @@ fn note_fetch(shard: &Shard, want: &BlockWant, run: ByteRange) {
 /// Ends a fill in its store, and counts it; gives its run and how far it came.
 fn settle(shard: &Shard, want: &BlockWant, permit: FillPermit, how: FillEnd) -> (ByteRange, u64) {
     let (run, came_to) = (permit.run(), permit.remaining().start);
-    shard.stores.borrow_mut().of(want.class).end_fill(permit);
+    shard.owner.stores.borrow_mut().of(want.class).end_fill(permit);
     shard.sources.fills.remove(want, run);
     shard.counters.fill_ended(how, came_to - run.start);
     shard.report_use();
@@ -453,7 +453,7 @@ fn kept_to(shard: &Shard, want: &BlockWant, (run, came_to): (ByteRange, u64)) ->
 }
 
 fn wake(shard: &Rc<Shard>, id: BlockId, source: FillSource) {
-    let waiting = shard.waiting.borrow_mut().remove(&id);
+    let waiting = shard.owner.waiting.borrow_mut().remove(&id);
     for mut delivered in waiting.into_iter().flatten() {
         if let Call::Read(call) = &mut *delivered {
             call.is_from_disk = matches!(source, FillSource::Disk);
@@ -465,7 +465,7 @@ fn wake(shard: &Rc<Shard>, id: BlockId, source: FillSource) {
 
 /// Tells those who waited for what this fill did not bring; others of the block wait on.
 fn fail(shard: &Rc<Shard>, want: &BlockWant, error: &FillError) {
-    let waiting = shard.waiting.borrow_mut().remove(&want.id());
+    let waiting = shard.owner.waiting.borrow_mut().remove(&want.id());
     for mut delivered in waiting.into_iter().flatten() {
         let Call::Read(call) = &mut *delivered else { continue };
         let is_gone = matches!(error, FillError::VersionGone);
@@ -499,9 +499,9 @@ fn wait_on(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let (id, range, kind) = (call.want.id(), call.want.range, call.kind);
     let class = call.want.class;
     let is_coming =
-        matches!(shard.stores.borrow_mut().of(class).read(id, range, kind), Read::Filling);
+        matches!(shard.owner.stores.borrow_mut().of(class).read(id, range, kind), Read::Filling);
     if is_coming {
-        shard.waiting.borrow_mut().entry(id).or_default().push(delivered);
+        shard.owner.waiting.borrow_mut().entry(id).or_default().push(delivered);
     } else {
         serve_read(shard, delivered);
     }
@@ -510,6 +510,6 @@ fn wait_on(shard: &Rc<Shard>, delivered: Delivered<Call>) {
 /// Whether the first wanted byte is held, or another fill brings it.
 fn is_at_hand_or_coming(shard: &Shard, want: &BlockWant) -> bool {
     let first = ByteRange::new(want.range.start, want.range.start + 1);
-    let mut stores = shard.stores.borrow_mut();
+    let mut stores = shard.owner.stores.borrow_mut();
     stores.of(want.class).missing(want.id(), first, first.end).is_none()
 }

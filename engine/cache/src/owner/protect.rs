@@ -39,8 +39,8 @@ pub(crate) fn protect(shard: &Rc<Shard>, want: &BlockWant) {
         Protection::Pinned => 1,
         _ => want.uses,
     };
-    shard.stores.borrow_mut().of(want.class).protect(want.id(), want.range, kind, credit);
-    let Some(disk) = &shard.disk else { return };
+    shard.owner.stores.borrow_mut().of(want.class).protect(want.id(), want.range, kind, credit);
+    let Some(disk) = &shard.owner.disk else { return };
     let is_new =
         disk.of(want.class).protect(want.id(), want.range, shard.geometry.block_bytes, kind);
     // Admission may have declined data when a client read it. Metadata is always admitted.
@@ -61,8 +61,15 @@ pub(crate) fn write_from_memory(shard: &Rc<Shard>, want: &BlockWant) {
             rest.start = part.end;
             continue;
         }
-        let held_bytes: usize =
-            shard.stores.borrow().data.pieces(want.id(), part).iter().map(|it| it.len()).sum();
+        let held_bytes: usize = shard
+            .owner
+            .stores
+            .borrow()
+            .data
+            .pieces(want.id(), part)
+            .iter()
+            .map(|it| it.len())
+            .sum();
         let held_end = part.start + held_bytes as u64;
         if held_end == part.end {
             disk::keep(shard, want, part);
@@ -80,8 +87,8 @@ pub(crate) fn write_from_memory(shard: &Rc<Shard>, want: &BlockWant) {
 pub(crate) fn expire(shard: &Shard) {
     let now = shard.reactor.clock().now();
     for class in [StoreClass::Metadata, StoreClass::Data] {
-        shard.stores.borrow_mut().of(class).expire_protections(now);
-        if let Some(disk) = &shard.disk {
+        shard.owner.stores.borrow_mut().of(class).expire_protections(now);
+        if let Some(disk) = &shard.owner.disk {
             disk.of(class).expire_protections(now);
         }
     }

@@ -26,7 +26,7 @@ pub const MEMORY_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Begins to look for relief, unless that goes on already.
 pub fn begin(shard: &Rc<Shard>) {
-    if !shard.seeks_relief.replace(true) {
+    if !shard.owner.seeks_relief.replace(true) {
         shard.spawn(seek(Rc::clone(shard)));
     }
 }
@@ -37,7 +37,7 @@ async fn seek(shard: Rc<Shard>) {
     loop {
         shard.reactor.sleep(pause).await;
         wait_queue::refuse_overdue(&shard, MEMORY_WAIT_MAX);
-        if shard.lines.borrow().waiting() == 0 && !shard.buffers.is_waited_for() {
+        if shard.owner.lines.borrow().waiting() == 0 && !shard.buffers.is_waited_for() {
             break;
         }
         let mut longest = Duration::ZERO;
@@ -48,12 +48,12 @@ async fn seek(shard: Rc<Shard>) {
         let due = stall_max.saturating_sub(longest);
         pause = due.min(stall_max / LOOKS_A_STALL).max(LOOK_PAUSE_MIN);
     }
-    shard.seeks_relief.set(false);
+    shard.owner.seeks_relief.set(false);
 }
 
 /// What is waited for and kept by sends.
 fn wanted(shard: &Shard) -> Vec<Scarce> {
-    let lines = shard.lines.borrow();
+    let lines = shard.owner.lines.borrow();
     let classes = [StoreClass::Metadata, StoreClass::Data].into_iter();
     let leases = classes.filter(|class| lines.wants_leases(*class));
     let mut wanted: Vec<Scarce> =

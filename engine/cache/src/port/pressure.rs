@@ -124,9 +124,10 @@ impl Pressure {
 
 fn waiting_reads(shard: &Shard) -> usize {
     let is_clients = |call: &Call| matches!(call, Call::Read(read) if !read.want.is_own);
-    let for_bytes = shard.waiting.borrow().values().flatten().filter(|it| is_clients(it)).count();
-    let for_versions: usize = shard.flights.borrow().values().map(|it| it.clients()).sum();
-    for_bytes + for_versions + shard.lines.borrow().waiting()
+    let for_bytes =
+        shard.owner.waiting.borrow().values().flatten().filter(|it| is_clients(it)).count();
+    let for_versions: usize = shard.home.flights.borrow().values().map(|it| it.clients()).sum();
+    for_bytes + for_versions + shard.owner.lines.borrow().waiting()
 }
 
 #[cfg(test)]

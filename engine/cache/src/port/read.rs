@@ -313,7 +313,7 @@ async fn carry_out(shard: &Rc<Shard>, order: Order) {
         Order::MetadataEvictions(_, reply) => {
             let evictions = &shard.counters.cells().evictions;
             let in_memory = [Tier::Metadata, Tier::Mapping].map(|it| evictions[it.index()].get());
-            let areas = shard.disk.iter().flat_map(|disk| disk.metadata.iter());
+            let areas = shard.owner.disk.iter().flat_map(|disk| disk.metadata.iter());
             let on_device = areas.map(|area| area.usage().counts.evicted);
             let _ = reply.send(on_device.chain(in_memory).sum());
         }

@@ -118,7 +118,7 @@ pub async fn serve(shard: Rc<Shard>, mut queue: TableIndexQueue) {
                 continue;
             }
             Order::HasDevice(reply) => {
-                let _ = reply.send(shard.persist.is_some());
+                let _ = reply.send(shard.home.persist.is_some());
                 continue;
             }
         };
@@ -174,27 +174,27 @@ async fn revalidate<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>)
     for name in names {
         let hash = shard.geometry.home_hash(name);
         shard.cluster.iter().for_each(|local| local.doubt(hash));
-        let mut is_known = shard.flights.borrow_mut().remove(&name).is_some();
-        if let Some(entry) = shard.mappings.borrow_mut().peek(name) {
+        let mut is_known = shard.home.flights.borrow_mut().remove(&name).is_some();
+        if let Some(entry) = shard.home.mappings.borrow_mut().peek(name) {
             (entry.freshness, entry.journaled) = (Freshness::Never, None);
             is_known = true;
         }
         if is_known {
             // A response that is in flight may be of the old version.
-            shard.epochs.borrow_mut().bump_key(hash);
+            shard.home.epochs.borrow_mut().bump_key(hash);
         }
-        if shard.persist.as_ref().is_some_and(|persist| persist.must_know_gone(&[hash])) {
+        if shard.home.persist.as_ref().is_some_and(|persist| persist.must_know_gone(&[hash])) {
             persisted.push(hash);
         }
     }
-    if let Some(persist) = shard.persist.as_ref().filter(|_| !persisted.is_empty()) {
+    if let Some(persist) = shard.home.persist.as_ref().filter(|_| !persisted.is_empty()) {
         persist.gone(&persisted).await;
     }
 }
 
 /// Forgets what is believed for good of objects that nobody vouches for.
 async fn forget_unvouched<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
-    let unvouched = names.filter(|name| !shard.judge.borrow().is_vouched(*name));
+    let unvouched = names.filter(|name| !shard.home.judge.borrow().is_vouched(*name));
     forget(shard, unvouched).await;
 }
 
@@ -202,7 +202,7 @@ async fn forget_unvouched<'a>(shard: &Shard, names: impl Iterator<Item = NameRef
 async fn forget<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
     let (mut gone, mut versions) = (Vec::new(), Vec::new());
     for name in names {
-        let mut mappings = shard.mappings.borrow_mut();
+        let mut mappings = shard.home.mappings.borrow_mut();
         let known = mappings.peek(name).map(|entry| entry.freshness);
         drop(mappings);
         if known == Some(Freshness::Immutable) {
@@ -212,7 +212,7 @@ async fn forget<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
         // One that was evicted may still be on the disk.
         gone.push(shard.geometry.home_hash(name));
     }
-    if let Some(persist) = shard.persist.as_ref().filter(|it| it.must_know_gone(&gone)) {
+    if let Some(persist) = shard.home.persist.as_ref().filter(|it| it.must_know_gone(&gone)) {
         persist.gone(&gone).await;
     }
     for mapping in &versions {
@@ -226,7 +226,7 @@ pub fn serve_unlisted(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Unlisted(roots) = &*delivered else { return };
     let (looking, roots) = (Rc::clone(shard), Arc::clone(roots));
     shard.spawn(async move {
-        let recovering = looking.persist.as_ref().filter(|it| !it.is_taken_back());
+        let recovering = looking.home.persist.as_ref().filter(|it| !it.is_taken_back());
         sweep(&looking, &roots).await;
         delivered.reply();
         if let Some(persist) = recovering {
@@ -238,7 +238,7 @@ pub fn serve_unlisted(shard: &Rc<Shard>, delivered: Delivered<Call>) {
 
 /// Looks at all mappings, some at a time.
 async fn sweep(shard: &Shard, roots: &TableRoots) {
-    shard.mappings.borrow_mut().begin_walk(Walk::Unlisted);
+    shard.home.mappings.borrow_mut().begin_walk(Walk::Unlisted);
     while !look_on(shard, roots).await {
         shard.reactor.sleep(LOOK_PAUSE).await;
     }
@@ -247,7 +247,7 @@ async fn sweep(shard: &Shard, roots: &TableRoots) {
 /// Looks at some more; whether that were all.
 async fn look_on(shard: &Shard, roots: &TableRoots) -> bool {
     let mut names = Vec::new();
-    let is_over = shard.mappings.borrow_mut().walk(Walk::Unlisted, MAPPINGS_A_STEP, |entry| {
+    let is_over = shard.home.mappings.borrow_mut().walk(Walk::Unlisted, MAPPINGS_A_STEP, |entry| {
         let name = &entry.mapping.name;
         let is_theirs = entry.is_hearsay || roots.contains(name.as_ref().as_ref());
         if entry.freshness == Freshness::Immutable && is_theirs {

@@ -218,7 +218,7 @@ fn verdict(shard: &Shard, request: &Request<'_>, mapping: &Mapping) -> Verdict {
 }
 
 fn known_part(shard: &Shard, name: NameRef<'_>, asked: PartAsked) -> Option<Rc<Part>> {
-    shard.parts.borrow().find(name, shard.geometry.home_hash(name), asked)
+    shard.s3.parts.borrow().find(name, shard.geometry.home_hash(name), asked)
 }
 
 async fn fail(
@@ -233,11 +233,11 @@ async fn fail(
 /// A table's metadata that was read shows its `data/` to be a table's.
 fn note_table(shard: &Rc<Shard>, name: NameRef<'_>) {
     if let Some(root) = table_root_of_metadata(name.key) {
-        let is_known = shard.judge.borrow().knows_table(name.bucket, root);
+        let is_known = shard.home.judge.borrow().knows_table(name.bucket, root);
         if !is_known {
             let (shard, bucket, root) = (Rc::clone(shard), name.bucket.to_owned(), root.to_owned());
             let reactor = shard.reactor.clone();
-            let since = shard.purges.borrow().heard();
+            let since = shard.home.purges.borrow().heard();
             reactor.spawn(async move {
                 let root = NameRef { bucket: &bucket, key: &root };
                 open::table::tell(&shard, root, true, since).await;

@@ -212,7 +212,7 @@ fn learn_part(shard: &Shard, request: &Request<'_>, outcome: &Outcome) {
         && overrides(request.head.query_raw()).next().is_none();
     if let Some(part) = Part::told(answer.status, &answer.headers).filter(|_| is_plain) {
         let hash = shard.geometry.home_hash(name);
-        shard.parts.borrow_mut().keep(name, hash, asked, part);
+        shard.s3.parts.borrow_mut().keep(name, hash, asked, part);
     }
 }
 

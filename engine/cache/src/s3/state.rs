@@ -11,6 +11,7 @@ use super::client::Links;
 use super::drain::Drain;
 use super::sampler::Sampler;
 use super::tls::ShardTls;
+use crate::object::mapping::PartTable;
 use crate::telemetry::audit::AuditLog;
 use crate::telemetry::heat_sample::HeatSamples;
 use crate::telemetry::trace::Tracer;
@@ -18,25 +19,53 @@ use crate::telemetry::trace::Tracer;
 /// The S3 listener's part of a shard.
 pub struct S3State {
     /// Records refused and administrative requests.
-    pub audit: AuditLog,
+    pub(crate) audit: AuditLog,
     /// Records reads for a trace.
-    pub tracer: Tracer,
+    pub(crate) tracer: Tracer,
     /// Records reads for the heat ledger.
-    pub samples: HeatSamples,
+    pub(crate) samples: HeatSamples,
     /// Picks requests for the access log, traces and the dashboard.
-    pub sampler: Sampler,
+    pub(crate) sampler: Sampler,
     /// Checks signatures.
-    pub verifier: RefCell<Verifier>,
+    pub(crate) verifier: RefCell<Verifier>,
     /// Requests begun, for request IDs.
-    pub requests_begun: Cell<u64>,
+    pub(crate) requests_begun: Cell<u64>,
     /// The number of open connections.
     pub connections: Cell<usize>,
     /// The connections themselves.
-    pub links: RefCell<Links>,
+    pub(crate) links: RefCell<Links>,
     /// What they share, if the listener uses TLS.
-    pub tls: Option<Rc<ShardTls>>,
+    pub(crate) tls: Option<Rc<ShardTls>>,
     /// The limits on connections; a reload replaces them.
     pub limits: Cell<ClientLimits>,
     /// The stage of its shutdown.
-    pub drain: Drain,
+    pub(crate) drain: Drain,
+    /// What the origin has told this shard about parts of objects.
+    pub(crate) parts: RefCell<PartTable>,
+}
+
+impl S3State {
+    pub fn new(
+        audit: AuditLog,
+        tracer: Tracer,
+        samples: HeatSamples,
+        sampler: Sampler,
+        tls: Option<Rc<ShardTls>>,
+        limits: ClientLimits,
+    ) -> S3State {
+        S3State {
+            audit,
+            tracer,
+            samples,
+            sampler,
+            verifier: RefCell::default(),
+            requests_begun: Cell::new(0),
+            connections: Cell::new(0),
+            links: RefCell::default(),
+            tls,
+            limits: Cell::new(limits),
+            drain: Drain::default(),
+            parts: RefCell::default(),
+        }
+    }
 }

@@ -43,7 +43,7 @@ pub(super) fn start(shard: &Shard, shares: Shares) {
     let local = &shard.sources.shares;
     local.node.get_or_init(|| shares);
     update_rules(shard);
-    if let Some(disk) = &shard.disk
+    if let Some(disk) = &shard.owner.disk
         && local.rules.borrow().limits().has_guarantees()
     {
         local.holds_device_until.set(Some(shard.reactor.clock().now().after(HOLD_TIME_MAX)));
@@ -59,7 +59,7 @@ pub(crate) fn share_of(shard: &Shard, mapping: &Mapping) -> ShareId {
         return ShareId::NONE;
     }
     let name = mapping.name.as_ref().as_ref();
-    rules.share_of(name, shard.judge.borrow().table_of(name))
+    rules.share_of(name, shard.home.judge.borrow().table_of(name))
 }
 
 /// Takes over the node's rules, if they have changed.
@@ -76,8 +76,8 @@ pub(super) fn update_rules(shard: &Shard) {
         let metadata_limits = rules.metadata_limits();
         for (class, limits) in [(StoreClass::Data, limits), (StoreClass::Metadata, metadata_limits)]
         {
-            shard.stores.borrow_mut().of(class).set_share_limits(&limits);
-            shard.disk.iter().for_each(|disk| disk.of(class).set_share_limits(&limits));
+            shard.owner.stores.borrow_mut().of(class).set_share_limits(&limits);
+            shard.owner.disk.iter().for_each(|disk| disk.of(class).set_share_limits(&limits));
         }
     }
     local.rules.replace(rules);
@@ -96,7 +96,7 @@ pub(crate) fn tick(shard: &Rc<Shard>) {
     if (is_changed || is_repeat_due) && !local.is_regrouping.replace(true) {
         shard.spawn_caller(run_regroup(Rc::clone(shard), is_changed));
     }
-    if let Some(disk) = &shard.disk {
+    if let Some(disk) = &shard.owner.disk {
         disk.data.trim_shares(now);
         let is_regrouped = node.0.regrouped_shards.load(Ordering::Acquire) == shard.geometry.shards;
         if local.holds_device_until.get().is_some_and(|until| is_regrouped || now >= until) {
@@ -107,8 +107,8 @@ pub(crate) fn tick(shard: &Rc<Shard>) {
     }
     // A shard never waits for the admin port.
     if let Ok(mut usage) = node.0.usage.try_lock() {
-        let memory = shard.stores.borrow().data.share_usage();
-        let disk = shard.disk.as_ref().map(|disk| disk.data.share_usage());
+        let memory = shard.owner.stores.borrow().data.share_usage();
+        let disk = shard.owner.disk.as_ref().map(|disk| disk.data.share_usage());
         usage.insert(shard.id, Usage { memory, disk });
     }
 }

@@ -46,15 +46,15 @@ pub(super) async fn wait_for_devices(shard: &Shard) -> bool {
             shard.call_all(|| Call::Recovered(class)).await;
         }
     };
-    shard.disk.is_none() || shard.reactor.timeout(RECOVERY_WAIT_MAX, recovered).await.is_ok()
+    shard.owner.disk.is_none() || shard.reactor.timeout(RECOVERY_WAIT_MAX, recovered).await.is_ok()
 }
 
 /// Moves the blocks of this shard's objects to their shares. Those that belong to none are left alone, unless the rules
 /// `have_changed`. Returns false if a shard is not running.
 pub(super) async fn all(shard: &Shard, have_changed: bool) -> bool {
-    shard.mappings.borrow_mut().begin_listing();
+    shard.home.mappings.borrow_mut().begin_listing();
     loop {
-        let Some(mappings) = shard.mappings.borrow_mut().list_next(STEP_MAPPINGS) else {
+        let Some(mappings) = shard.home.mappings.borrow_mut().list_next(STEP_MAPPINGS) else {
             return true;
         };
         let changes = mappings.into_iter().filter_map(|mapping| {
@@ -125,12 +125,12 @@ fn apply_to_block(
     (index, class): (u32, StoreClass),
     change: Change,
 ) {
-    let (id, areas) = (mapping.block(index), shard.disk.as_ref().map(|disk| disk.of(class)));
+    let (id, areas) = (mapping.block(index), shard.owner.disk.as_ref().map(|disk| disk.of(class)));
     let Change::MoveTo(share) = change else {
-        shard.stores.borrow_mut().of(class).unpin(id);
+        shard.owner.stores.borrow_mut().of(class).unpin(id);
         return areas.iter().for_each(|areas| areas.release(id));
     };
-    let has_moved = shard.stores.borrow_mut().of(class).set_share(id, share);
+    let has_moved = shard.owner.stores.borrow_mut().of(class).set_share(id, share);
     let Some(areas) = areas else { return };
     areas.set_share(id, share);
     // Admission may have declined the data before it had a guarantee.

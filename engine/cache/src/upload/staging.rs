@@ -75,7 +75,7 @@ impl PartWriter {
         length: u64,
     ) -> Option<PartWriter> {
         let uploads = shard.uploads()?;
-        let store_bytes = shard.stores.borrow().data.usage().budget_bytes;
+        let store_bytes = shard.owner.stores.borrow().data.usage().budget_bytes;
         let bytes_max = store_bytes * u64::from(shard.geometry.shards) / UPLOAD_DIVISOR;
         let segment_bytes =
             shard.geometry.block_bytes.min(SEGMENT_SECTORS * shard.settings.data_sector_bytes);
@@ -109,7 +109,7 @@ impl PartWriter {
             }
             let (now, later) = piece.split_at(piece.len().min((run.end - offset) as usize));
             if let Some(permit) = &mut self.open {
-                self.shard.stores.borrow_mut().data.append(permit, now);
+                self.shard.owner.stores.borrow_mut().data.append(permit, now);
             }
             self.written_bytes += now.len() as u64;
             if offset + now.len() as u64 == run.end {
@@ -130,7 +130,7 @@ impl PartWriter {
     }
 
     fn open_segment(&mut self, id: BlockId, run: ByteRange) {
-        let store_bytes = self.shard.stores.borrow().data.usage().budget_bytes;
+        let store_bytes = self.shard.owner.stores.borrow().data.usage().budget_bytes;
         // Fills may hold half of the store, and a read must always be able to fill a block.
         let spare_bytes = (store_bytes / 2).saturating_sub(self.shard.geometry.block_bytes);
         let open_bytes = self.uploads.open_bytes.get() + self.part.body.segment_bytes;
@@ -144,7 +144,7 @@ impl PartWriter {
 
     fn close_segment(&mut self) {
         if let Some(permit) = self.open.take() {
-            self.shard.stores.borrow_mut().data.end_fill(permit);
+            self.shard.owner.stores.borrow_mut().data.end_fill(permit);
             self.uploads.open_bytes.update(|bytes| bytes - self.part.body.segment_bytes);
         }
     }
@@ -154,7 +154,7 @@ impl PartWriter {
         let (body, node) = (self.part.body, &self.uploads.node);
         let (id, run, to) =
             (block_id(body.id, index), body.run(index), body.destination(index, node));
-        let store = &mut self.shard.stores.borrow_mut().data;
+        let store = &mut self.shard.owner.stores.borrow_mut().data;
         store.take_returns();
         let usage = store.usage();
         if to == self.shard.id || usage.leased_bytes > usage.leased_bytes_max / LEASES_DIVISOR {
@@ -187,11 +187,11 @@ fn reserve(
     id: BlockId,
     run: ByteRange,
 ) -> Option<FillPermit> {
-    if shard.lines.borrow().has(class, fill::wait_queue::Lack::Fill) {
+    if shard.owner.lines.borrow().has(class, fill::wait_queue::Lack::Fill) {
         return None;
     }
     let permit = fill::evicting(shard, class, |store| store.begin_fill_in(id, run, share)).ok()?;
-    shard.stores.borrow_mut().of(class).protect(id, run, Protection::Written, 0);
+    shard.owner.stores.borrow_mut().of(class).protect(id, run, Protection::Written, 0);
     Some(permit)
 }
 
@@ -204,7 +204,7 @@ fn insert<'a>(
     pieces: impl Iterator<Item = &'a [u8]>,
 ) -> bool {
     let Some(mut permit) = reserve(shard, (class, share), id, run) else { return false };
-    let mut stores = shard.stores.borrow_mut();
+    let mut stores = shard.owner.stores.borrow_mut();
     pieces.for_each(|piece| stores.of(class).append(&mut permit, piece));
     stores.of(class).end_fill(permit);
     true
@@ -214,7 +214,7 @@ fn insert<'a>(
 pub(super) async fn take(uploads: &Uploads, body: Body, index: u32) -> Option<Bytes> {
     let (id, run) = (block_id(body.id, index), body.run(index));
     let take_here = move |shard: &Rc<Shard>| {
-        let store = &mut shard.stores.borrow_mut().data;
+        let store = &mut shard.owner.stores.borrow_mut().data;
         let bytes = store.pieces(id, run).concat();
         store.remove(id);
         (bytes.len() as u64 == run.len()).then(|| Bytes::from(bytes))
@@ -238,7 +238,7 @@ pub(super) fn discard(uploads: &Uploads, parts: &[Part]) {
     }
     for (shard, blocks) in (0..).zip(blocks).filter(|(_, blocks)| !blocks.is_empty()) {
         uploads.try_run_on(ShardId(shard), move |shard| {
-            blocks.into_iter().for_each(|id| shard.stores.borrow_mut().data.remove(id));
+            blocks.into_iter().for_each(|id| shard.owner.stores.borrow_mut().data.remove(id));
         });
     }
 }
@@ -257,7 +257,7 @@ pub(super) fn fill_block(shard: &Rc<Shard>, want: &BlockWant, segments: &[(u64, 
     while start < end {
         let rest = ByteRange::new(start, end);
         let missing =
-            shard.stores.borrow_mut().of(want.class).missing(want.id(), rest, block.len());
+            shard.owner.stores.borrow_mut().of(want.class).missing(want.id(), rest, block.len());
         let Some(run) = missing else { return };
         let wanted = ByteRange::new(block.start + run.start, block.start + run.end);
         let pieces = segments.iter().filter_map(|(offset, bytes)| {

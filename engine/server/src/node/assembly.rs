@@ -4,36 +4,32 @@
 mod paths;
 mod stores;
 
-use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use nilas_base::{Clock, Rng, ShardId};
 use nilas_block::Blocks;
-use nilas_cache::call::{Call, CallPool};
+use nilas_cache::call::Call;
 use nilas_cache::cluster::{Cluster, ShardCluster};
-use nilas_cache::home::open::{self, SequentialReads};
-use nilas_cache::home::persist::{self, Persist};
-use nilas_cache::home::replica::{HOT_READS_MIN, Replicas};
+use nilas_cache::home::replica::HOT_READS_MIN;
 use nilas_cache::home::written::WRITTEN_MAX;
+use nilas_cache::home::{HomeSetup, open};
 use nilas_cache::metrics::{Resource, ShardCounters};
-use nilas_cache::object::freshness::{FreshnessJudge, FreshnessRules};
+use nilas_cache::object::freshness::FreshnessRules;
 use nilas_cache::object::identity::{Digest16, Geometry};
-use nilas_cache::object::mapping::MappingTable;
 use nilas_cache::object::permits::TablePermits;
-use nilas_cache::owner::disk::{DeviceAreas, DiskTier, ShardDisk};
+use nilas_cache::owner::disk::{DeviceAreas, DiskTier};
 use nilas_cache::owner::stall::MEMORY_WAIT_MAX;
 use nilas_cache::port::pressure::Pressure;
 use nilas_cache::s3::buffers::NodeBuffers;
-use nilas_cache::s3::drain::Drain;
 use nilas_cache::s3::sampler::Sampler;
 use nilas_cache::s3::state::S3State;
 use nilas_cache::s3::tls::ShardTls;
 use nilas_cache::settings::{DATA_SECTOR_BYTES, METADATA_SECTOR_BYTES, NodeSettings};
-use nilas_cache::shard::{LARGE_READS_MAX, Shard, Stores};
+use nilas_cache::shard::{Shard, ShardSetup, Stores};
 use nilas_cache::shares::Shares;
-use nilas_cache::source::{OriginHealth, OriginPatience, OriginSource, Origins, Sources};
+use nilas_cache::source::{OriginHealth, OriginPatience, OriginSource, Origins};
 use nilas_cache::tasks;
 use nilas_cache::telemetry::Telemetry;
 use nilas_cache::telemetry::audit::AuditLog;
@@ -51,7 +47,7 @@ use nilas_service::tls::{Certificates, CurrentAcceptor, TlsSettings};
 use nilas_shards::area::{AreaPolicies, DevicePools};
 use nilas_shards::carry_over::CarryOverKind;
 use nilas_shards::eviction::EvictionKind;
-use nilas_shards::{ExchangeSeat, Lane, Listener, LocalSemaphore, Reactor};
+use nilas_shards::{ExchangeSeat, Lane, Listener, Reactor};
 use nilas_tables::Tables;
 use nilas_wal::Wal;
 use nilas_write_back::WriteBack;
@@ -119,8 +115,8 @@ pub struct ShardParts {
     pub seat: ExchangeSeat<Call>,
     /// Where it counts.
     pub counters: ShardCounters,
-    /// Its areas of the node's cache device, if there is one.
-    pub disk: Option<ShardDisk>,
+    /// Its areas of the node's cache devices.
+    pub devices: Vec<DeviceAreas>,
     /// What runs it.
     pub reactor: Reactor,
 }
@@ -285,104 +281,51 @@ impl Plan {
 
     /// Makes a shard, which answers its calls from now on and accepts connections from `listener`.
     pub fn assemble(&self, parts: ShardParts, listener: Listener) -> io::Result<Rc<Shard>> {
-        self.assemble_on(parts, Vec::new(), listener)
-    }
-
-    /// The same with `devices` in addition to the one in `parts`.
-    pub fn assemble_on(
-        &self,
-        parts: ShardParts,
-        mut devices: Vec<DeviceAreas>,
-        listener: Listener,
-    ) -> io::Result<Rc<Shard>> {
-        let ShardParts { id, seat, counters, disk, reactor } = parts;
-        devices.extend(disk.map(DeviceAreas::from));
-        let Budgets { mapping_bytes, .. } = self.budgets;
+        let ShardParts { id, seat, counters, devices, reactor } = parts;
         let (mut stores, tables) = self.stores(&reactor, &devices)?;
         self.paths.enable(&reactor, counters.io_paths(), &devices, &mut stores.data);
         let counters = Rc::new(counters);
-        let origin = Rc::new(self.origins_of_shard(id, &reactor, &counters));
+        let origins = self.origins_of_shard(id, &reactor, &counters);
         self.announce_ceilings(id, &counters, &stores);
-        let disk = (!devices.is_empty()).then(|| {
-            DiskTier::with_pools(&reactor, devices, (&self.pools, id), tables, self.policies)
-        });
+        let disk = (!devices.is_empty())
+            .then(|| DiskTier::new(&reactor, devices, &self.pools, id, tables, self.policies));
         disk.iter().for_each(|disk| disk.announce_ceilings(&counters));
-        let persist = disk.as_ref().map(|_| Persist::new(&reactor, mapping_bytes));
-        let mappings = MappingTable::new(persist::mapping_bytes(persist.as_ref(), mapping_bytes));
-        let replicas = Replicas::new(self.hot_reads_min);
-        let shard = Rc::new(Shard {
+        let shard = Rc::new(Shard::new(ShardSetup {
             id,
-            exchange: tasks::join_exchange(seat, &reactor),
-            sources: self.sources(&origin),
-            origin,
+            seat,
+            origins,
+            scans: self.scans.clone(),
             cluster: self.cluster_of_shard(id),
-            sequential_reads: RefCell::new(SequentialReads::default()),
-            parts: RefCell::default(),
             settings: Arc::clone(&self.settings),
             geometry: self.geometry,
-            s3: self.s3_state(id, &reactor, &counters),
-            counters,
-            mappings: RefCell::new(mappings),
-            flights: RefCell::default(),
-            written: RefCell::default(),
-            epochs: replicas.watch(Default::default()),
-            holds: replicas.watch(Default::default()),
-            purges: replicas.watch(persist::purges(persist.as_ref())),
-            persist,
-            judge: replicas.watch(FreshnessJudge::new(self.settings.freshness.clone())),
-            root_checks: open::table::RootChecks::new(Arc::clone(&self.permits)),
-            replicas,
-            stores: RefCell::new(stores),
+            home: HomeSetup {
+                mapping_bytes: self.budgets.mapping_bytes,
+                hot_reads_min: self.hot_reads_min,
+                permits: Arc::clone(&self.permits),
+            },
+            stores,
             disk,
-            waiting: RefCell::default(),
             access: self.access.view(),
-            open_calls: CallPool::default(),
-            read_calls: CallPool::default(),
-            calls_in_flight: Cell::new(0),
-            lines: RefCell::default(),
             buffers: self.buffers.of_shard(id),
-            large_reads: (0..self.geometry.shards)
-                .map(|_| LocalSemaphore::new(LARGE_READS_MAX))
-                .collect(),
-            seeks_relief: Cell::new(false),
+            s3: S3State::new(
+                self.audit.clone(),
+                self.tracer.clone(),
+                self.samples.clone(),
+                Sampler::new(&self.telemetry, id, reactor.clock()),
+                self.shard_tls(&counters),
+                self.limits,
+            ),
+            counters,
             reactor,
-        });
+        }));
         self.start(&shard, listener);
         Ok(shard)
     }
 
-    fn sources(&self, origins: &Rc<Origins>) -> Sources {
-        let sources = Sources::of_origin(Rc::clone(origins));
-        match &self.scans {
-            Some(scans) => sources.with_prefetch(Arc::clone(scans)),
-            None => sources,
-        }
-    }
-
-    fn s3_state(&self, id: ShardId, reactor: &Reactor, counters: &Rc<ShardCounters>) -> S3State {
-        S3State {
-            audit: self.audit.clone(),
-            tracer: self.tracer.clone(),
-            samples: self.samples.clone(),
-            sampler: Sampler::new(&self.telemetry, id, reactor.clock()),
-            verifier: RefCell::default(),
-            requests_begun: Cell::new(0),
-            connections: Cell::new(0),
-            links: RefCell::default(),
-            tls: self.shard_tls(counters),
-            limits: Cell::new(self.limits),
-            drain: Drain::default(),
-        }
-    }
-
     fn start(&self, shard: &Rc<Shard>, listener: Listener) {
-        if shard.cluster.is_some() {
-            // Other nodes may have written while this one was stopped.
-            shard.epochs.borrow_mut().unconfirm_all();
-        }
         if let Some(data_bytes) = self.estimated_bytes {
             // A device has no eviction policy, but its log acts much like one.
-            let eviction = match (&shard.disk, self.policies.carry_over) {
+            let eviction = match (&shard.owner.disk, self.policies.carry_over) {
                 (None, _) => self.eviction,
                 (Some(_), CarryOverKind::Never) => EvictionKind::Fifo,
                 (Some(_), _) => EvictionKind::S3Fifo,
@@ -402,9 +345,9 @@ impl Plan {
         }
     }
 
-    fn cluster_of_shard(&self, id: ShardId) -> Option<Box<ShardCluster>> {
+    fn cluster_of_shard(&self, id: ShardId) -> Option<ShardCluster> {
         let rng = Rng::from_seed(!self.seed ^ u64::from(id.0));
-        Some(Box::new(ShardCluster::new(self.cluster.clone()?, rng)))
+        Some(ShardCluster::new(self.cluster.clone()?, rng))
     }
 
     fn origins_of_shard(

@@ -123,8 +123,8 @@ fn prepare(start: Start, ring: Box<dyn Ring>) -> Result<(Rc<Shard>, SocketAddr),
     let peers = start.peer_listen.map(|address| listen_for_peers(&reactor, address)).transpose()?;
     let Start { id, seat, counters, devices, orders, plan, signals, unix, nbd, limits, .. } = start;
     let unix = unix.map(|unix| reactor.listen_unix(unix)).transpose().map_err(failed)?;
-    let parts = ShardParts { id, seat, counters, disk: None, reactor };
-    let shard = plan.assemble_on(parts, devices, listener).map_err(failed)?;
+    let parts = ShardParts { id, seat, counters, devices, reactor };
+    let shard = plan.assemble(parts, listener).map_err(failed)?;
     connection::join_balancer(&shard, start.balancer);
     if let Some(listener) = unix {
         tasks::accept(&shard, listener);

@@ -17,7 +17,7 @@ use nilas_cache::metrics::Metrics;
 use nilas_cache::object::identity::{Geometry, NameRef};
 use nilas_cache::object::mapping::{Mapping, StoreClass};
 use nilas_cache::object::purge_log::{Purge, PurgeScope};
-use nilas_cache::owner::disk::{DeviceAreas, ShardDisk};
+use nilas_cache::owner::disk::DeviceAreas;
 use nilas_cache::shard::Shard;
 use nilas_config::{Inputs, Order, load};
 use nilas_engine::node::assembly::{Plan, ShardParts};
@@ -159,11 +159,11 @@ impl Start {
                 let place = |kind| layout.superblock.place(kind, number).expect("it was laid out");
                 let (data, metadata) = (place(AreaKind::Data), place(AreaKind::Metadata));
                 let (file, mappings) = (disk.file(self.is_read_only), place(AreaKind::Mappings));
-                ShardDisk { file, data, metadata, mappings }.into()
+                DeviceAreas::single(file, data, metadata, mappings)
             };
-            let parts = ShardParts { id: ShardId(number), seat, counters, disk: None, reactor };
             let devices = disks.iter().map(areas).collect();
-            plan.assemble_on(parts, devices, listener.expect("a free port")).expect("a shard")
+            let parts = ShardParts { id: ShardId(number), seat, counters, devices, reactor };
+            plan.assemble(parts, listener.expect("a free port")).expect("a shard")
         };
         let shards = (0..self.shards).zip(seats).map(shard).collect();
         Bench { shards, world }
@@ -402,5 +402,5 @@ pub async fn checkpoint_of(shard: &Rc<Shard>) {
 }
 
 pub fn persist(shard: &Shard) -> &Persist {
-    shard.persist.as_ref().expect("it was given a place")
+    shard.home.persist.as_ref().expect("it was given a place")
 }

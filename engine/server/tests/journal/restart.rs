@@ -59,7 +59,7 @@ fn a_data_file_that_was_learnt_before_its_table_was_seen_is_kept_without_a_secon
     let files: Vec<String> = (0..20).map(|number| format!("t/data/{number}.parquet")).collect();
     files.iter().for_each(|file| drop(bench.learn(file, 5)));
     for shard in &bench.shards {
-        shard.judge.borrow_mut().note_root(BUCKET, "t/", true);
+        shard.home.judge.borrow_mut().note_root(BUCKET, "t/", true);
     }
     bench.write_then_end();
     let bench = started(&disk);
@@ -307,7 +307,7 @@ fn what_was_evicted_is_taken_back_too() {
     bench.stop();
     let bench = small.on(&disk);
     bench.recover();
-    let held: u64 = bench.shards.iter().map(|it| it.mappings.borrow().held_bytes()).sum();
+    let held: u64 = bench.shards.iter().map(|it| it.home.mappings.borrow().held_bytes()).sum();
     assert!(held <= 256 << 10, "{held} bytes");
     bench.begin_key(1, &key(evicted)).expect("the disk is sound");
     bench.begin_key(2, &key(KEYS - 1)).expect("the disk is sound");
@@ -338,7 +338,8 @@ fn of_two_identities_neither_is_shown_what_the_origin_has_not_shown_it_since() {
     let bench = Start { flags: TWO_IDENTITIES, ..Start::default() }.on(&disk);
     assert_eq!(bench.recover(), [Recovered::Whole; 2]);
     assert_eq!(bench.find(&key(0)), None);
-    let entry_is_there = bench.home(&key(0)).mappings.borrow_mut().peek(name(&key(0))).is_some();
+    let entry_is_there =
+        bench.home(&key(0)).home.mappings.borrow_mut().peek(name(&key(0))).is_some();
     assert!(entry_is_there, "its ETag is there to ask with");
 }
 
@@ -425,7 +426,7 @@ fn what_is_learnt_before_the_journal_is_read_is_not_put_back_and_not_taken_for_o
     let bench = disk.start();
     let early = bench.learn(&key(1), 9);
     assert_eq!(bench.find(&key(1)), Some(early.clone()), "it serves at once");
-    bench.home(&key(2)).mappings.borrow_mut().forget(name(&key(2)));
+    bench.home(&key(2)).home.mappings.borrow_mut().forget(name(&key(2)));
     bench.announce_key(7, &key(2), Stage::Settled);
     assert_eq!(bench.recover(), [Recovered::Whole; 2]);
     assert_eq!(bench.find(&key(1)), None, "which purges concern it was not known");
@@ -480,7 +481,7 @@ fn a_checkpoint_forgets_which_evicted_keys_had_a_mapping() {
     let bench = started(&disk);
     let home = bench.home(&key(3));
     let hash = home.geometry.home_hash(name(&key(3)));
-    home.mappings.borrow_mut().forget(name(&key(3)));
+    home.home.mappings.borrow_mut().forget(name(&key(3)));
     assert!(persist(home).kept.borrow().may_have(hash));
     bench.checkpoint();
     assert!(!persist(home).kept.borrow().may_have(hash));
@@ -577,7 +578,7 @@ fn until_a_checkpoint_has_ended_what_it_leaves_behind_is_taken_back() {
     let disk = learnt(10);
     let bench = started(&disk);
     let (home, key) = (Rc::clone(bench.home(&key(3))), key(3));
-    home.mappings.borrow_mut().forget(name(&key));
+    home.home.mappings.borrow_mut().forget(name(&key));
     bench.run({
         let (home, key) = (Rc::clone(&home), key.clone());
         async move {

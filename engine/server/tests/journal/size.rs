@@ -90,7 +90,7 @@ fn recover(bench: &Bench) {
 }
 
 fn held(bench: &Bench) -> (usize, u64) {
-    let tables = bench.shards.iter().map(|shard| shard.mappings.borrow());
+    let tables = bench.shards.iter().map(|shard| shard.home.mappings.borrow());
     tables
         .map(|table| (table.len(), table.held_bytes()))
         .fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
@@ -116,7 +116,7 @@ fn millions_of_mappings_take_what_their_budget_says_also_while_they_are_found_ag
         }
         let mapping = long_mapping(&bench, number);
         assert_eq!(
-            bench.shards[0].judge.borrow().voucher(mapping.name.as_ref().as_ref()),
+            bench.shards[0].home.judge.borrow().voucher(mapping.name.as_ref().as_ref()),
             Voucher::Rule
         );
     }

@@ -15,7 +15,7 @@ fn learnt(disk: &Disk) -> Bench {
     let bench = disk.start();
     bench.recover();
     for shard in &bench.shards {
-        shard.judge.borrow_mut().note_root(BUCKET, "t/", true);
+        shard.home.judge.borrow_mut().note_root(BUCKET, "t/", true);
     }
     assert_eq!(bench.learn_as(FILE, LENGTH, StoreClass::Data).tail_start, LENGTH);
     bench
@@ -54,8 +54,8 @@ fn what_is_known_on_a_catalogs_word_alone_stays_so_when_its_tail_is_said() {
     let bench = learnt(&disk);
     let home = bench.home(FILE);
     let is_hearsay =
-        || home.mappings.borrow_mut().peek(name(FILE)).expect("it is known").is_hearsay;
-    home.mappings.borrow_mut().peek(name(FILE)).expect("it is known").is_hearsay = true;
+        || home.home.mappings.borrow_mut().peek(name(FILE)).expect("it is known").is_hearsay;
+    home.home.mappings.borrow_mut().peek(name(FILE)).expect("it is known").is_hearsay = true;
     assert_eq!(tail_start(&bench, Some(4096)), 4096);
     assert!(is_hearsay(), "else nobody would look whether it was taken back");
 }

@@ -119,7 +119,8 @@ fn on_node<T: 'static, F: Future<Output = T> + 'static>(
         let reactor = world.reactor();
         assert_eq!(reactor.ring_body(), RingBody::Simulated);
         let listener = reactor.listen(ADDRESS.parse().expect("an address")).expect("a listener");
-        let parts = ShardParts { id: ShardId(number as u16), seat, counters, disk: None, reactor };
+        let id = ShardId(number as u16);
+        let parts = ShardParts { id, seat, counters, devices: Vec::new(), reactor };
         shards.push(plan.assemble(parts, listener).expect("a shard"));
     }
     let client = world.reactor();

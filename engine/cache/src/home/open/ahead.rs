@@ -128,13 +128,18 @@ pub fn note(
     }
     let Resolved::Slice(slice) = want.range.resolve(mapping.length) else { return };
     let arrival = Arrival { at: shard.reactor.turn_time(), is_missing };
-    let ahead =
-        shard.sequential_reads.borrow_mut().note(mapping.version, slice, mapping.length, arrival);
+    let ahead = shard.home.sequential_reads.borrow_mut().note(
+        mapping.version,
+        slice,
+        mapping.length,
+        arrival,
+    );
     // Replicas must not hide this reader's next requests; see `replica/ranges`.
     if shard.geometry.shards > 1
         && let Some(until) =
-            shard.sequential_reads.borrow().followed_until(mapping.version, slice.end)
-        && let Some(entry) = shard.mappings.borrow_mut().look_up(mapping.name.as_ref().as_ref())
+            shard.home.sequential_reads.borrow().followed_until(mapping.version, slice.end)
+        && let Some(entry) =
+            shard.home.mappings.borrow_mut().look_up(mapping.name.as_ref().as_ref())
     {
         entry.note_read_ahead(arrival.at, until);
     }

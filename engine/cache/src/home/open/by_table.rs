@@ -64,7 +64,7 @@ fn apply_permit(shard: &Shard, call: &OpenCall, may_queue: bool) -> Standing {
     let Some(identity) = call.signer.identity() else { return Standing::Alone };
     let Some(id) = permit_id(shard, name, identity) else { return Standing::Alone };
     let (now, rules) = present(shard, name);
-    let mapping = match shard.mappings.borrow().entry(name) {
+    let mapping = match shard.home.mappings.borrow().entry(name) {
         Some(entry) if entry.freshness == Freshness::Immutable && !is_void(shard, &entry) => {
             // A reader that has waited may have got permission from another read of the same object.
             if is_allowed(shard, &entry, &call.signer, now) {
@@ -77,9 +77,9 @@ fn apply_permit(shard: &Shard, call: &OpenCall, may_queue: bool) -> Standing {
     // Only requests to the origin are waited for: two nodes must not wait for each other, nor a client for background work.
     let is_owner = shard.cluster.as_deref().is_none_or(|local| local.remote_owner(name).is_none());
     let may_queue = may_queue && is_owner && !call.want.is_own;
-    let standing = shard.root_checks.permits.consult(id, (now, rules), may_queue);
+    let standing = shard.home.root_checks.permits.consult(id, (now, rules), may_queue);
     if let Standing::Allowed(until) = standing {
-        shard.mappings.borrow_mut().allow(&mapping, identity, until);
+        shard.home.mappings.borrow_mut().allow(&mapping, identity, until);
     }
     standing
 }
@@ -87,7 +87,7 @@ fn apply_permit(shard: &Shard, call: &OpenCall, may_queue: bool) -> Standing {
 /// Records that the origin has shown an immutable object to an identity.
 pub(super) fn allow(shard: &Shard, name: NameRef<'_>, identity: IdentityId, until: Monotonic) {
     if let Some(id) = permit_id(shard, name, identity) {
-        shard.root_checks.permits.allow(id, present(shard, name), until);
+        shard.home.root_checks.permits.allow(id, present(shard, name), until);
     }
 }
 
@@ -95,17 +95,18 @@ pub(super) fn allow(shard: &Shard, name: NameRef<'_>, identity: IdentityId, unti
 pub(crate) fn refuse(shard: &Shard, name: NameRef<'_>, identity: IdentityId) {
     if let Some(id) = permit_id(shard, name, identity) {
         let now = shard.reactor.clock().now();
-        shard.root_checks.permits.refuse(id, now, now.after(shard.settings.authorisation_ttl));
+        shard.home.root_checks.permits.refuse(id, now, now.after(shard.settings.authorisation_ttl));
     }
 }
 
 fn permit_id(shard: &Shard, name: NameRef<'_>, identity: IdentityId) -> Option<PermitId> {
-    if !shard.root_checks.permits.applies_to(identity) || shard.settings.authorisation_ttl.is_zero()
+    if !shard.home.root_checks.permits.applies_to(identity)
+        || shard.settings.authorisation_ttl.is_zero()
     {
         return None;
     }
     let (root, folder) = table_folder(name.key)?;
-    let judge = shard.judge.borrow();
+    let judge = shard.home.judge.borrow();
     // Many buckets have a `data/` at the top that is no table's. For a vended key, the catalog has named the location.
     if !identity.is_for_table() && !judge.is_table_location(name.bucket, root) {
         return None;
@@ -114,7 +115,7 @@ fn permit_id(shard: &Shard, name: NameRef<'_>, identity: IdentityId) -> Option<P
 }
 
 fn present(shard: &Shard, name: NameRef<'_>) -> (Monotonic, Rules) {
-    let bucket_generation = shard.epochs.borrow().bucket_generation(name.bucket);
-    let rules = Rules { bucket_generation, purges: shard.purges.borrow().heard() };
+    let bucket_generation = shard.home.epochs.borrow().bucket_generation(name.bucket);
+    let rules = Rules { bucket_generation, purges: shard.home.purges.borrow().heard() };
     (shard.reactor.clock().now(), rules)
 }

@@ -22,13 +22,13 @@ pub(super) fn learn(shard: &Rc<Shard>, mapping: &Arc<Mapping>, asking: Asking<'_
     let Asking { hash, moment, signer, lease, .. } = asking;
     let name = mapping.name.as_ref().as_ref();
     let was_journaled =
-        shard.mappings.borrow_mut().peek(name).is_some_and(|it| it.journaled.is_some());
+        shard.home.mappings.borrow_mut().peek(name).is_some_and(|it| it.journaled.is_some());
     let Some(freshness) = install_leased(shard, mapping, moment, signer, lease) else { return };
     if let Some(local) = shard.cluster.as_deref().filter(|_| asking.is_doubted) {
         local.clear_doubt(hash);
     }
-    if (asking.want.is_own || (asking.was_listed && shard.judge.borrow().is_vouched(name)))
-        && let Some(entry) = shard.mappings.borrow_mut().peek(name)
+    if (asking.want.is_own || (asking.was_listed && shard.home.judge.borrow().is_vouched(name)))
+        && let Some(entry) = shard.home.mappings.borrow_mut().peek(name)
     {
         entry.basis = Basis::Confirmed;
     }
@@ -51,7 +51,7 @@ pub(super) fn learn(shard: &Rc<Shard>, mapping: &Arc<Mapping>, asking: Asking<'_
     };
     if let Some(identity) = signer.identity() {
         let until = lease.map_or(until, |lease| until.min(lease.allowed_until));
-        shard.mappings.borrow_mut().allow(mapping, identity, until);
+        shard.home.mappings.borrow_mut().allow(mapping, identity, until);
         if freshness == Freshness::Immutable {
             by_table::allow(shard, name, identity, until);
         }
@@ -67,7 +67,7 @@ pub(super) async fn note_refusal(shard: &Shard, asking: Asking<'_>, answer: &Ori
     let is_gone = match asking.signer.identity() {
         // That says nothing of the identity that this node's own clients share.
         Some(identity) if answer.is_denied() && is_foreign(shard, asking.signer) => {
-            shard.mappings.borrow_mut().refuse(name, identity);
+            shard.home.mappings.borrow_mut().refuse(name, identity);
             false
         }
         Some(identity) if answer.is_denied() => invalidate::refuse_here(shard, name, identity),
@@ -110,7 +110,7 @@ fn install_leased(
     let now = shard.reactor.clock().now();
     let freshness = match shard.is_held(name, hash) {
         true => Freshness::Never,
-        false => shard.judge.borrow().freshness(name, now),
+        false => shard.home.judge.borrow().freshness(name, now),
     };
     let freshness = match freshness {
         Freshness::Immutable if mapping.is_in_transition() => {
@@ -123,15 +123,15 @@ fn install_leased(
         (Freshness::Until(own), Some(Some(peers))) => Freshness::Until(own.min(peers)),
         _ => freshness,
     };
-    let generation = shard.epochs.borrow().bucket_generation(name.bucket);
+    let generation = shard.home.epochs.borrow().bucket_generation(name.bucket);
     let installed = match Mutation::MappingFieldByField.is_planted() {
         true => torn::whole_or_torn(shard, mapping, hash, moment),
         false => Arc::clone(mapping),
     };
-    let mut mappings = shard.mappings.borrow_mut();
+    let mut mappings = shard.home.mappings.borrow_mut();
     let mut entry = Entry::new(installed, freshness, generation);
     entry.is_vended_only = signer.is_vended() || signer.pays() || is_foreign(shard, signer);
-    entry.confirmation = shard.epochs.borrow().confirmation();
+    entry.confirmation = shard.home.epochs.borrow().confirmation();
     entry.lease_until = lease.map_or(entry.lease_until, |lease| lease.until);
     entry.activity = mappings.entry(name).map_or(Activity::starting(now), |old| old.activity());
     mappings.install(entry);

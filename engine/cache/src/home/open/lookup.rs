@@ -26,7 +26,12 @@ pub(super) fn authoritative(
 /// Whether the node's own reads need not revalidate a mapping. They do so for all others, which spares clients the
 /// request once a table is warm.
 pub(super) fn is_settled(shard: &Shard, name: NameRef<'_>) -> bool {
-    shard.mappings.borrow().entry(name).is_some_and(|it| shard.judge.borrow().is_settled(&it))
+    shard
+        .home
+        .mappings
+        .borrow()
+        .entry(name)
+        .is_some_and(|it| shard.home.judge.borrow().is_settled(&it))
 }
 
 /// When a mapping is to be used.
@@ -40,7 +45,7 @@ enum Use {
 /// Replicas rely on this: it reads only the entry, `Watched` state, the roster, and time limits that [`permit`] passes on.
 #[inline]
 fn fresh(shard: &Shard, name: NameRef<'_>, signer: &Signer, when: Use) -> Option<Arc<Mapping>> {
-    let mut mappings = shard.mappings.borrow_mut();
+    let mut mappings = shard.home.mappings.borrow_mut();
     let entry = mappings.look_up(name)?;
     let now = shard.reactor.clock().now();
     match (entry.freshness, when) {
@@ -65,7 +70,7 @@ fn fresh(shard: &Shard, name: NameRef<'_>, signer: &Signer, when: Use) -> Option
         Freshness::Never => false,
     };
     let is_accepted = is_believed
-        && match shard.judge.borrow().verdict(entry) {
+        && match shard.home.judge.borrow().verdict(entry) {
             Verdict::Stands => true,
             Verdict::Unconfirmed => when == Use::InOutage,
             Verdict::Contradicted => false,
@@ -75,14 +80,14 @@ fn fresh(shard: &Shard, name: NameRef<'_>, signer: &Signer, when: Use) -> Option
 
 /// Whether this node has heard of every write through other nodes since it learnt the mapping.
 fn is_confirmed(shard: &Shard, entry: &Entry) -> bool {
-    entry.confirmation == shard.epochs.borrow().confirmation()
+    entry.confirmation == shard.home.epochs.borrow().confirmation()
 }
 
 /// Whether a known mapping is replaced and not only revalidated. A write that went unnoticed may have changed the
 /// headers and left the ETag, which a 304 would not show. So may the write for which the key was held when the mapping
 /// was learnt.
 pub(super) fn needs_new_headers(shard: &Shard, name: NameRef<'_>) -> bool {
-    let mut mappings = shard.mappings.borrow_mut();
+    let mut mappings = shard.home.mappings.borrow_mut();
     mappings.peek(name).is_some_and(|entry| {
         entry.is_leased() || entry.freshness == Freshness::Never || !is_confirmed(shard, entry)
     })
@@ -93,7 +98,7 @@ pub(super) fn needs_new_headers(shard: &Shard, name: NameRef<'_>) -> bool {
 /// clients that want bytes of an object that was not found unchanged last time. A cluster without a TTL never does so:
 /// there revalidation is all that shows a write through the other side of a split network.
 pub(super) fn is_revalidated_by_head(shard: &Shard, name: NameRef<'_>, wants_body: bool) -> bool {
-    shard.mappings.borrow().entry(name).is_some_and(|entry| {
+    shard.home.mappings.borrow().entry(name).is_some_and(|entry| {
         let has_expired = match entry.freshness {
             Freshness::Until(until) => until <= shard.reactor.clock().now(),
             Freshness::Immutable | Freshness::Never => false,
@@ -108,7 +113,7 @@ pub(super) fn is_revalidated_by_head(shard: &Shard, name: NameRef<'_>, wants_bod
 pub(super) fn lifetime(shard: &Shard, mapping: &Mapping, signer: &Signer) -> Lifetime {
     let (name, now) = (mapping.name.as_ref().as_ref(), shard.reactor.clock().now());
     let is_current = authoritative(shard, name, signer).is_some_and(|current| *current == *mapping);
-    let mappings = shard.mappings.borrow();
+    let mappings = shard.home.mappings.borrow();
     let Some(entry) = mappings.entry(name).filter(|_| is_current) else {
         return Lifetime::default();
     };
@@ -124,12 +129,12 @@ pub(crate) fn permit(shard: &Shard, name: NameRef<'_>, signer: &Signer) -> Optio
     // Read first: another thread may replace the roster meanwhile, which must void the permit.
     let roster_edition = shard.access.edition();
     let mapping = authoritative(shard, name, signer)?;
-    let mut mappings = shard.mappings.borrow_mut();
+    let mut mappings = shard.home.mappings.borrow_mut();
     let (entry, now) = (mappings.look_up(name)?, shard.reactor.clock().now());
     let fresh_until = fresh_until(entry, now);
     let read_ahead_until = Some(entry.read_ahead_until).filter(|until| *until > now);
     let until = allowed_until(shard, entry, signer).map_or(fresh_until, |it| it.min(fresh_until));
-    let (entry, rules) = (mappings.stamp(name)?, shard.replicas.rules.stamp());
+    let (entry, rules) = (mappings.stamp(name)?, shard.home.replicas.rules.stamp());
     Some(Permit {
         mapping,
         until,
@@ -155,7 +160,7 @@ fn allowed_until(shard: &Shard, entry: &Entry, signer: &Signer) -> Option<Monoto
 /// Believes from now on what was learnt of an object before its table was seen, whether or not it is ever read
 /// again: it may be asked for after a restart only.
 pub(super) fn believe(shard: &Shard, name: NameRef<'_>) {
-    let mut mappings = shard.mappings.borrow_mut();
+    let mut mappings = shard.home.mappings.borrow_mut();
     if let Some(entry) = mappings.peek(name)
         && matches!(entry.freshness, Freshness::Until(_))
         && !is_void(shard, entry)
@@ -170,7 +175,7 @@ pub(super) fn believe(shard: &Shard, name: NameRef<'_>) {
 fn is_seen_immutable(shard: &Shard, entry: &mut Entry) -> bool {
     let name = entry.mapping.name.as_ref().as_ref();
     let is_immutable =
-        shard.judge.borrow().is_immutable_by_rule(name) && !entry.mapping.is_in_transition();
+        shard.home.judge.borrow().is_immutable_by_rule(name) && !entry.mapping.is_in_transition();
     if is_immutable {
         entry.freshness = Freshness::Immutable;
         persist::keep(shard, entry);
@@ -207,9 +212,9 @@ pub(super) fn is_foreign(shard: &Shard, signer: &Signer) -> bool {
 /// learnt. Nothing of it is to be used then, not even its ETag.
 pub fn is_void(shard: &Shard, entry: &Entry) -> bool {
     let name = entry.mapping.name.as_ref().as_ref();
-    let generation = shard.epochs.borrow().bucket_generation(name.bucket);
+    let generation = shard.home.epochs.borrow().bucket_generation(name.bucket);
     entry.bucket_generation != generation
-        || shard.purges.borrow().is_purged(name, entry.mapping.era)
+        || shard.home.purges.borrow().is_purged(name, entry.mapping.era)
 }
 
 /// The version to serve while the origin gives no answer: what is authoritative, and what was not
@@ -218,12 +223,12 @@ pub(super) fn at_hand(shard: &Shard, name: NameRef<'_>, signer: &Signer) -> Opti
     if let Some(mapping) = fresh(shard, name, signer, Use::InOutage) {
         return Some(mapping);
     }
-    let mut mappings = shard.mappings.borrow_mut();
+    let mut mappings = shard.home.mappings.borrow_mut();
     let entry = mappings.get(name)?;
     if is_void(shard, entry)
         || shard.is_held(name, entry.mapping.home_hash)
         || !is_confirmed(shard, entry)
-        || shard.judge.borrow().verdict(entry) == Verdict::Contradicted
+        || shard.home.judge.borrow().verdict(entry) == Verdict::Contradicted
     {
         return None;
     }
@@ -231,7 +236,7 @@ pub(super) fn at_hand(shard: &Shard, name: NameRef<'_>, signer: &Signer) -> Opti
     if matches!(entry.freshness, Freshness::Until(_))
         && entry.mapping.is_in_transition()
         && is_shared(shard, entry, signer)
-        && shard.judge.borrow().mutability(name) == Mutability::Immutable
+        && shard.home.judge.borrow().mutability(name) == Mutability::Immutable
     {
         return Some(Arc::clone(&entry.mapping));
     }
@@ -247,7 +252,7 @@ pub(super) fn at_hand(shard: &Shard, name: NameRef<'_>, signer: &Signer) -> Opti
 }
 
 pub(super) fn known(shard: &Shard, name: &ObjectName) -> Option<Arc<Mapping>> {
-    let mut mappings = shard.mappings.borrow_mut();
+    let mut mappings = shard.home.mappings.borrow_mut();
     let entry = mappings.get(name.as_ref())?;
     (!is_void(shard, entry)).then(|| Arc::clone(&entry.mapping))
 }

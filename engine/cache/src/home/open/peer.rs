@@ -116,7 +116,7 @@ async fn ask_owner(
         && (!want.checksums || description.checksums.is_some())
         // Without an ETag, the owner cannot tell two versions of the same second apart.
         && !(revalidate && description.etag == EMPTY_ETAG)
-        && shard.judge.borrow().agrees_on_length(name, description.length);
+        && shard.home.judge.borrow().agrees_on_length(name, description.length);
     let range = range_of(sent.span, description.length).filter(|_| is_usable)?;
     let after = |ms: u32| sent_at.after(Duration::from_millis(ms.into()));
     let lease = PeerLease {

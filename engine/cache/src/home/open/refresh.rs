@@ -52,7 +52,7 @@ pub(super) fn schedule(
 ) {
     let Some(prefetch) = prefetch::of(shard, signer) else { return };
     let mut scheduled = prefetch.refreshes.scheduled.borrow_mut();
-    let mappings = shard.mappings.borrow();
+    let mappings = shard.home.mappings.borrow();
     let is_known = mappings.entry(ObjectName::as_ref(name)).is_some_and(|it| it.was_unchanged);
     let scheduled_max = if is_known { SCHEDULED_MAX } else { SCHEDULED_MAX / 2 };
     if shard.settings.freshness.mutable_ttl < TTL_MIN || scheduled.len() >= scheduled_max {
@@ -85,22 +85,22 @@ async fn run(shard: Rc<Shard>) {
 
 fn is_wanted(shard: &Shard, refresh: &Refresh) -> bool {
     let (name, now) = (ObjectName::as_ref(&refresh.name), shard.reactor.clock().now());
-    let is_in_use = shard.mappings.borrow().entry(name).is_some_and(|entry| {
+    let is_in_use = shard.home.mappings.borrow().entry(name).is_some_and(|entry| {
         entry.freshness == Freshness::Until(refresh.expires)
             && entry.activity().is_ongoing(now, shard.settings.freshness.mutable_ttl)
             && !is_void(shard, &entry)
     });
     is_in_use
-        && !shard.judge.borrow().is_immutable_by_rule(name)
+        && !shard.home.judge.borrow().is_immutable_by_rule(name)
         && may_share(shard, name)
         && prefetch::may_sign(shard, &refresh.signer, name)
-        && !shard.flights.borrow().contains_key(&name)
+        && !shard.home.flights.borrow().contains_key(&name)
         && shard.origin.of(name.bucket).has_spare_capacity(name)
 }
 
 fn start(shard: &Rc<Shard>, Refresh { name, signer, .. }: Refresh) {
     let flight = Flight::new(signer, Purpose::Refresh, Class::Background);
-    shard.flights.borrow_mut().insert(Arc::clone(&name), Rc::clone(&flight));
+    shard.home.flights.borrow_mut().insert(Arc::clone(&name), Rc::clone(&flight));
     let home = Rc::clone(shard);
     shard.spawn(async move {
         fly(Rc::clone(&home), flight, name, OpenWant::HEAD).await;

@@ -44,7 +44,7 @@ impl RootChecks {
 /// Queues a check of the innermost unchecked root above an object. If the queue is full, the object's next
 /// revalidation tries again.
 pub fn check_soon(shard: &Rc<Shard>, name: &Arc<ObjectName>) {
-    let judge = shard.judge.borrow();
+    let judge = shard.home.judge.borrow();
     let object = name.as_ref().as_ref();
     if shard.settings.listing_shards == 0 || judge.mutability(object) != Mutability::Undecided {
         return;
@@ -55,13 +55,13 @@ pub fn check_soon(shard: &Rc<Shard>, name: &Arc<ObjectName>) {
         let (checking, root) = (Rc::clone(shard), root.to_name());
         return shard.spawn(async move { check(&checking, root.as_ref().as_ref()).await });
     }
-    shard.root_checks.queue.borrow_mut().push(root, name);
-    shard.root_checks.queued.notify_one();
+    shard.home.root_checks.queue.borrow_mut().push(root, name);
+    shard.home.root_checks.queued.notify_one();
 }
 
 /// Checks the queued roots one after another, for as long as the shard runs.
 pub async fn check_roots(shard: Rc<Shard>) {
-    let RootChecks { queue, queued, .. } = &shard.root_checks;
+    let RootChecks { queue, queued, .. } = &shard.home.root_checks;
     loop {
         let Some(root) = queue.borrow().first() else {
             queued.notified().await;
@@ -71,7 +71,7 @@ pub async fn check_roots(shard: Rc<Shard>) {
         check(&shard, root).await;
         let objects = queue.borrow_mut().pop();
         // A root whose listing failed is not queued again until one of its objects is read again.
-        if shard.judge.borrow().knows_root(root.bucket, root.key) {
+        if shard.home.judge.borrow().knows_root(root.bucket, root.key) {
             for object in objects {
                 super::believe(&shard, object.as_ref().as_ref());
                 check_soon(&shard, &object);
@@ -81,7 +81,7 @@ pub async fn check_roots(shard: Rc<Shard>) {
 }
 
 async fn check(shard: &Shard, root: NameRef<'_>) {
-    if shard.judge.borrow().knows_root(root.bucket, root.key) {
+    if shard.home.judge.borrow().knows_root(root.bucket, root.key) {
         return;
     }
     let home = shard.geometry.home(shard.geometry.home_hash(root));
@@ -95,9 +95,9 @@ pub fn serve_decide(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let deciding = Rc::clone(shard);
     shard.spawn(async move {
         if let Call::DecideRoot(name) = &*delivered {
-            let _turn = deciding.root_checks.listing_turn.lock().await;
-            let is_known = deciding.judge.borrow().knows_root(&name.bucket, &name.key);
-            let since = deciding.purges.borrow().heard();
+            let _turn = deciding.home.root_checks.listing_turn.lock().await;
+            let is_known = deciding.home.judge.borrow().knows_root(&name.bucket, &name.key);
+            let since = deciding.home.purges.borrow().heard();
             if !is_known
                 && let Some(is_table) =
                     holds_table_metadata(&deciding, &name.bucket, &name.key).await
@@ -113,10 +113,10 @@ pub fn serve_decide(shard: &Rc<Shard>, delivered: Delivered<Call>) {
 /// Tells every shard about a root, where that is news, unless it was purged since that was learnt.
 pub async fn tell(shard: &Rc<Shard>, root: NameRef<'_>, is_table: bool, since: Heard) {
     let NameRef { bucket, key: root } = root;
-    if shard.purges.borrow().heard() > since {
+    if shard.home.purges.borrow().heard() > since {
         return;
     }
-    if shard.judge.borrow_mut().note_root(bucket, root, is_table) {
+    if shard.home.judge.borrow_mut().note_root(bucket, root, is_table) {
         shard
             .call_all(|| {
                 let name = NameCall { bucket: bucket.to_owned(), key: root.to_owned() };

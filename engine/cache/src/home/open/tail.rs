@@ -41,7 +41,7 @@ pub(super) fn note(shard: &Shard, mapping: Arc<Mapping>, tail_start: Option<u64>
     let said = tail_start.map(|start| sector_start(shard, start));
     let Some(start) = said.filter(|start| is_news(&mapping, *start)) else { return mapping };
     let tailed = Arc::new(mapping.with_tail(start));
-    let mut mappings = shard.mappings.borrow_mut();
+    let mut mappings = shard.home.mappings.borrow_mut();
     if let Some(entry) = mappings.replace(&mapping, Arc::clone(&tailed)) {
         persist::keep(shard, entry);
     }

@@ -21,7 +21,7 @@ pub(super) fn whole_or_torn(
     moment: Moment,
 ) -> Arc<Mapping> {
     let name = mapping.name.as_ref().as_ref();
-    let old = shard.mappings.borrow_mut().get(name).map(|entry| Arc::clone(&entry.mapping));
+    let old = shard.home.mappings.borrow_mut().get(name).map(|entry| Arc::clone(&entry.mapping));
     let replaced = old.filter(|old| old.etag != mapping.etag && old.length != mapping.length);
     let Some(old) = replaced else {
         return Arc::clone(mapping);

@@ -25,8 +25,8 @@ pub(super) async fn separate(
             if let Some(known) = known {
                 residency::demote_version(shard, &known).await;
             }
-            let (era, record) = shard.purges.borrow_mut().reserve_era();
-            shard.persist.iter().for_each(|persist| persist.reserve_era(era, record));
+            let (era, record) = shard.home.purges.borrow_mut().reserve_era();
+            shard.home.persist.iter().for_each(|persist| persist.reserve_era(era, record));
             era
         }
     };
@@ -37,9 +37,9 @@ pub(super) async fn separate(
 /// Whether the request was sent for checksums or for another identity, and not because the object may have changed.
 /// The owner of a leased mapping may have fetched other content since.
 fn is_still_trusted(shard: &Shard, known: &Mapping) -> bool {
-    shard.mappings.borrow_mut().peek(known.name.as_ref().as_ref()).is_some_and(|entry| {
+    shard.home.mappings.borrow_mut().peek(known.name.as_ref().as_ref()).is_some_and(|entry| {
         entry.mapping.version == known.version
             && !entry.is_leased()
-            && shard.judge.borrow().is_settled(entry)
+            && shard.home.judge.borrow().is_settled(entry)
     })
 }

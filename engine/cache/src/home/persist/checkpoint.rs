@@ -28,7 +28,7 @@ const LIVE_DIVISOR: u64 = 4;
 /// Makes a checkpoint whenever one is due, as long as there are a shard and a journal.
 pub async fn keep_short(shard: Weak<Shard>) {
     while let Some(shard) = shard.upgrade() {
-        let Some(persist) = &shard.persist else { return };
+        let Some(persist) = &shard.home.persist else { return };
         let journal = persist.journal().clone();
         journal.drop_failed().await;
         if journal.has_failed() {
@@ -84,8 +84,12 @@ pub async fn checkpoint(
 pub(super) fn purge_entries(shard: &Shard) -> Vec<Vec<u8>> {
     let mut entries = Vec::new();
     // In whatever order they stand with later ones, the outcome is the same.
-    shard.purges.borrow().each(|era, purged| entries.extend(Entry::Purged(era, purged).encode()));
-    shard.purges.borrow().each_inherited(|home, era, purged| {
+    shard
+        .home
+        .purges
+        .borrow()
+        .each(|era, purged| entries.extend(Entry::Purged(era, purged).encode()));
+    shard.home.purges.borrow().each_inherited(|home, era, purged| {
         entries.extend(Entry::Inherited(home, era, purged).encode());
     });
     entries
@@ -116,7 +120,7 @@ async fn writes(persist: &Persist, journal: &Mirror) -> Result<(), JournalFailed
 }
 
 pub(super) fn hold_entries(shard: &Shard) -> Vec<Vec<u8>> {
-    let (holds, now) = (shard.holds.borrow(), shard.reactor.clock().now());
+    let (holds, now) = (shard.home.holds.borrow(), shard.reactor.clock().now());
     let keys = holds.keys_at(now);
     let mut reaches = writes::reaches(&keys);
     let of_bucket = |bucket: Box<str>| Reach::Bucket(bucket.into_string().into());
@@ -136,7 +140,7 @@ pub(super) async fn mappings(
     // The walk begins at the oldest mapping.
     let mut skip_bytes = excess_bytes(shard, bytes_max).await;
     let mut appended_bytes = 0;
-    shard.mappings.borrow_mut().begin_walk(Walk::Checkpoint);
+    shard.home.mappings.borrow_mut().begin_walk(Walk::Checkpoint);
     loop {
         journal.room(ENTRY_BYTES_MAX).await?;
         let before = persist.kept_bytes.get();
@@ -152,7 +156,7 @@ pub(super) async fn mappings(
 /// By how many bytes the entries of all mappings exceed `bytes_max`.
 async fn excess_bytes(shard: &Shard, bytes_max: u64) -> u64 {
     // An unpacked mapping is larger than its entry in the journal.
-    if shard.mappings.borrow().unpacked_bytes_max() <= bytes_max {
+    if shard.home.mappings.borrow().unpacked_bytes_max() <= bytes_max {
         return 0;
     }
     let mut bytes = 0;
@@ -160,8 +164,8 @@ async fn excess_bytes(shard: &Shard, bytes_max: u64) -> u64 {
         bytes += entry_bytes(shard, known);
         true
     };
-    shard.mappings.borrow_mut().begin_walk(Walk::Checkpoint);
-    while !shard.mappings.borrow_mut().walk(Walk::Checkpoint, MAPPINGS_A_STEP, &mut add) {
+    shard.home.mappings.borrow_mut().begin_walk(Walk::Checkpoint);
+    while !shard.home.mappings.borrow_mut().walk(Walk::Checkpoint, MAPPINGS_A_STEP, &mut add) {
         shard.reactor.sleep(PAUSE).await;
     }
     bytes.saturating_sub(bytes_max)
@@ -183,7 +187,7 @@ fn entry_bytes(shard: &Shard, known: &Known) -> u64 {
 /// Whether all were visited. Each is appended as it is now, at once: between a look at it and its place
 /// in the journal nothing can take it back.
 fn step(shard: &Shard, persist: &Persist, skip_bytes: &mut u64) -> bool {
-    let mut mappings = shard.mappings.borrow_mut();
+    let mut mappings = shard.home.mappings.borrow_mut();
     mappings.walk(Walk::Checkpoint, MAPPINGS_A_STEP, |known| {
         if *skip_bytes > 0 {
             *skip_bytes = skip_bytes.saturating_sub(entry_bytes(shard, known));
@@ -202,7 +206,8 @@ pub(super) async fn deferred(shard: &Shard, persist: &Persist) {
         }
         let Some(mapping) = persist.deferred.borrow_mut().pop_front() else { return };
         if let Some(mapping) = mapping.upgrade()
-            && let Some(known) = shard.mappings.borrow_mut().peek(mapping.name.as_ref().as_ref())
+            && let Some(known) =
+                shard.home.mappings.borrow_mut().peek(mapping.name.as_ref().as_ref())
             && !open::is_void(shard, known)
         {
             persist.keep(shard, known);

@@ -37,9 +37,9 @@ pub enum Recovered {
 
 /// Reads the journal of a shard, one copy per device, then keeps it short.
 pub async fn recover(shard: Rc<Shard>) {
-    let (Some(persist), Some(disk)) = (&shard.persist, &shard.disk) else { return };
-    let lent = shard.mappings.borrow().room_bytes() / OUTLINE_DIVISOR;
-    shard.mappings.borrow_mut().lend(lent);
+    let (Some(persist), Some(disk)) = (&shard.home.persist, &shard.owner.disk) else { return };
+    let lent = shard.home.mappings.borrow().room_bytes() / OUTLINE_DIVISOR;
+    shard.home.mappings.borrow_mut().lend(lent);
     let (journal, mut found, succession) =
         replay::read(&shard, persist, disk.devices(), lent).await;
     restore(&shard, persist, &journal, &mut found);
@@ -63,21 +63,21 @@ pub async fn recover(shard: Rc<Shard>) {
         let _ = checkpoint::checkpoint(&shard, persist, persist.journal()).await;
     }
     *persist.outline.borrow_mut() = None;
-    shard.mappings.borrow_mut().lend(0);
+    shard.home.mappings.borrow_mut().lend(0);
     checkpoint::keep_short(Rc::downgrade(&shard)).await;
 }
 
 /// Puts the journal's purges and holds into force.
 fn restore(shard: &Shard, persist: &Persist, journal: &Mirror, found: &mut Found) {
     if let Found::Whole(outline, _) = found {
-        shard.purges.borrow_mut().resume(std::mem::take(&mut outline.purges));
+        shard.home.purges.borrow_mut().resume(std::mem::take(&mut outline.purges));
         return hold(shard, persist, &outline.end());
     }
     // Whatever was being written may be so still.
     let all = matches!(found, Found::Lost);
     if all {
         // A version that was learnt meanwhile may be overwritten by one of these writes, when it is not held any more.
-        shard.purges.borrow_mut().begin_anew();
+        shard.home.purges.borrow_mut().begin_anew();
     }
     hold(shard, persist, &Holds { all, ..Holds::default() });
     append_purges(shard, persist, journal);
@@ -97,7 +97,11 @@ async fn begin_term(shard: &Shard, persist: &Persist, journal: &Mirror, successi
 }
 
 fn append_purges(shard: &Shard, persist: &Persist, journal: &Mirror) {
-    shard.purges.borrow().each(|era, purged| append(persist, journal, &Entry::Purged(era, purged)));
+    shard
+        .home
+        .purges
+        .borrow()
+        .each(|era, purged| append(persist, journal, &Entry::Purged(era, purged)));
 }
 
 /// From here on everything is known that was taken back; gives where the mappings are that may be believed.
@@ -105,7 +109,7 @@ fn begin(shard: &Shard, persist: &Persist, journal: Mirror, found: Found) -> Opt
     let (recovered, source) = match found {
         Found::Whole(mut outline, source) => {
             overtake(persist, &journal, &mut outline);
-            shard.mappings.borrow_mut().lend(outline.shrink());
+            shard.home.mappings.borrow_mut().lend(outline.shrink());
             *persist.outline.borrow_mut() = Some(*outline);
             (Recovered::Whole, Some(source))
         }
@@ -132,7 +136,7 @@ fn hold(shard: &Shard, persist: &Persist, lost: &Holds) {
     }
     let now = shard.reactor.clock().now();
     let until = now.after(shard.settings.ambiguous_write_hold);
-    let mut holds = shard.holds.borrow_mut();
+    let mut holds = shard.home.holds.borrow_mut();
     lost.keys.iter().for_each(|hash| holds.hold_hash(HomeHash(*hash), until));
     lost.buckets.iter().for_each(|bucket| holds.hold_bucket(bucket, now, until));
     if lost.all {
@@ -198,12 +202,12 @@ fn install_one(
     let outline = persist.outline.borrow();
     let is_believed = outline.as_ref().is_some_and(|it| it.believes(place, name, hash))
         && shard.geometry.home(hash) == shard.id
-        && !shard.purges.borrow().is_purged(name, learnt.era);
-    let mut mappings = shard.mappings.borrow_mut();
+        && !shard.home.purges.borrow().is_purged(name, learnt.era);
+    let mut mappings = shard.home.mappings.borrow_mut();
     if !is_believed || mappings.peek(name).is_some() {
         return;
     }
-    if !shard.judge.borrow().still_believes(name, learnt.voucher) {
+    if !shard.home.judge.borrow().still_believes(name, learnt.voucher) {
         // Nor is it to be believed when the rules are what they were.
         append(persist, persist.journal(), &Entry::Gone(hash));
         return;
@@ -211,7 +215,7 @@ fn install_one(
     let mapping = unversioned_mapping(learnt, hash);
     // Earlier releases journaled such mappings.
     let freshness = if mapping.is_in_transition() { Freshness::Never } else { freshness };
-    let generation = shard.epochs.borrow().bucket_generation(name.bucket);
+    let generation = shard.home.epochs.borrow().bucket_generation(name.bucket);
     let mut known = Known::new(Arc::new(mapping), freshness, generation);
     known.journaled = (freshness == Freshness::Immutable).then(|| persist.checkpoint.get());
     known.basis = Basis::Recovered;

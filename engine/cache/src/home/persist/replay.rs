@@ -158,7 +158,7 @@ async fn open(
 
 /// The ranges of a device that the shard's journal consists of.
 fn extents(shard: &Shard, areas: &DeviceAreas) -> Vec<Range<u64>> {
-    match shard.disk.as_ref().and_then(|disk| areas.pools(&disk.pools)) {
+    match shard.owner.disk.as_ref().and_then(|disk| areas.pools(&disk.pools)) {
         Some(pools) => pools.layout().journal(shard.id.0).1,
         None => areas.mappings.extents(),
     }

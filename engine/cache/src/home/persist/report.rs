@@ -7,7 +7,7 @@ use crate::shard::Shard;
 
 /// Tells the counters what has happened so far, and what is in use.
 pub fn report(shard: &Shard) {
-    let Some(persist) = &shard.persist else { return };
+    let Some(persist) = &shard.home.persist else { return };
     let counters = &shard.counters;
     counters.journal_so_far(JournalCount::Replayed, persist.replayed.get());
     counters.journal_so_far(JournalCount::Damaged, persist.is_damaged.get().into());

@@ -52,7 +52,7 @@ pub(super) fn find(
     want: &OpenWant,
     signer: &Signer,
 ) -> Option<Found> {
-    let mut ranges = shard.replicas.ranges.borrow_mut();
+    let mut ranges = shard.home.replicas.ranges.borrow_mut();
     let Slot { replica, last_read, read_ahead_until } = ranges.slots.get_mut(&hash.0)?;
     if read_ahead_until.is_some()
         || !replica.serves(shard, name, want, signer)
@@ -84,7 +84,7 @@ pub(crate) fn note(shard: &Rc<Shard>, mapping: &Arc<Mapping>, want: &OpenWant, s
     if !may_bypass_home(shard, mapping, want) {
         return;
     }
-    let (replicas, key) = (&shard.replicas, mapping.home_hash.0);
+    let (replicas, key) = (&shard.home.replicas, mapping.home_hash.0);
     let mut ranges = replicas.ranges.borrow_mut();
     let is_due = match ranges.slots.get(&key) {
         // It was hot when its replica ended.
@@ -94,7 +94,7 @@ pub(crate) fn note(shard: &Rc<Shard>, mapping: &Arc<Mapping>, want: &OpenWant, s
             ranges.counts.add(key).is_some_and(|reads| *reads >= reads_min)
                 && ranges.slots.len() < REPLICAS_MAX
                 // The rest is left to hot small reads, which gain more.
-                && shard.mappings.borrow().has_ample_room_for_replicas()
+                && shard.home.mappings.borrow().has_ample_room_for_replicas()
         }
     };
     if is_due
@@ -109,13 +109,13 @@ pub(crate) fn note(shard: &Rc<Shard>, mapping: &Arc<Mapping>, want: &OpenWant, s
             if let Some(permit) = ask_home(&own, &mapping, signer).await {
                 install(&own, permit, identity);
             }
-            own.replicas.is_replicating.set(false);
+            own.home.replicas.is_replicating.set(false);
         });
     }
 }
 
 fn install(shard: &Shard, permit: Permit, identity: IdentityId) {
-    let slots = &mut shard.replicas.ranges.borrow_mut().slots;
+    let slots = &mut shard.home.replicas.ranges.borrow_mut().slots;
     let (name, key) = (permit.mapping.name.as_ref().as_ref(), permit.mapping.home_hash.0);
     let (last_read, read_ahead_until) = (shard.reactor.clock().now(), permit.read_ahead_until);
     // A replica that is still valid was so when the permit was issued, so both are of the same entry.
@@ -125,7 +125,7 @@ fn install(shard: &Shard, permit: Permit, identity: IdentityId) {
         return;
     }
     if let Some(void) = slots.remove(&key) {
-        shard.mappings.borrow_mut().release_replica(weight_bytes(&void.replica.mapping));
+        shard.home.mappings.borrow_mut().release_replica(weight_bytes(&void.replica.mapping));
     }
     if shard.reserve_for_replica(weight_bytes(&permit.mapping)) {
         let replica = Replica::new(permit, identity);
@@ -135,12 +135,12 @@ fn install(shard: &Shard, permit: Permit, identity: IdentityId) {
 
 /// Drops the replicas that are no longer read. Called once a second.
 pub(super) fn sweep(shard: &Shard) {
-    let mut ranges = shard.replicas.ranges.borrow_mut();
+    let mut ranges = shard.home.replicas.ranges.borrow_mut();
     let RangeReplicas { counts, slots } = &mut *ranges;
     let now = shard.reactor.clock().now();
     counts.clear();
     for (_, idle) in slots.extract_if(|_, slot| now.since(slot.last_read) > IDLE_TIME_MAX) {
-        shard.mappings.borrow_mut().release_replica(weight_bytes(&idle.replica.mapping));
+        shard.home.mappings.borrow_mut().release_replica(weight_bytes(&idle.replica.mapping));
     }
     slots.shrink_to(2 * slots.len());
 }

@@ -22,14 +22,14 @@ pub fn applies(shard: &Shard, want: &BlockWant) -> bool {
         && want.range.len() <= READ_BYTES_MAX
         && shard.settings.sector_bytes(want.class) >= PAGE_BYTES as u64
         && held_bytes(shard, want) > 0
-        && !shard.stores.borrow_mut().data.should_promote(want.id(), want.range)
+        && !shard.owner.stores.borrow_mut().data.should_promote(want.id(), want.range)
 }
 
 /// Replies to a [`Call::Read`] from the device. If that yields nothing, the call goes on to a fill.
 pub async fn serve(shard: Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Read(call) = &mut *delivered else { return };
     let mut leases = Leases::new();
-    let Some(disk) = &shard.disk else { return };
+    let Some(disk) = &shard.owner.disk else { return };
     read(&shard, disk, &call.want, call.kind, &mut leases).await;
     note_read(&shard, disk, &leases);
     call.waited = true;
@@ -44,11 +44,15 @@ pub async fn serve(shard: Rc<Shard>, mut delivered: Delivered<Call>) {
 /// The same without a call, for all of a small read of one of this shard's own blocks. If it returns false, `leases` is
 /// still empty, and the read is to be made by a call.
 pub(crate) async fn read_here(shard: &Shard, want: &BlockWant, leases: &mut Leases) -> bool {
-    let Some(disk) = &shard.disk else { return false };
+    let Some(disk) = &shard.owner.disk else { return false };
     let is_here = shard.geometry.owner(want.mapping.home_hash, want.index) == shard.id;
     let is_missing =
         || fill::missing(shard, want, want.range).is_some_and(|run| run.start <= want.range.start);
-    if !is_here || shard.lines.borrow().waiting() > 0 || !is_missing() || !applies(shard, want) {
+    if !is_here
+        || shard.owner.lines.borrow().waiting() > 0
+        || !is_missing()
+        || !applies(shard, want)
+    {
         return false;
     }
     read(shard, disk, want, ReadKind::Small, leases).await;
@@ -88,7 +92,7 @@ async fn read(
         let scratch = fill::evicting(shard, want.class, |store| store.take_scratch(page_bytes));
         let Some(buffers) = scratch else { return };
         let Ok(bytes) = area.read_into(want.id(), &identity, held, buffers).await else { return };
-        let store = &mut shard.stores.borrow_mut().data;
+        let store = &mut shard.owner.stores.borrow_mut().data;
         if !store.lease_scratch(bytes.into_buffers(), wanted, kind, leases) {
             return;
         }

@@ -6,8 +6,6 @@ use nilas_shards::area::DevicePools;
 use nilas_shards::device::OpenDevice;
 use nilas_shards::disk::{AreaKind, AreaPlace};
 
-use crate::metrics::{Resource, ShardCounters};
-
 /// One shard's areas of one device. It has several of a kind if the device has grown.
 #[derive(Clone, Debug)]
 pub struct DeviceAreas {
@@ -45,17 +43,23 @@ impl DeviceAreas {
             own.filter_map(|(number, _)| layout.place_of(number)).collect()
         };
         let (data, metadata) = (places(AreaKind::Data), places(AreaKind::Metadata));
+        let mappings = layout.place(AreaKind::Mappings, shard.0);
         DeviceAreas {
             name: device.path.display().to_string(),
+            file: device.file.clone(),
             data,
             metadata,
-            ..ShardDisk::of(device, shard).into()
+            mappings: mappings.expect("a device is laid out with a journal for each shard"),
         }
     }
-}
 
-impl From<ShardDisk> for DeviceAreas {
-    fn from(ShardDisk { file, data, metadata, mappings }: ShardDisk) -> DeviceAreas {
+    /// One area of each kind on a device without a name.
+    pub fn single(
+        file: File,
+        data: AreaPlace,
+        metadata: AreaPlace,
+        mappings: AreaPlace,
+    ) -> DeviceAreas {
         DeviceAreas {
             name: String::new(),
             file,
@@ -63,46 +67,5 @@ impl From<ShardDisk> for DeviceAreas {
             metadata: vec![metadata],
             mappings,
         }
-    }
-}
-
-/// The areas that a shard got when a device was formatted.
-#[derive(Clone, Debug)]
-pub struct ShardDisk {
-    /// The device, which all shards share.
-    pub file: File,
-    /// Where blocks of the data store go.
-    pub data: AreaPlace,
-    /// Where blocks of the metadata store go.
-    pub metadata: AreaPlace,
-    /// Where mappings, tombstones and purges go.
-    pub mappings: AreaPlace,
-}
-
-impl ShardDisk {
-    /// Those that a device was laid out with for a shard.
-    pub fn of(device: &OpenDevice, shard: ShardId) -> ShardDisk {
-        let place = |kind| {
-            let place = device.superblock.place(kind, shard.0);
-            place.expect("a device is laid out with areas of each kind for each shard")
-        };
-        ShardDisk {
-            file: device.file.clone(),
-            data: place(AreaKind::Data),
-            metadata: place(AreaKind::Metadata),
-            mappings: place(AreaKind::Mappings),
-        }
-    }
-
-    /// Where the journal of its mappings is.
-    pub fn journal(&self) -> (File, AreaPlace) {
-        (self.file.clone(), self.mappings)
-    }
-
-    /// Tells the counters how long they are.
-    pub fn announce_ceilings(&self, counters: &ShardCounters) {
-        counters.ceiling(Resource::DiskDataBytes, self.data.length);
-        counters.ceiling(Resource::DiskMetadataBytes, self.metadata.length);
-        counters.ceiling(Resource::DiskMappingBytes, self.mappings.length);
     }
 }

@@ -36,7 +36,7 @@ pub fn serve_adopt(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
 fn permit_for_all(shard: &Shard, want: &BlockWant) -> Option<FillPermit> {
     let block_bytes = shard.geometry.block_range(want.index, want.mapping.length).len();
     let missing = {
-        let mut stores = shard.stores.borrow_mut();
+        let mut stores = shard.owner.stores.borrow_mut();
         stores.of(want.class).missing(want.id(), want.range, block_bytes)?
     };
     if missing == want.range { permit(shard, want, missing) } else { None }

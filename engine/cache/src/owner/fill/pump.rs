@@ -37,7 +37,7 @@ pub(super) async fn pump(
         let rooms = match skipped_bytes == 0 && body.can_receive_into() {
             true => {
                 let bytes = receive_bytes(shard, want, permit.remaining().len());
-                shard.stores.borrow_mut().of(want.class).lend_for_receive(permit, bytes)
+                shard.owner.stores.borrow_mut().of(want.class).lend_for_receive(permit, bytes)
             }
             false => Vec::new(),
         };
@@ -45,7 +45,7 @@ pub(super) async fn pump(
             // Without the rooms the fill cannot be resumed: the kernel may still write to them.
             let received = shard.origin.receive_into(body, rooms).await;
             let (rooms, result) = received.ok_or(FillError::Origin(OriginError::Closed))?;
-            shard.stores.borrow_mut().of(want.class).accept_received(permit, rooms);
+            shard.owner.stores.borrow_mut().of(want.class).accept_received(permit, rooms);
             wake(shard, want.id(), source);
             if !permit.remaining().is_empty() {
                 result.map_err(FillError::BrokeOff)?;
@@ -83,7 +83,7 @@ async fn copy_batch(
     let wait = if source == FillSource::Peer { PEER_BATCH_TIME_MAX } else { Duration::ZERO };
     loop {
         let end = permit.remaining().len().min(chunk.len() as u64) as usize;
-        shard.stores.borrow_mut().of(want.class).append(permit, &chunk[..end]);
+        shard.owner.stores.borrow_mut().of(want.class).append(permit, &chunk[..end]);
         body.put_back(chunk.slice(end..));
         if permit.remaining().start >= batch_end || body.can_receive_into() {
             return Ok(());

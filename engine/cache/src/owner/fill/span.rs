@@ -71,7 +71,7 @@ pub(crate) fn begin(shard: &Rc<Shard>, first: &BlockWant, overhang: u64) -> bool
     let second = BlockWant { requester: first.requester, ..second };
     if let Some(run) = run_to_fetch(shard, first)
         && run.end == shard.geometry.block_bytes
-        && shard.lines.borrow().waiting() == 0
+        && shard.owner.lines.borrow().waiting() == 0
         && let Some(source) = source_of(shard, first)
         && let Some(permit) = reserve(shard, first, run)
     {
@@ -130,10 +130,10 @@ async fn fill_first(
 /// takes the turn and sets the wanted range to those bytes.
 pub(super) fn serve_offer(shard: &Rc<Shard>, offer: &mut AdoptCall) {
     let want = offer.want.clone();
-    let usage = shard.stores.borrow_mut().of(want.class).usage();
+    let usage = shard.owner.stores.borrow_mut().of(want.class).usage();
     if let Some(run) = run_to_fetch(shard, &want)
         && run.start == 0
-        && !shard.lines.borrow().has(want.class, Lack::Fill)
+        && !shard.owner.lines.borrow().has(want.class, Lack::Fill)
         && has_room_ahead(&usage, want.range.len())
         && let Some(permit) = reserve(shard, &want, run)
     {
@@ -144,8 +144,11 @@ pub(super) fn serve_offer(shard: &Rc<Shard>, offer: &mut AdoptCall) {
     begin_ahead(shard, &want);
     if offer.turn.is_none() {
         // The eviction policy must see a miss, whether the reader gets here just before the bytes or just after them.
-        let read =
-            shard.stores.borrow_mut().of(want.class).read(want.id(), want.range, ReadKind::Large);
+        let read = shard.owner.stores.borrow_mut().of(want.class).read(
+            want.id(),
+            want.range,
+            ReadKind::Large,
+        );
         debug_assert!(matches!(read, Read::Filling), "the fill has not received anything yet");
     }
 }

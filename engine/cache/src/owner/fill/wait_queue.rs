@@ -91,7 +91,7 @@ fn index_of_class(class: StoreClass) -> usize {
 /// Puts a read at the end of a line.
 pub fn join(shard: &Rc<Shard>, class: StoreClass, lack: Lack, delivered: Delivered<Call>) {
     let since = shard.reactor.clock().now();
-    let mut lines = shard.lines.borrow_mut();
+    let mut lines = shard.owner.lines.borrow_mut();
     lines.line(class, lack).push_back(Waiting { since, delivered });
     lines.waiting += 1;
     drop(lines);
@@ -100,12 +100,12 @@ pub fn join(shard: &Rc<Shard>, class: StoreClass, lack: Lack, delivered: Deliver
 
 /// Serves the lines as far as memory has come back; whether anybody was served.
 pub fn serve_lines(shard: &Rc<Shard>) -> bool {
-    if shard.lines.borrow().waiting == 0 {
+    if shard.owner.lines.borrow().waiting == 0 {
         return false;
     }
     let mut served = false;
     for class in CLASSES {
-        let gained = shard.stores.borrow_mut().of(class).reclaim();
+        let gained = shard.owner.stores.borrow_mut().of(class).reclaim();
         if gained {
             for lack in LACKS {
                 served |= serve_line(shard, class, lack);
@@ -117,21 +117,22 @@ pub fn serve_lines(shard: &Rc<Shard>) -> bool {
 
 fn serve_line(shard: &Rc<Shard>, class: StoreClass, lack: Lack) -> bool {
     let mut served = false;
-    let count = shard.lines.borrow_mut().line(class, lack).len();
+    let count = shard.owner.lines.borrow_mut().line(class, lack).len();
     for _ in 0..count {
         if let Lack::Leases(kind) = lack
             && !may_lease(shard, class, kind)
         {
             break;
         }
-        let Some(Waiting { since, delivered }) = shard.lines.borrow_mut().pop(class, lack) else {
+        let Some(Waiting { since, delivered }) = shard.owner.lines.borrow_mut().pop(class, lack)
+        else {
             break;
         };
         let Some((delivered, lacking)) = attempt(shard, delivered, Turn::Reached) else {
             served = true;
             continue;
         };
-        let mut lines = shard.lines.borrow_mut();
+        let mut lines = shard.owner.lines.borrow_mut();
         lines.waiting += 1;
         let waiting = Waiting { since, delivered };
         if lacking == lack {
@@ -146,7 +147,7 @@ fn serve_line(shard: &Rc<Shard>, class: StoreClass, lack: Lack) -> bool {
 /// Whether a read of this kind could lease anything. Before that nothing is fetched for it: bytes that
 /// come too early are evicted again, and two reads could fetch in turn what neither may have.
 fn may_lease(shard: &Shard, class: StoreClass, kind: ReadKind) -> bool {
-    let usage = shard.stores.borrow_mut().of(class).usage();
+    let usage = shard.owner.stores.borrow_mut().of(class).usage();
     let most = match kind {
         ReadKind::Small => usage.leased_bytes_max,
         ReadKind::Large => usage.leased_bytes_large_max,
@@ -159,7 +160,7 @@ pub fn refuse_overdue(shard: &Rc<Shard>, longest: Duration) {
     let now = shard.reactor.clock().now();
     for (class, lack) in CLASSES.into_iter().flat_map(|class| LACKS.map(|lack| (class, lack))) {
         loop {
-            let mut lines = shard.lines.borrow_mut();
+            let mut lines = shard.owner.lines.borrow_mut();
             let is_overdue = |first: &Waiting| now.since(first.since) >= longest;
             if !lines.line(class, lack).front().is_some_and(is_overdue) {
                 break;

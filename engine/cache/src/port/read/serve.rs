@@ -46,7 +46,7 @@ pub async fn serve(shard: Rc<Shard>, queue: ReadQueue) {
         owner_node::wait_for_owners(&shard).await;
     };
     startup.metadata.get_or_init(ready).await;
-    let data_bytes = shard.stores.borrow().data.usage().budget_bytes / DATA_DIVISOR;
+    let data_bytes = shard.owner.stores.borrow().data.usage().budget_bytes / DATA_DIVISOR;
     let server = Rc::new(Server {
         shard: Rc::clone(&shard),
         startup,
@@ -89,7 +89,9 @@ impl Server {
 
 async fn wait_for_device(shard: &Shard, class: StoreClass) {
     let recovered = shard.call_all(|| Call::Recovered(class));
-    if shard.disk.is_some() && shard.reactor.timeout(RECOVERY_WAIT_MAX, recovered).await.is_err() {
+    if shard.owner.disk.is_some()
+        && shard.reactor.timeout(RECOVERY_WAIT_MAX, recovered).await.is_err()
+    {
         tracing::warn!(
             ?class,
             "the cache device is still being recovered; warming may refetch data that is already \

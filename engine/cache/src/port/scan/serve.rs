@@ -122,7 +122,7 @@ impl Job {
     }
 
     async fn list_after(&self, name: &ObjectName, folder: &str) -> Result<Vec<String>, Skipped> {
-        let is_table = |root| self.shard.judge.borrow().knows_table(&name.bucket, root);
+        let is_table = |root| self.shard.home.judge.borrow().knows_table(&name.bucket, root);
         if table_roots(&name.key).any(is_table) {
             return Err(Skipped::Failed);
         }

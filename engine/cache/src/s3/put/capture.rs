@@ -144,7 +144,7 @@ impl<'a> Capture<'a> {
 impl<'a> NewObject<'a> {
     fn of(shard: &Shard, request: &Request<'a>, upload: UploadId) -> Option<Box<Self>> {
         let (name, writer) = (request.name()?, request.signer(shard).to_peer()?);
-        let purges = shard.purges.borrow().heard();
+        let purges = shard.home.purges.borrow().heard();
         let (request_xml, response_xml) = (Vec::new(), Vec::new());
         Some(Box::new(NewObject { name, upload, writer, purges, request_xml, response_xml }))
     }
@@ -170,7 +170,7 @@ impl<'a> NewObject<'a> {
         only_member: Option<u64>,
     ) {
         let NewObject { name, upload, writer, purges, .. } = self;
-        if shard.purges.borrow().heard() > purges {
+        if shard.home.purges.borrow().heard() > purges {
             shard.counters.write_allocation(WriteAllocation::Overtaken);
             return member::abort(shard, upload);
         }

@@ -45,7 +45,7 @@ pub(super) fn takes(setting: WriteAllocate, key: &str) -> bool {
 
 /// Whether the key is table metadata under a write-back policy, whose multipart uploads are cached by a read.
 pub(super) fn is_read_back(shard: &Shard, name: NameRef<'_>) -> bool {
-    class_of(name.key) == StoreClass::Metadata && shard.judge.borrow().is_strict(name)
+    class_of(name.key) == StoreClass::Metadata && shard.home.judge.borrow().is_strict(name)
 }
 
 /// Caches metadata whose multipart upload was completed under a write-back policy. Its parts may have come through

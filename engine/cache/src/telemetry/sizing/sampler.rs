@@ -53,8 +53,8 @@ impl Shard {
     pub fn estimate_sizes(&self, data_bytes: u64, eviction: EvictionKind) {
         let shards = self.geometry.shards;
         let new_estimator = || {
-            let memory_bytes = self.stores.borrow().data.usage().budget_bytes;
-            let device = self.disk.as_ref().map(|disk| &disk.data);
+            let memory_bytes = self.owner.stores.borrow().data.usage().budget_bytes;
+            let device = self.owner.disk.as_ref().map(|disk| &disk.data);
             let size_bytes = device.map_or(data_bytes, |it| it.bytes() * u64::from(shards));
             let mut shape = CacheShape::new(
                 (memory_bytes + device.map_or(0, AreaSet::usable_bytes)) * u64::from(shards),
@@ -62,7 +62,7 @@ impl Shard {
                 self.settings.data_sector_bytes,
                 eviction,
             );
-            shape.is_device = self.disk.is_some();
+            shape.is_device = self.owner.disk.is_some();
             Arc::new(SizeEstimator::new(shape, size_bytes, shards, self.reactor.clock().now()))
         };
         let estimator = self.s3.sampler.telemetry().0.sizing.get_or_init(new_estimator);
