@@ -124,7 +124,7 @@ impl NodeView {
             blocks: node.blocks().cloned(),
             cluster: node.cluster().map(|it| ClusterView::new(it.clone(), node.unresolved_seeds())),
             write_back: node.write_back().cloned(),
-            wal: node.wal_handle().cloned(),
+            wal: node.wal().cloned(),
             reads: node.inner_reads().clone(),
         }
     }

@@ -7,21 +7,19 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use nilas_net::postgres::{ConnectionString, Host, Roots, SslMode, Target};
+use nilas_net::postgres::{ConnectionString, Host, SslMode, Target};
 use nilas_net::tls::ClientConfig;
 use nilas_shards::Reactor;
 use tokio::runtime::Handle;
 
 use crate::Problem;
 use crate::connection::Connection;
-use crate::session::{Login, LoginError, Server, ServerSettings, Session, Startup};
+use crate::session::{Login, LoginError, ServerSettings, Session, Startup};
 
 /// The servers of a stream, and how to log in.
 #[derive(Clone, Debug)]
 pub struct Connector {
     pub(crate) string: ConnectionString,
-    /// Replaces the files that the string names.
-    tls: Option<Arc<ClientConfig>>,
     runtime: Option<Handle>,
 }
 
@@ -57,14 +55,7 @@ impl Failures {
 impl Connector {
     /// Without a `runtime`, the hosts must be IP addresses and the string can use neither TLS nor a password file.
     pub fn new(string: ConnectionString, runtime: Option<Handle>) -> Connector {
-        Connector { string, tls: None, runtime }
-    }
-
-    pub(crate) fn of_server(server: &Server, runtime: &Handle) -> Connector {
-        let roots = server.tls.as_ref().map(|_| Roots::System);
-        let mut string = ConnectionString::single(&server.host, server.port, &server.user, roots);
-        string.password.clone_from(&server.password);
-        Connector { string, tls: server.tls.clone(), runtime: Some(runtime.clone()) }
+        Connector { string, runtime }
     }
 
     /// Reads the certificates and keys that a string names. An error says what to change.
@@ -239,9 +230,6 @@ impl Connector {
 
     /// The files are read for each connection, so that renewed certificates need no restart.
     async fn tls_config(&self) -> Result<Arc<ClientConfig>, LoginError> {
-        if let Some(config) = &self.tls {
-            return Ok(Arc::clone(config));
-        }
         let ssl = self.string.ssl.clone();
         let config = self.read_files(move || files::tls_config(&ssl)).await;
         config.map_err(|cause| LoginError::Other(Problem::Failed(cause)))

@@ -17,8 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use nilas_durable::{Local, Log, LogError, LogUser, Mailboxes, Node};
 use nilas_ec::placement::Urgency;
-use nilas_ec::{Durability, LogName, StreamId};
-use tokio::runtime::Handle;
+use nilas_ec::{LogName, StreamId};
 
 use self::attach::Changes;
 pub(crate) use self::entry::Entry;
@@ -27,9 +26,9 @@ use self::forward::Call;
 use self::layout::KnownLogs;
 use crate::archive::Location;
 use crate::backlog::Backlog;
-use crate::status::{Report, State, Status};
+use crate::status::{Report, State};
 use crate::stream::{RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN, Stream};
-use crate::{Connector, StreamSettings, relief};
+use crate::{StreamSettings, relief};
 
 const KIND: &str = "wal";
 /// How long a flush waits for the log to open, as after a restart or a takeover.
@@ -63,44 +62,9 @@ struct Shared {
 }
 
 impl Wal {
-    /// For entries with different locations. Host names are looked up on `runtime`.
-    pub fn new(
-        entries: Vec<StreamSettings>,
-        node: &Arc<Node>,
-        shards: u16,
-        runtime: Handle,
-    ) -> Wal {
-        let with_connector = |settings: StreamSettings| {
-            let connector = Connector::of_server(&settings.server, &runtime);
-            (settings, connector)
-        };
-        Wal::with_connectors(entries.into_iter().map(with_connector).collect(), node, shards)
-    }
-
-    /// The same for entries that connect through a [`Connector`]. Their [`StreamSettings::server`] is not used.
-    pub fn with_connectors(
-        entries: Vec<(StreamSettings, Connector)>,
-        node: &Arc<Node>,
-        shards: u16,
-    ) -> Wal {
-        let chosen = |(settings, connector): (StreamSettings, _)| {
-            let choice = Some(settings.durability);
-            (settings, connector, choice)
-        };
-        Wal::with_choices(entries.into_iter().map(chosen).collect(), node, shards)
-    }
-
-    /// The same with the user's choice in place of [`StreamSettings::durability`]. A stream without one has the cluster's
-    /// tolerance.
-    pub fn with_choices(
-        entries: Vec<(StreamSettings, Connector, Option<Durability>)>,
-        node: &Arc<Node>,
-        shards: u16,
-    ) -> Wal {
-        let entry = |(settings, connector, choice)| {
-            Arc::new(Entry::new(settings, connector).with_durability(choice))
-        };
-        let entries = Mutex::new(entries.into_iter().map(entry).collect());
+    /// For entries with different locations.
+    pub fn new(entries: Vec<StreamSettings>, node: &Arc<Node>, shards: u16) -> Wal {
+        let entries = Mutex::new(entries.into_iter().map(Entry::new).map(Arc::new).collect());
         let mailboxes = Mailboxes::new(shards);
         let probed_buckets = tokio::sync::Mutex::default();
         Wal(Arc::new(Shared { entries, node: Arc::clone(node), mailboxes, probed_buckets }))
@@ -127,12 +91,7 @@ impl Wal {
         }
     }
 
-    /// The status of each entry.
-    pub fn statuses(&self) -> Vec<Status> {
-        self.entries().iter().map(|entry| entry.status().clone()).collect()
-    }
-
-    /// The same, with the server of each stream.
+    /// The status and the server of each entry.
     pub fn reports(&self) -> Vec<Report> {
         self.entries().iter().map(|entry| entry.report()).collect()
     }
@@ -227,7 +186,7 @@ fn entry_for_upload(log: &Log) -> Option<Arc<Entry>> {
 
 /// Adds the log to the layout, which needs the origin, and then reports what keeps it from opening.
 async fn watch_log(local: Rc<Local>, entry: Arc<Entry>) {
-    let (location, choice) = (&entry.settings.location, entry.durability);
+    let (location, choice) = (&entry.settings.location, entry.settings.durability);
     let report = |problem: Option<String>| {
         if entry.status().state == State::Waiting {
             entry.set_state(State::Waiting, problem.as_deref());

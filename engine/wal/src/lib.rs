@@ -28,7 +28,7 @@ pub use connector::Connector;
 pub use handle::{RequestError, Wal};
 use nilas_ec::Durability;
 pub use prefetch::prefetch;
-pub use session::{Server, ServerSettings};
+pub use session::ServerSettings;
 pub use status::{Report, State, Status};
 pub use stream::STREAM_MEMORY_BYTES;
 
@@ -38,13 +38,13 @@ pub struct StreamSettings {
     /// Its name, which Postgres sees as the `application_name`.
     pub name: String,
     /// Where it connects to.
-    pub server: Server,
+    pub connector: Connector,
     /// The replication slot: lower-case letters, digits and underscores.
     pub slot: String,
     /// Where it is archived.
     pub location: archive::Location,
-    /// The replicas of its log.
-    pub durability: Durability,
+    /// The replicas of its log, if the user chose them. Otherwise the log has the cluster's tolerance.
+    pub durability: Option<Durability>,
 }
 
 /// Why a stream does not advance. Either way it is tried again.

@@ -46,7 +46,7 @@ pub(crate) async fn stand_by(local: Rc<Local>, entry: Arc<Entry>) {
 
 /// Whether this node reaches the bucket, and a server that can continue the archive in it.
 async fn can_stream(local: &Rc<Local>, entry: &Entry) -> Result<bool, Problem> {
-    let (connector, location) = (&entry.connector, &entry.settings.location);
+    let (connector, location) = (&entry.settings.connector, &entry.settings.location);
     let mut session = connector.open_any(&local.shard.reactor, Startup::CHECK).await?;
     // Where `host=localhost` names another server on each member, a restart of the primary must not move the stream.
     if session.is_standby && matches!(connector.string.target, None | Some(Target::Any)) {

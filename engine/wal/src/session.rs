@@ -1,45 +1,23 @@
 //! A replication session with Postgres: its `login`, and the commands that precede streaming.
-//! [`Server`] describes a single server; a [`Connector`] also covers all else that a connection string can say.
 
 mod login;
 
 use std::io;
-use std::path::Path;
 use std::str::FromStr;
-use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use nilas_base::Secret;
 use nilas_net::postgres::{Host, Target};
-use nilas_net::tls::{ClientConfig, Trust};
-use nilas_shards::Reactor;
 use postgres_protocol::message::backend::Message;
 use postgres_protocol::message::frontend;
-use tokio::runtime::Handle;
 
+use crate::Problem;
 use crate::connection::Connection;
 use crate::name::SegmentSize;
 use crate::protocol::{Reply, ServerError, invalid};
-use crate::{Connector, Problem};
 pub(crate) use login::{Login, LoginError, Startup};
 
 /// The first version with `READ_REPLICATION_SLOT`.
 const VERSION_MIN: u32 = 150_000;
-
-/// A Postgres server, and how to log in.
-#[derive(Clone, Debug)]
-pub struct Server {
-    /// A DNS name or an IP address.
-    pub host: String,
-    /// The TCP port.
-    pub port: u16,
-    /// A role with the `REPLICATION` attribute.
-    pub user: String,
-    /// Its password.
-    pub password: Option<Secret>,
-    /// From [`Server::trust`]; `None` for plain TCP.
-    pub tls: Option<Arc<ClientConfig>>,
-}
 
 /// The settings of a server that matter to a stream, as `SHOW` prints them.
 #[derive(Clone, Debug)]
@@ -50,30 +28,6 @@ pub struct ServerSettings {
     pub max_slot_wal_keep_size: String,
     /// The standbys that commits wait for.
     pub synchronous_standby_names: String,
-}
-
-impl Server {
-    /// The TLS configuration that trusts the CAs of a PEM file. An error says what to change.
-    pub fn trust(path: &Path) -> Result<Arc<ClientConfig>, String> {
-        let pem = std::fs::read(path).map_err(|error| error.to_string());
-        let config = pem.and_then(|pem| Trust::from_pem(&pem)?.client_config());
-        let mut config = config.map_err(|cause| {
-            let path = path.display();
-            format!("sslrootcert {path} cannot be used: {cause}; give a file of PEM certificates")
-        })?;
-        // Postgres 17 and later refuse any other protocol name.
-        Arc::make_mut(&mut config).alpn_protocols = vec![b"postgresql".to_vec()];
-        Ok(config)
-    }
-
-    /// Logs in and reads the settings. Host names are looked up on `runtime`.
-    pub async fn settings(
-        &self,
-        reactor: &Reactor,
-        runtime: &Handle,
-    ) -> Result<ServerSettings, String> {
-        Connector::of_server(self, runtime).settings(reactor).await
-    }
 }
 
 impl From<ServerError> for Problem {

@@ -23,10 +23,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use nilas_base::{Monotonic, Rng};
-use nilas_ec::Durability;
 use nilas_origin::OriginQueue;
 use nilas_shards::{ClockSkew, Reactor, SimulatedWorld};
-use nilas_wal::{Connector, StreamSettings};
+use nilas_wal::StreamSettings;
 use nilas_write_back::WriteBack;
 
 use crate::batch::catch_panic;
@@ -94,7 +93,7 @@ pub(crate) trait Backend {
     }
 
     /// The nodes' WAL stream, if they have one.
-    fn wal_entry(&self) -> Option<(StreamSettings, Connector, Option<Durability>)> {
+    fn wal_entry(&self) -> Option<StreamSettings> {
         None
     }
 

@@ -3,7 +3,7 @@
 
 use nilas_config::Config;
 use nilas_wal::archive::Location;
-use nilas_wal::{Connector, Server, StreamSettings, Wal};
+use nilas_wal::{Connector, StreamSettings, Wal};
 use nilas_write_back::WriteBack;
 use tokio::runtime::Handle;
 
@@ -19,30 +19,22 @@ pub(super) fn start(
     let settings = config.wal.iter().map(|stream| {
         let string = stream.connection.clone();
         Connector::check_files(&string).map_err(StartError::Tls)?;
-        let first = &string.hosts[0];
-        let (host, port, user) = (first.name.clone(), first.port, string.user.clone());
-        let settings = StreamSettings {
+        Ok(StreamSettings {
             name: stream.name.clone(),
-            server: Server { host, port, user, password: None, tls: None },
+            connector: Connector::new(string, Some(control.clone())),
             slot: stream.slot.clone(),
             location: Location { bucket: stream.bucket.clone(), prefix: stream.prefix.clone() },
-            durability: stream.durability.unwrap_or_default(),
-        };
-        Ok((settings, Connector::new(string, Some(control.clone())), stream.durability))
+            durability: stream.durability,
+        })
     });
     let (settings, shards) =
         (settings.collect::<Result<_, StartError>>()?, config.server.shard_count);
-    Ok(Some(Wal::with_choices(settings, write_back.durable(), shards)))
+    Ok(Some(Wal::new(settings, write_back.durable(), shards)))
 }
 
 impl Node {
-    /// Its WAL streams, if it has any.
-    pub fn wal(&self) -> Option<&Wal> {
-        self.wal_handle().filter(|wal| !wal.reports().is_empty())
-    }
-
     /// Present with `[write_back]`, so that streams can be attached.
-    pub(crate) fn wal_handle(&self) -> Option<&Wal> {
+    pub(crate) fn wal(&self) -> Option<&Wal> {
         self.wal.as_ref()
     }
 

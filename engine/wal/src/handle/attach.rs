@@ -20,7 +20,7 @@ use super::entry::Entry;
 use super::forward::Call;
 use super::{RequestError, Streams, Wal, log_name};
 use crate::archive::Location;
-use crate::{Connector, Report, Server, StreamSettings};
+use crate::{Connector, Report, StreamSettings};
 
 /// The streams that a node receives. Each holds its open segment in memory.
 const STREAMS_MAX: usize = 256;
@@ -30,24 +30,9 @@ const QUEUE_TIME_MAX: Duration = Duration::from_secs(20);
 impl Wal {
     /// Starts a stream, or changes how an attached one connects. Returns once its log is open, without waiting for
     /// Postgres. If another member is receiving the location's WAL, the stream stays there, and the report has no positions.
-    pub async fn attach(
-        &self,
-        settings: StreamSettings,
-        connector: Connector,
-    ) -> Result<Report, RequestError> {
-        let choice = Some(settings.durability);
-        self.attach_with(settings, connector, choice).await
-    }
-
-    /// The same with a choice as in [`Wal::with_choices`].
-    pub async fn attach_with(
-        &self,
-        settings: StreamSettings,
-        connector: Connector,
-        choice: Option<Durability>,
-    ) -> Result<Report, RequestError> {
+    pub async fn attach(&self, settings: StreamSettings) -> Result<Report, RequestError> {
         let location = settings.location.clone();
-        let entry = Entry::attached(settings, connector).with_durability(choice);
+        let entry = Entry::attached(settings);
         self.at_home(&location, |streams, _| async move { streams.attach(entry).await }).await
     }
 
@@ -234,17 +219,13 @@ fn check_conflict(entry: &Entry, other: &Entry) -> Result<(), String> {
 
 /// An entry that only uploads what a log holds.
 pub(super) fn entry_without_server(name: String, location: &Location) -> Entry {
-    let server =
-        Server { host: String::new(), port: 0, user: String::new(), password: None, tls: None };
-    let settings = StreamSettings {
+    let entry = Entry::attached(StreamSettings {
         name,
-        server,
+        connector: Connector::new(ConnectionString::single("", 0, "", None), None),
         slot: String::new(),
         location: location.clone(),
-        durability: Durability::default(),
-    };
-    let connector = Connector::new(ConnectionString::single("", 0, "", None), None);
-    let entry = Entry::attached(settings, connector);
+        durability: Some(Durability::default()),
+    });
     entry.begin_detaching();
     entry
 }

@@ -4,12 +4,12 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use nilas_ec::{Durability, LogName};
+use nilas_ec::LogName;
 use nilas_net::postgres::Host;
 
 use super::log_name;
+use crate::StreamSettings;
 use crate::status::{Report, State, Status};
-use crate::{Connector, StreamSettings};
 
 const STANDBY_WARNING: &str = "the server is a standby, so a primary that names this stream as \
     its synchronous standby cannot commit; list the primary among the hosts, or set \
@@ -18,9 +18,6 @@ const STANDBY_WARNING: &str = "the server is a standby, so a primary that names 
 /// A `[[wal]]` entry or an attached stream.
 pub(crate) struct Entry {
     pub(crate) settings: StreamSettings,
-    /// The user's choice, which stands in for that of `settings`. Without one, the log has the cluster's tolerance.
-    pub(crate) durability: Option<Durability>,
-    pub(crate) connector: Connector,
     pub(crate) log: LogName,
     /// Whether a request has added it, and not the configuration.
     pub(super) is_attached: bool,
@@ -32,25 +29,19 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    pub(super) fn new(settings: StreamSettings, connector: Connector) -> Entry {
+    pub(super) fn new(settings: StreamSettings) -> Entry {
         Entry {
             log: log_name(&settings.location),
-            durability: Some(settings.durability),
             is_attached: false,
             is_detaching: AtomicBool::new(false),
             status: Mutex::new(idle_status(&settings)),
             source: Mutex::default(),
             settings,
-            connector,
         }
     }
 
-    pub(super) fn attached(settings: StreamSettings, connector: Connector) -> Entry {
-        Entry { is_attached: true, ..Entry::new(settings, connector) }
-    }
-
-    pub(super) fn with_durability(self, durability: Option<Durability>) -> Entry {
-        Entry { durability, ..self }
+    pub(super) fn attached(settings: StreamSettings) -> Entry {
+        Entry { is_attached: true, ..Entry::new(settings) }
     }
 
     /// Whether its stream only uploads.
@@ -66,8 +57,8 @@ impl Entry {
     pub(super) fn is_like(&self, other: &Entry) -> bool {
         self.settings.name == other.settings.name
             && self.settings.slot == other.settings.slot
-            && self.durability == other.durability
-            && self.connector.string == other.connector.string
+            && self.settings.durability == other.settings.durability
+            && self.settings.connector.string == other.settings.connector.string
             && self.is_detaching() == other.is_detaching()
     }
 
@@ -85,7 +76,7 @@ impl Entry {
     }
 
     fn warning(&self, is_standby: bool) -> Option<&'static str> {
-        (is_standby && self.connector.string.target.is_none()).then_some(STANDBY_WARNING)
+        (is_standby && self.settings.connector.string.target.is_none()).then_some(STANDBY_WARNING)
     }
 
     pub(super) fn report(&self) -> Report {

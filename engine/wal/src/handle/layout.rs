@@ -24,7 +24,9 @@ pub(super) type KnownLogs = RefCell<BTreeMap<LogName, StreamId>>;
 impl Streams {
     /// Refuses what this node cannot do, before a running stream is replaced.
     pub(super) fn check_settings(&self, entry: &Entry) -> Result<(), LogError> {
-        if entry.durability == Some(Durability::Quorum) && self.local.shard.cluster.is_none() {
+        if entry.settings.durability == Some(Durability::Quorum)
+            && self.local.shard.cluster.is_none()
+        {
             let problem = "quorum durability needs a cluster; add [cluster], or choose local";
             return Err(LogError::Invalid(problem.to_owned()));
         }
@@ -37,7 +39,7 @@ impl Streams {
         if former.is_none() {
             self.probe(entry).await?;
         }
-        let (name, choice) = (entry.log.clone(), entry.durability);
+        let (name, choice) = (entry.log.clone(), entry.settings.durability);
         let adding =
             self.wal.0.mailboxes.run(0, move |first| async move {
                 first.local.put_log(&name, choice, former).await
@@ -58,7 +60,7 @@ impl Streams {
     /// Tests the origin's conditional writes, which takes many seconds at some. So it is done once for a bucket, and not
     /// for an archive that has had a stream: the first commit after a wake would wait for it.
     async fn probe(&self, entry: &Entry) -> Result<(), LogError> {
-        let (location, choice) = (&entry.settings.location, entry.durability);
+        let (location, choice) = (&entry.settings.location, entry.settings.durability);
         // This waits for the store of a node that is starting.
         match self.local.find_log(&entry.log).await {
             Err(LogError::NotFound) => {}

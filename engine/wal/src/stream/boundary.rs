@@ -72,7 +72,7 @@ impl Stream {
         }
         // The stream begins after this segment, so it has nothing from which the server could differ.
         let Some((_, content)) = &suspicion.segment else { return Ok(Some(true)) };
-        let connector = &self.entry.connector;
+        let connector = &self.entry.settings.connector;
         let mut session = connector.open(&self.reactor, peer, Target::Any, Startup::CHECK).await?;
         let (start, timeline) = (size.start(segment), segment.timeline);
         session.send(&format!("START_REPLICATION PHYSICAL {start} TIMELINE {timeline}")).await?;

@@ -26,7 +26,7 @@ impl Stream {
     /// A session with the first server that may continue the stream, and the end of that server's WAL.
     pub(super) async fn connect(&self, memory: &mut Memory) -> Result<(Session, Lsn), Problem> {
         let (mut failures, mut has_session) = (Failures::default(), false);
-        for (host, target) in self.entry.connector.candidates() {
+        for (host, target) in self.entry.settings.connector.candidates() {
             let mut session = match self.open(host, target).await {
                 Ok(session) => session,
                 Err(problem) => {
@@ -47,12 +47,13 @@ impl Stream {
     }
 
     async fn open(&self, host: &Host, target: Target) -> Result<Session, Problem> {
-        let (connector, settings) = (&self.entry.connector, &self.entry.settings);
+        let settings = &self.entry.settings;
+        let connector = &settings.connector;
         let string = &connector.string;
         let startup = Startup::named(string.application_name.as_ref().unwrap_or(&settings.name));
         let mut session = connector.open(&self.reactor, host, target, startup).await?;
         let is_chosen = string.options.as_ref().is_some_and(|it| it.contains("wal_sender_timeout"));
-        let may_fail_over = match self.entry.durability {
+        let may_fail_over = match settings.durability {
             Some(durability) => durability == Durability::Quorum,
             None => self.local.shard.cluster.is_some(),
         };

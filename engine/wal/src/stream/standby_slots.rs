@@ -21,7 +21,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(60);
 impl Stream {
     /// Runs while the stream receives from `source`.
     pub(super) async fn keep_advancing_slots(&self, source: &Host) -> Infallible {
-        let connector = &self.entry.connector;
+        let connector = &self.entry.settings.connector;
         let mut backoff = Backoff::new(INTERVAL_MIN, INTERVAL_MAX);
         let is_other = |host: &&Host| (&host.name, host.port) != (&source.name, source.port);
         loop {

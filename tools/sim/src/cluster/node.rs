@@ -200,7 +200,7 @@ impl Run {
         let blocks = blocks.map(|(it, settings)| Blocks::new(settings, it.durable(), shape.shards));
         let nbd = blocks.clone().map(|blocks| NbdServer::new(blocks, None));
         let wal = write_back.as_ref().zip(self.backend.wal_entry());
-        let wal = wal.map(|(it, entry)| Wal::with_choices(vec![entry], it.durable(), shape.shards));
+        let wal = wal.map(|(it, entry)| Wal::new(vec![entry], it.durable(), shape.shards));
         let mut config = node::config(&shape);
         config.cache.immutable_globs = vec![Glob::new(scene.scenario.immutable_glob)];
         let settings = ClusterSettings {

@@ -11,11 +11,11 @@ use std::pin::Pin;
 use std::rc::Rc;
 
 use nilas_base::Rng;
+use nilas_ec::StoreId;
 use nilas_ec::store::Superblock;
-use nilas_ec::{Durability, StoreId};
 use nilas_origin::OriginQueue;
 use nilas_shards::{DiskCondition, File, SimulatedWorld};
-use nilas_wal::{Connector, StreamSettings};
+use nilas_wal::StreamSettings;
 use nilas_write_back::{Status, WriteBack};
 
 use super::origin::Origin;
@@ -84,7 +84,7 @@ impl Backend for Stores {
         self.model.scenario.block.clone()
     }
 
-    fn wal_entry(&self) -> Option<(StreamSettings, Connector, Option<Durability>)> {
+    fn wal_entry(&self) -> Option<StreamSettings> {
         self.model.scenario.wal.map(super::wal::entry)
     }
 

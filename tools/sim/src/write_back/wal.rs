@@ -15,7 +15,7 @@ use nilas_base::{Monotonic, Rng};
 use nilas_ec::Durability;
 use nilas_net::postgres::ConnectionString;
 use nilas_wal::archive::Location;
-use nilas_wal::{Connector, Server, State, StreamSettings};
+use nilas_wal::{Connector, State, StreamSettings};
 
 use super::scenario::{Scenario, draw_nodes};
 use super::{FleetCoverage, Simulation, fault, store};
@@ -110,19 +110,17 @@ fn location() -> Location {
 }
 
 /// The `[[wal]]` entry of every node.
-pub(super) fn entry(choice: Option<Durability>) -> (StreamSettings, Connector, Option<Durability>) {
+pub(super) fn entry(choice: Option<Durability>) -> StreamSettings {
     let [first, second] = SERVER_IPS;
     let text = format!("host={first},{second} user=nilas sslmode=disable");
     let string: ConnectionString = text.parse().expect("it is valid");
-    let (host, user) = (first.to_string(), string.user.clone());
-    let settings = StreamSettings {
+    StreamSettings {
         name: STREAM.to_owned(),
-        server: Server { host, port: sender::PORT, user, password: None, tls: None },
+        connector: Connector::new(string, None),
         slot: STREAM.to_owned(),
         location: location(),
-        durability: choice.unwrap_or_default(),
-    };
-    (settings, Connector::new(string, None), choice)
+        durability: choice,
+    }
 }
 
 fn play(simulation: &mut Simulation, database: &Rc<Database>) -> Result<(), String> {
@@ -197,9 +195,9 @@ fn receiver(run: &Run) -> Option<Rc<Process>> {
 }
 
 fn is_in_state(process: &Process, state: State) -> bool {
-    process.wal.iter().flat_map(|wal| wal.statuses()).any(|status| status.state == state)
+    process.wal.iter().flat_map(|wal| wal.reports()).any(|it| it.status.state == state)
 }
 
 fn describe(process: &Process) -> String {
-    format!("{process} has {:?}", process.wal.as_ref().map(|wal| wal.statuses()))
+    format!("{process} has {:?}", process.wal.as_ref().map(|wal| wal.reports()))
 }

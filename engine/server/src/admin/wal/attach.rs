@@ -10,7 +10,7 @@ use nilas_base::Secret;
 use nilas_ec::Durability;
 use nilas_net::postgres::{ConnectionString, Invalid, Roots};
 use nilas_wal::archive::Location;
-use nilas_wal::{Connector, Server, StreamSettings, Wal};
+use nilas_wal::{Connector, StreamSettings, Wal};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
@@ -52,12 +52,9 @@ pub(super) async fn put(
     let peer = record::peer_text(request.extensions());
     let attaching = async {
         let body = order::read_bytes(request, EXAMPLE).await?;
-        let (settings, string, choice) = read_settings(&state, name, &body)?;
+        let settings = read_settings(&state, name, &body)?;
         let (wal, location) = (streams(&state)?, settings.location.clone());
-        let connector = Connector::new(string, Some(Handle::current()));
-        let work = async move {
-            Ok(json!(wal.attach_with(settings, connector, choice).await.map_err(refusal)?))
-        };
+        let work = async move { Ok(json!(wal.attach(settings).await.map_err(refusal)?)) };
         Ok(audited(&state, peer, ("AttachWal", "PUT"), location, work).await)
     };
     attaching.await.unwrap_or_else(order::refuse)
@@ -105,11 +102,7 @@ async fn audited(
     task.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
 
-fn read_settings(
-    state: &AdminState,
-    name: String,
-    body: &[u8],
-) -> Result<(StreamSettings, ConnectionString, Option<Durability>), Refusal> {
+fn read_settings(state: &AdminState, name: String, body: &[u8]) -> Result<StreamSettings, Refusal> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let body: Body = serde_json::from_slice(body).map_err(|error| {
         let (line, column) = (error.line(), error.column());
@@ -126,11 +119,8 @@ fn read_settings(
         return Err(invalid("the location is under block.location; use a prefix of its own"));
     }
     let string = read_connection(&body.connection, body.password)?;
-    let (first, user) = (&string.hosts[0], string.user.clone());
-    let server =
-        Server { host: first.name.clone(), port: first.port, user, password: None, tls: None };
-    let durability = body.durability.unwrap_or_default();
-    Ok((StreamSettings { name, server, slot, location, durability }, string, body.durability))
+    let connector = Connector::new(string, Some(Handle::current()));
+    Ok(StreamSettings { name, connector, slot, location, durability: body.durability })
 }
 
 fn read_connection(text: &str, password: Option<String>) -> Result<ConnectionString, Refusal> {
