@@ -51,23 +51,6 @@ pub struct DeviceInfo {
     pub dirty_bytes: u64,
     /// Its snapshots, oldest first.
     pub snapshots: Vec<SnapshotInfo>,
-}
-
-/// A [`Listing`] with more about each device.
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct DetailedListing {
-    /// Those whose heads can be read.
-    pub devices: Vec<DeviceDetails>,
-    /// What is wrong with each of the others.
-    pub damaged: Vec<String>,
-}
-
-/// A device in a detailed listing.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct DeviceDetails {
-    /// What every listing has.
-    #[serde(flatten)]
-    pub info: DeviceInfo,
     /// How many clients may have it open.
     pub writers: Writers,
     /// The `device@snapshot` that it is a clone of.
@@ -181,12 +164,6 @@ impl Blocks {
 
     /// All devices. None is taken over.
     pub async fn list(&self) -> Result<Listing, Error> {
-        let DetailedListing { devices, damaged } = self.list_details().await?;
-        Ok(Listing { devices: devices.into_iter().map(|device| device.info).collect(), damaged })
-    }
-
-    /// The same with more about each.
-    pub async fn list_details(&self) -> Result<DetailedListing, Error> {
         let listing = self.run(0, |devices| async move {
             let store = &devices.store;
             store.objects.list_directories(&store.settings().prefix).await
@@ -197,9 +174,9 @@ impl Blocks {
             |folder: &String| Some(folder.strip_prefix(prefix)?.strip_suffix('/')?.to_owned());
         let mut names: Vec<String> = folders.iter().filter_map(name).collect();
         names.sort();
-        let described = stream::iter(names).map(|name| async move { self.details(&name).await });
+        let described = stream::iter(names).map(|name| async move { self.describe(&name).await });
         let (mut described, mut all) =
-            (described.buffered(HEADS_IN_FLIGHT_MAX), DetailedListing::default());
+            (described.buffered(HEADS_IN_FLIGHT_MAX), Listing::default());
         while let Some(result) = described.next().await {
             match result {
                 Ok(device) => all.devices.push(device),
@@ -213,34 +190,14 @@ impl Blocks {
 
     /// One device. It is not taken over.
     pub async fn describe(&self, name: &str) -> Result<DeviceInfo, Error> {
-        self.details(name).await.map(|device| device.info)
-    }
-
-    async fn details(&self, name: &str) -> Result<DeviceDetails, Error> {
         check_name(name).map_err(|error| Error { kind: ErrorKind::NotFound, ..error })?;
         let own = name.to_owned();
         let described = self.run_at_home(name, |devices| describe(devices, own));
         described.await.ok_or_else(Error::stopping)?
     }
 
-    /// Creates an empty device for one writer at a time.
-    pub async fn create(&self, name: &str, size: u64, durability: Durability) -> Result<(), Error> {
-        self.create_with(name, size, durability, Writers::default()).await
-    }
-
-    /// Creates an empty device.
-    pub async fn create_with(
-        &self,
-        name: &str,
-        size_bytes: u64,
-        durability: Durability,
-        writers: Writers,
-    ) -> Result<(), Error> {
-        self.create_device(name, size_bytes, Some(durability), writers).await
-    }
-
-    /// The same, but without a `choice` the device has the cluster's tolerance.
-    pub async fn create_device(
+    /// Creates an empty device. Without a `choice`, it has the cluster's tolerance.
+    pub async fn create(
         &self,
         name: &str,
         size_bytes: u64,
@@ -251,19 +208,8 @@ impl Blocks {
     }
 
     /// Creates a device that starts with the content of `source`, a `device@snapshot`, and shares its objects. That
-    /// snapshot cannot be deleted before the clone is.
+    /// snapshot cannot be deleted before the clone is. Without a `choice`, the clone has the cluster's tolerance.
     pub async fn clone_snapshot(
-        &self,
-        source: &str,
-        name: &str,
-        durability: Durability,
-        writers: Writers,
-    ) -> Result<(), Error> {
-        self.create_clone(source, name, Some(durability), writers).await
-    }
-
-    /// The same, but without a `choice` the clone has the cluster's tolerance.
-    pub async fn create_clone(
         &self,
         source: &str,
         name: &str,
@@ -359,7 +305,7 @@ impl Blocks {
     }
 }
 
-async fn describe(devices: Rc<Devices>, name: String) -> Result<DeviceDetails, Error> {
+async fn describe(devices: Rc<Devices>, name: String) -> Result<DeviceInfo, Error> {
     let (store, device) = (&devices.store, devices.open_device(&name));
     let stored = match &device {
         Some(device) => device.stored_head(),
@@ -374,7 +320,8 @@ async fn describe(devices: Rc<Devices>, name: String) -> Result<DeviceDetails, E
         size_bytes: snapshot.size_bytes,
         created_unix_seconds: snapshot.created_unix_seconds,
     });
-    let info = DeviceInfo {
+    let source = stored.extension.as_ref().and_then(|extension| extension.ancestors.last());
+    Ok(DeviceInfo {
         name,
         size_bytes: head.size_bytes,
         allocated_bytes: head.allocated_bytes,
@@ -384,8 +331,7 @@ async fn describe(devices: Rc<Devices>, name: String) -> Result<DeviceDetails, E
         clients: device.as_ref().map_or(0, |device| device.clients.get()),
         dirty_bytes: device.as_ref().map_or(0, |device| device.dirty_bytes()),
         snapshots: snapshots.collect(),
-    };
-    let source = stored.extension.as_ref().and_then(|extension| extension.ancestors.last());
-    let source = source.map(|source| format!("{}@{}", source.device, source.snapshot));
-    Ok(DeviceDetails { info, writers: stored.writers(), source })
+        writers: stored.writers(),
+        source: source.map(|source| format!("{}@{}", source.device, source.snapshot)),
+    })
 }

@@ -51,7 +51,7 @@ impl Store {
         }
         let (lineage, get) =
             (self.lineage(&source.device, &stored), async |key, range| self.get(key, range).await);
-        let map = ChunkMap::load_from(&lineage, &snapshot.map, &[], &get).await?;
+        let map = ChunkMap::load(&lineage, &snapshot.map, &[], &get).await?;
         let (Source { device, snapshot: name, .. }, Head { incarnation, epoch, .. }) =
             (source.clone(), &stored.head);
         ancestors.push(Ancestor {

@@ -99,7 +99,7 @@ impl Device {
         let replay = Replay::new(name, head, records)?;
         let lineage = store.lineage(name, &stored);
         let get = async |key, range| store.get(key, range).await;
-        let map = ChunkMap::load_from(&lineage, &head.map, &head.changes, &get).await?;
+        let map = ChunkMap::load(&lineage, &head.map, &head.changes, &get).await?;
         let (stored_bytes, pinned) = (head.stored_bytes, head.snapshots.is_empty());
         let device = Rc::new(Device {
             name: name.to_owned(),

@@ -181,7 +181,7 @@ impl Devices {
             return Ok(Handle::of_snapshot(content, snapshot.size_bytes));
         }
         let get = async |key, range| self.store.get(key, range).await;
-        let map = ChunkMap::load_from(&lineage, &snapshot.map, &[], &get).await?;
+        let map = ChunkMap::load(&lineage, &snapshot.map, &[], &get).await?;
         // Another connection may have loaded it meanwhile.
         let content =
             shared().unwrap_or_else(|| Rc::new(Content::new(&self.store, lineage.clone(), map)));

@@ -10,8 +10,8 @@ mod record;
 #[cfg(test)]
 mod tests;
 
-pub use extension::Writers;
-pub(crate) use extension::{Ancestor, Extension, Hold, Lineage};
+pub(crate) use extension::{Ancestor, Hold};
+pub use extension::{Extension, Lineage, Writers};
 pub use head::{Change, Head, Snapshot};
 pub use image::Image;
 pub use map::{ChunkMap, MapPart, Pack};

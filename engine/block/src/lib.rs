@@ -22,7 +22,7 @@ mod read_ahead;
 mod settings;
 mod store;
 
-pub use blocks::{Blocks, DetailedListing, DeviceDetails, DeviceInfo, Listing, SnapshotInfo};
+pub use blocks::{Blocks, DeviceInfo, Listing, SnapshotInfo};
 pub use content::Extent;
 pub use counters::{Counters, FLUSH_BOUNDS_US};
 pub use devices::Devices;

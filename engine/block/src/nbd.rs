@@ -59,16 +59,9 @@ struct Server {
 
 impl NbdServer {
     /// A server of these devices. With `tls`, TCP clients must use STARTTLS; those of a Unix socket never do.
-    pub fn new(blocks: Blocks, tls: Option<CurrentAcceptor>) -> NbdServer {
-        NbdServer::build(blocks, tls, false)
-    }
-
-    /// The same with TLS, where a TCP client can use only the devices that its certificate names.
-    pub fn with_grants(blocks: Blocks, tls: CurrentAcceptor) -> NbdServer {
-        NbdServer::build(blocks, Some(tls), true)
-    }
-
-    fn build(blocks: Blocks, tls: Option<CurrentAcceptor>, requires_grants: bool) -> NbdServer {
+    /// With `requires_grants`, a TCP client can use only the devices that its certificate names.
+    pub fn new(blocks: Blocks, tls: Option<CurrentAcceptor>, requires_grants: bool) -> NbdServer {
+        assert!(tls.is_some() || !requires_grants, "grants are in clients' certificates");
         NbdServer(Arc::new(Server {
             blocks,
             tls,

@@ -200,7 +200,7 @@ impl Store {
         let Some(object) = self.objects.get(&key, None, OBJECT_BYTES_MAX).await? else {
             return Ok(None);
         };
-        let (head, extension) = Head::decode_extended(&key, &object.bytes)?;
+        let (head, extension) = Head::decode(&key, &object.bytes)?;
         Ok(Some(StoredHead { head, extension, etag: object.etag }))
     }
 

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use nilas_base::ByteRange;
 use nilas_block::format::{
-    ChunkMap, Folder, Head, ObjectId, PACK_CHUNKS_MAX, PackIndex, Replay, SIZE_BYTES_MAX,
+    ChunkMap, Folder, Head, Lineage, ObjectId, PACK_CHUNKS_MAX, PackIndex, Replay, SIZE_BYTES_MAX,
 };
 use nilas_ec::Durability;
 use nilas_ec::store::checksum;
@@ -15,15 +15,16 @@ use nilas_ec::store::checksum;
 pub fn run(data: &[u8]) {
     let (folder, id) = (Folder::new("", "disk", 1), ObjectId(2));
     let _ = PackIndex::decode(&folder, id, &sealed(b"NILASBPK", data));
-    if let Ok(head) = Head::decode("head", &sealed(b"NILASBHD", data)) {
-        assert_eq!(Head::decode("head", &head.encode()).as_ref(), Ok(&head));
+    if let Ok((head, _)) = Head::decode("head", &sealed(b"NILASBHD", data)) {
+        assert_eq!(Head::decode("head", &head.encode()), Ok((head.clone(), None)));
         let mut map = ChunkMap::default();
         head.changes.iter().for_each(|change| map.apply(change));
         check(&map);
     }
     let _ = Head::decode("head", &sealed_as(b"NILASBHD", 2, data));
     let (get, parts) = (async |_, _| Ok(Some(sealed(b"NILASBMP", data))), [id]);
-    let loading = pin!(ChunkMap::load(&folder, &parts, &[], &get));
+    let lineage = Lineage::alone(folder);
+    let loading = pin!(ChunkMap::load(&lineage, &parts, &[], &get));
     if let Poll::Ready(Ok(map)) = loading.poll(&mut Context::from_waker(Waker::noop())) {
         check(&map);
     }

@@ -157,7 +157,7 @@ impl Device {
         let head = self.current_head();
         let Snapshot { size_bytes, map: parts, .. } = head.snapshot(name)?.clone();
         let get = async |key, range| self.store.get(key, range).await;
-        let map = ChunkMap::load_from(&self.content.lineage, &parts, &[], &get).await?;
+        let map = ChunkMap::load(&self.content.lineage, &parts, &[], &get).await?;
         // Covering the log without applying it discards its writes.
         let (sequence, allocated_bytes) = (self.sequence.get(), map.allocated_bytes());
         let changes = Vec::new();

@@ -43,7 +43,7 @@ impl FromStr for Writers {
 
 /// See the module. The order of the fields is part of the format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Extension {
+pub struct Extension {
     /// The ID of the write-back layout that has the device's log.
     pub(crate) layout: u64,
     pub(crate) writers: Writers,
@@ -86,7 +86,7 @@ impl Extension {
 
 /// The folders that hold a device's packs and map parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Lineage {
+pub struct Lineage {
     /// Each with the last epoch whose objects it holds, in ascending order.
     inherited: Vec<(u32, Folder)>,
     pub(crate) own: Folder,
@@ -106,7 +106,7 @@ impl Lineage {
     }
 
     /// That of a device that is no clone.
-    pub(super) fn alone(own: Folder) -> Lineage {
+    pub fn alone(own: Folder) -> Lineage {
         Lineage { inherited: Vec::new(), own }
     }
 

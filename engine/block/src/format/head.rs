@@ -101,15 +101,8 @@ impl Head {
         }
     }
 
-    /// Reads the fields that all versions of the object at `key` have. [`super::Image`] also follows a clone to its source.
-    pub fn decode(key: &str, bytes: &[u8]) -> Result<Head, Error> {
-        Head::decode_extended(key, bytes).map(|(head, _)| head)
-    }
-
-    pub(crate) fn decode_extended(
-        key: &str,
-        bytes: &[u8],
-    ) -> Result<(Head, Option<Extension>), Error> {
+    /// Reads the object at `key`. [`super::Image`] also follows a clone to its source.
+    pub fn decode(key: &str, bytes: &[u8]) -> Result<(Head, Option<Extension>), Error> {
         let (head, extension): (Head, Option<Extension>) = match open_frame(MAGIC, key, bytes)? {
             (1, fields) => (decode_fields(fields).ok_or_else(|| corrupt(key))?, None),
             (EXTENDED_VERSION, fields) => {

@@ -30,7 +30,7 @@ impl Image {
         check_name(name)?;
         let key = head_key(prefix, name);
         let stored = get(key.clone(), None).await?.ok_or_else(|| Error::no_device(name))?;
-        let (head, extension) = Head::decode_extended(&key, &stored)?;
+        let (head, extension) = Head::decode(&key, &stored)?;
         if head.is_deleted {
             return Err(Error::no_device(name));
         }
@@ -39,7 +39,7 @@ impl Image {
             Some(name) => head.snapshot(name).map(|it| (it.size_bytes, &it.map, &[][..]))?,
         };
         let lineage = Lineage::new(prefix, name, &head, extension.as_ref());
-        let map = ChunkMap::load_from(&lineage, parts, changes, &get).await?;
+        let map = ChunkMap::load(&lineage, parts, changes, &get).await?;
         Ok(Image { lineage, size_bytes, map })
     }
 

@@ -84,16 +84,6 @@ pub struct ChunkMap {
 impl ChunkMap {
     /// Loads a saved map and applies the changes since. `get` is as for [`super::Image::load`].
     pub async fn load(
-        folder: &Folder,
-        parts: &[ObjectId],
-        changes: &[Change],
-        get: &impl AsyncFn(String, Option<ByteRange>) -> Result<Option<Bytes>, Error>,
-    ) -> Result<ChunkMap, Error> {
-        ChunkMap::load_from(&Lineage::alone(folder.clone()), parts, changes, get).await
-    }
-
-    /// The same for a device that may be a clone.
-    pub(crate) async fn load_from(
         lineage: &Lineage,
         parts: &[ObjectId],
         changes: &[Change],

@@ -304,7 +304,7 @@ fn version_two_is_written_as_documented_and_finds_the_objects_of_a_clone() {
     let added = b"\x09\x01\x02\x01a\x01s\x05\x02\x01b\x01s\x06\x03\x01\x01t\x01d";
     let expected = [&b"NILASBHD\x02"[..], &old[9..old.len() - 4], added].concat();
     assert_eq!(bytes, [&expected[..], &checksum(&expected).to_le_bytes()].concat());
-    assert_eq!(Head::decode_extended("head", &bytes), Ok((head.clone(), Some(extension.clone()))));
+    assert_eq!(Head::decode("head", &bytes), Ok((head.clone(), Some(extension.clone()))));
     let lineage = Lineage::new("", "c", &head, Some(&extension));
     let holders = [1, 2, 3, 4].map(|epoch| lineage.folder(ObjectId::first(epoch)).incarnation);
     assert_eq!(holders, [5, 5, 6, 7]);

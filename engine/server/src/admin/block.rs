@@ -79,7 +79,7 @@ pub(super) fn summary_json(node: &NodeView) -> Value {
 }
 
 async fn list(State(state): State<Arc<AdminState>>) -> Response {
-    let devices = async { configured(&state)?.list_details().await.map_err(refusal) };
+    let devices = async { configured(&state)?.list().await.map_err(refusal) };
     respond(devices.await.map(|listing| json!(listing)))
 }
 
@@ -132,10 +132,10 @@ async fn execute(blocks: &Blocks, name: &str, body: Body, example: &str) -> Resu
     }
     let result = match (name, snapshot.as_deref(), *size_bytes, source.as_deref()) {
         ("create", None, Some(size_bytes), None) => {
-            blocks.create_device(device, size_bytes, *durability, writers.unwrap_or_default()).await
+            blocks.create(device, size_bytes, *durability, writers.unwrap_or_default()).await
         }
         ("clone", None, None, Some(source)) => {
-            blocks.create_clone(source, device, *durability, writers.unwrap_or_default()).await
+            blocks.clone_snapshot(source, device, *durability, writers.unwrap_or_default()).await
         }
         ("set", None, None, None) => set(blocks, &body).await,
         ("adopt", None, None, None) => blocks.adopt(device).await,

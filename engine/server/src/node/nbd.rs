@@ -39,8 +39,8 @@ impl Node {
         let Some((own, blocks)) = config.block.as_ref().zip(self.blocks()) else { return Ok(()) };
         let tcp = own.listen.map(|address| port::reserve("block.listen", address)).transpose();
         let server = match self.live.block_acceptor() {
-            Some(acceptor) => NbdServer::with_grants(blocks.clone(), acceptor),
-            None => NbdServer::new(blocks.clone(), self.live.acceptor()),
+            Some(acceptor) => NbdServer::new(blocks.clone(), Some(acceptor), true),
+            None => NbdServer::new(blocks.clone(), self.live.acceptor(), false),
         };
         self.nbd = Some(NbdService {
             server,

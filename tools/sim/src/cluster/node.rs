@@ -198,7 +198,7 @@ impl Run {
         let shape = machine.shape;
         let blocks = write_back.as_ref().zip(self.backend.block_settings());
         let blocks = blocks.map(|(it, settings)| Blocks::new(settings, it.durable(), shape.shards));
-        let nbd = blocks.clone().map(|blocks| NbdServer::new(blocks, None));
+        let nbd = blocks.clone().map(|blocks| NbdServer::new(blocks, None, false));
         let wal = write_back.as_ref().zip(self.backend.wal_entry());
         let wal = wal.map(|(it, entry)| Wal::new(vec![entry], it.durable(), shape.shards));
         let mut config = node::config(&shape);

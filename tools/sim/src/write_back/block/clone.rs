@@ -47,7 +47,7 @@ impl User {
         let (name, durability) = (format!("clone-{:x}", self.rng.next_u64()), self.durability);
         let cloning = async |blocks: &Blocks, device: &str| {
             let source = format!("{device}@{snapshot}");
-            match blocks.clone_snapshot(&source, &name, durability, Writers::One).await {
+            match blocks.clone_snapshot(&source, &name, Some(durability), Writers::One).await {
                 Err(error) if error.kind == ErrorKind::Conflict => {
                     blocks.describe(&name).await.map(drop)
                 }

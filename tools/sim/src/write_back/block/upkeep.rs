@@ -47,7 +47,7 @@ impl User {
         let (size, durability, writers) =
             (self.disk.content.len() as u64, self.durability, self.writers);
         self.command("create", async |blocks, name| {
-            blocks.create_with(name, size, durability, writers).await
+            blocks.create(name, size, Some(durability), writers).await
         })
         .await;
     }

@@ -190,7 +190,7 @@ impl Clients {
         let Some(blocks) = self.draw_process().and_then(|it| it.blocks.clone()) else {
             return false;
         };
-        blocks.create_device(DEVICE, DEVICE_BYTES, choice, Writers::One).await.is_ok()
+        blocks.create(DEVICE, DEVICE_BYTES, choice, Writers::One).await.is_ok()
     }
 
     /// Checks the acknowledged records, and appends more until the connection ends.
