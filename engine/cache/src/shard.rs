@@ -253,7 +253,7 @@ impl Shard {
         self.counters.exchange_call();
         let _counted = CallInFlight::new(self);
         let lane = if Mutation::ListingHoldsCalls.is_planted() { Lane::Client } else { lane };
-        self.exchange.call_on(lane, to, call).await
+        self.exchange.call(lane, to, call).await
     }
 
     /// Sends a call to every shard, this one included, and waits until all have answered.

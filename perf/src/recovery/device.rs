@@ -203,7 +203,7 @@ impl CacheDevice {
         let reactor = Reactor::new(ring, Clock::system());
         let queue = IoQueue::default();
         let area = |kind| {
-            AreaStore::new(AreaConfig {
+            let config = AreaConfig {
                 reactor: reactor.clone(),
                 file: device.file.clone(),
                 place: device.superblock.place(kind, number).expect("each shard has each kind"),
@@ -212,7 +212,8 @@ impl CacheDevice {
                 header_bytes_max: HEADER_BYTES,
                 buffer_bytes_max: BUFFER_BYTES,
                 policies: AreaPolicies::default(),
-            })
+            };
+            AreaStore::new(config, None)
         };
         let (data, metadata) = (area(AreaKind::Data), area(AreaKind::Metadata));
         Ok(Stores { reactor, data, metadata, segment_bytes: device.superblock.segment_bytes })

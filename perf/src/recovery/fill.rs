@@ -3,6 +3,7 @@
 
 use nilas_base::Rng;
 use nilas_shards::area::{AreaStore, Offered};
+use nilas_shards::share::ShareId;
 use nilas_shards::store::BlockId;
 
 use super::Filling;
@@ -75,7 +76,7 @@ impl Records {
         version[8..].copy_from_slice(&self.rng.next_u64().to_le_bytes());
         let block = BlockId { version, index: 0 };
         loop {
-            match area.offer(block, &IDENTITY, 0, &[&self.bytes]) {
+            match area.offer(block, ShareId::NONE, &IDENTITY, 0, Vec::new(), &[&self.bytes]) {
                 Offered::Taken | Offered::Held => return true,
                 Offered::Busy => area.room().await,
                 Offered::Refused => return false,

@@ -209,12 +209,9 @@ struct Pin {
 impl AreaStore {
     /// The store of an area of which nothing is known yet: all misses, and nothing is kept before
     /// [`AreaStore::recover`] has ended.
-    pub fn new(config: AreaConfig) -> AreaStore {
-        AreaStore::with_share(config, None)
-    }
-
-    /// The same in a shard's slots of a pooled device, if `share` is given. The place is then its nominal one.
-    pub fn with_share(config: AreaConfig, share: Option<PoolShare>) -> AreaStore {
+    ///
+    /// On a pooled device, `share` gives the shard's slots, and the place is only the nominal one.
+    pub fn new(config: AreaConfig, share: Option<PoolShare>) -> AreaStore {
         let AreaConfig { reactor, file, place, queue, .. } = config;
         let AreaConfig { index_bytes_max, header_bytes_max, policies, .. } = config;
         let policy_bytes_max = index_bytes_max / POLICY_DIVISOR;

@@ -146,17 +146,11 @@ struct Core {
 impl Journal {
     /// Reads the area, and has its owner look at each entry as it is read: of what it was shown it may believe nothing
     /// before it knows that the journal is [`Replay::Whole`]. Then the journal takes entries. One that cannot be written
-    /// has failed from the beginning.
+    /// has failed from the beginning. The journal consists of the ranges `extents` of its device, in order.
     ///
     /// # Panics
     /// Where the area is shorter than any that is laid out.
-    pub async fn open(config: JournalConfig, look: impl FnMut(&[u8])) -> (Journal, Replay) {
-        let extents = config.place.extents();
-        Journal::open_in(config, extents, look).await
-    }
-
-    /// The same for a journal that consists of these ranges of its device, in order.
-    pub async fn open_in(
+    pub async fn open(
         config: JournalConfig,
         extents: Vec<Range<u64>>,
         look: impl FnMut(&[u8]),

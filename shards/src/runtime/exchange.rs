@@ -101,17 +101,12 @@ impl<C: Send + 'static> Exchange<C> {
         self.0.mesh.mark_all(self.0.me);
     }
 
-    /// [`Exchange::call_on`] on [`Lane::Client`].
-    pub fn call(&self, to: ShardId, question: Box<C>) -> impl Future<Output = Box<C>> {
-        self.call_on(Lane::Client, to, question)
-    }
-
     /// Sends `request` to a shard and returns it with the response. Waits for a slot of the lane first, in
     /// arrival order. If the future is dropped, the box is dropped when it returns.
     ///
     /// # Panics
     /// If a [`HandlerTask`] calls on a lane other than [`Lane::Immediate`].
-    pub async fn call_on(&self, lane: Lane, to: ShardId, request: Box<C>) -> Box<C> {
+    pub async fn call(&self, lane: Lane, to: ShardId, request: Box<C>) -> Box<C> {
         assert!(
             lane == Lane::Immediate || !self.0.in_handler_task.get(),
             "a handler's task may only make immediate calls, or it could wait for its own slot"
@@ -121,14 +116,9 @@ impl<C: Send + 'static> Exchange<C> {
         slot.answer().await
     }
 
-    /// [`Exchange::notify_on`] on [`Lane::Client`].
-    pub fn notify(&self, to: ShardId, notice: C) {
-        self.notify_on(Lane::Client, to, notice);
-    }
-
     /// Sends a hint whose answer nobody waits for; it is dropped if no place is free. Its box is kept for the next
     /// one as it comes back, so the handler should leave nothing in it.
-    pub fn notify_on(&self, lane: Lane, to: ShardId, notice: C) {
+    pub fn notify(&self, lane: Lane, to: ShardId, notice: C) {
         let taken = self.0.slots(to, lane).borrow_mut().take_for_notice();
         let Some((slot, used)) = taken else { return };
         let content = match used {

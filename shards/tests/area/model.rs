@@ -14,6 +14,7 @@ use nilas_shards::area::{
 };
 use nilas_shards::carry_over::CarryOverKind;
 use nilas_shards::disk::{AreaPlace, DeviceId, Generation, PAGE_BYTES, SegmentHeader};
+use nilas_shards::share::ShareId;
 use nilas_shards::{DiskCondition, File, Reactor, SimulatedWorld};
 
 use crate::content::{block, content, identity, whatever_summary};
@@ -344,7 +345,7 @@ impl Life {
         let stage = medium.stage();
         let reactor = stage.reactor();
         let ceilings = medium.ceilings.get();
-        let area = AreaStore::new(AreaConfig {
+        let config = AreaConfig {
             reactor: reactor.clone(),
             file: medium.handle(),
             place: medium.place(),
@@ -353,8 +354,8 @@ impl Life {
             header_bytes_max: ceilings.header_bytes,
             buffer_bytes_max: ceilings.buffer_bytes,
             policies: medium.policies.get(),
-        });
-        let kept = Kept { area, ceilings };
+        };
+        let kept = Kept { area: AreaStore::new(config, None), ceilings };
         let recovered = Recovered::default();
         Life { stage, medium: Rc::clone(medium), reactor, kept, recovered }
     }
@@ -476,7 +477,14 @@ impl Kept {
         let bytes = content(number, range);
         let (first, second) = bytes.split_at(bytes.len() / 3);
         let (identity, pieces) = (identity(number), [first, second]);
-        let offered = self.area.offer(block(number), &identity, range.start as u32, &pieces);
+        let offered = self.area.offer(
+            block(number),
+            ShareId::NONE,
+            &identity,
+            range.start as u32,
+            Vec::new(),
+            &pieces,
+        );
         self.check_ceilings();
         offered
     }

@@ -7,6 +7,7 @@ use nilas_base::ByteRange;
 use nilas_shards::area::{AreaConfig, AreaPolicies, AreaStore, DevicePools, IoQueue, Offered};
 use nilas_shards::disk::{AreaKind, DeviceId, Layout, Superblock};
 use nilas_shards::journal::OfflineJournals;
+use nilas_shards::share::ShareId;
 use nilas_shards::{File, SimulatedWorld};
 
 use crate::content::block;
@@ -59,7 +60,7 @@ impl Node {
                 buffer_bytes_max: 1 << 20,
                 policies: AreaPolicies::default(),
             };
-            let store = AreaStore::with_share(config, share);
+            let store = AreaStore::new(config, share);
             assert_eq!(self.world.block_on(store.recover()).damaged, 0);
             store
         };
@@ -73,7 +74,9 @@ impl Node {
     fn keep(&self, numbers: Range<u32>) {
         for number in numbers {
             let (store, bytes) = (self.owner(number), content(number));
-            while store.offer(block(number), b"object", 0, &[&bytes]) == Offered::Busy {
+            let offer =
+                || store.offer(block(number), ShareId::NONE, b"object", 0, Vec::new(), &[&bytes]);
+            while offer() == Offered::Busy {
                 self.world.block_on(store.room());
             }
         }

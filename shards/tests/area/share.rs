@@ -97,8 +97,7 @@ fn a_share_at_its_maximum_gives_up_unread_blocks_for_new_ones() {
     assert_eq!(device.held(0..58), 20, "a share that writes nothing loses nothing");
 
     let offer = |device: &Device| {
-        let bytes = (Vec::new(), &[&[0; 200_000][..]][..]);
-        device.set.get(0).offer_in((block(1000), TEAM), b"new", 0, bytes)
+        device.set.get(0).offer(block(1000), TEAM, b"new", 0, Vec::new(), &[&[0; 200_000]])
     };
     assert_eq!(offer(&device), nilas_shards::area::Offered::Refused);
     [200, 201].into_iter().for_each(|minutes| device.tick(Duration::from_mins(minutes)));

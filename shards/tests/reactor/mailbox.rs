@@ -36,7 +36,7 @@ pub(crate) fn calls_to_oneself_are_answered(stage: &Stage) {
     exchange.serve(add);
     stage.block_on(async {
         for number in 0..1000 {
-            let answer = exchange.call(exchange.me(), question(number, 1)).await;
+            let answer = exchange.call(Lane::Client, exchange.me(), question(number, 1)).await;
             assert_eq!(answer.sum, Some(number + 1));
         }
     });
@@ -52,7 +52,7 @@ pub(crate) fn shards_answer_each_other(stage: &Stage) {
             let (exchange, answered) = (exchange.clone(), Rc::clone(&answered));
             let to = ShardId((number % 3) as u16);
             reactor.spawn(async move {
-                let answer = exchange.call(to, question(number, 5)).await;
+                let answer = exchange.call(Lane::Client, to, question(number, 5)).await;
                 assert_eq!(answer.sum, Some(number + 5));
                 answered.set(answered.get() + 1);
             });
@@ -77,7 +77,7 @@ pub(crate) fn a_full_mailbox_waits_in_order(stage: &Stage) {
     for number in 0..calls {
         let (calling, order) = (calling.clone(), Rc::clone(&order));
         caller.spawn(async move {
-            calling.call(ShardId(1), question(number, 0)).await;
+            calling.call(Lane::Client, ShardId(1), question(number, 0)).await;
             order.borrow_mut().push(number);
         });
     }
@@ -102,7 +102,7 @@ pub(crate) fn a_dropped_call_gives_its_place_back(stage: &Stage) {
         let short = Duration::from_millis(2);
         // Twice as many as there are places: half of them are dropped while they wait for one.
         let calls: Vec<_> = (0..2 * CALLS_IN_FLIGHT_MAX)
-            .map(|_| Box::pin(calling.call(ShardId(1), question(1, 1))))
+            .map(|_| Box::pin(calling.call(Lane::Client, ShardId(1), question(1, 1))))
             .collect();
         for mut call in calls {
             let _ = caller.timeout(Duration::ZERO, call.as_mut()).await;
@@ -114,7 +114,7 @@ pub(crate) fn a_dropped_call_gives_its_place_back(stage: &Stage) {
     serving.serve(add);
     stage.block_on(async {
         for number in 0..3 * CALLS_IN_FLIGHT_MAX as u64 {
-            let answer = calling.call(ShardId(1), question(number, 2)).await;
+            let answer = calling.call(Lane::Client, ShardId(1), question(number, 2)).await;
             assert_eq!(answer.sum, Some(number + 2));
         }
     });
@@ -131,13 +131,13 @@ pub(crate) fn a_full_lane_delays_no_other_and_is_reported(stage: &Stage) {
     for _ in 0..2 * calls_max + 1 {
         let calling = calling.clone();
         caller.spawn(async move {
-            calling.call_on(Lane::Background, ShardId(1), question(0, 0)).await;
+            calling.call(Lane::Background, ShardId(1), question(0, 0)).await;
         });
     }
     stage.until(&caller, || held.borrow().len() == calls_max);
     assert_eq!(calling.check_blocked(), 1);
     for lane in [Lane::Client, Lane::Journal, Lane::Immediate] {
-        assert_eq!(stage.block_on(calling.call_on(lane, ShardId(1), question(1, 2))).sum, Some(3));
+        assert_eq!(stage.block_on(calling.call(lane, ShardId(1), question(1, 2))).sum, Some(3));
     }
     assert_eq!(calling.check_blocked(), 2, "replies on other lanes do not count");
     held.borrow_mut().drain(..).for_each(add);
@@ -155,7 +155,11 @@ fn a_handler_task_cannot_make_a_call_that_waits() {
     let stage = Stage::simulated();
     let [(_reactor, exchange)] = exchanges(&stage);
     exchange.serve(add);
-    stage.block_on(exchange.handler_task(exchange.call(exchange.me(), question(1, 2))));
+    stage.block_on(exchange.handler_task(exchange.call(
+        Lane::Client,
+        exchange.me(),
+        question(1, 2),
+    )));
 }
 
 #[test]
@@ -165,5 +169,5 @@ fn the_handler_of_an_immediate_call_cannot_defer_its_reply() {
     let [(_reactor, exchange)] = exchanges(&stage);
     let held = RefCell::new(Vec::new());
     exchange.serve(move |call| held.borrow_mut().push(call));
-    stage.block_on(exchange.call_on(Lane::Immediate, exchange.me(), question(1, 2)));
+    stage.block_on(exchange.call(Lane::Immediate, exchange.me(), question(1, 2)));
 }

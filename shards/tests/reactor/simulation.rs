@@ -2,7 +2,7 @@
 
 use crate::stage::{listener, receive, send};
 use nilas_base::{Rng, ShardId};
-use nilas_shards::{Exchange, SimulatedWorld, TraceEvent};
+use nilas_shards::{Exchange, Lane, SimulatedWorld, TraceEvent};
 use std::time::Duration;
 
 /// Two shards that serve and ask each other, and eight clients on a third reactor.
@@ -31,7 +31,8 @@ fn play(seed: u64) -> (u64, Vec<TraceEvent>) {
                         && !received.is_empty()
                     {
                         let to = ShardId(u16::from(received[0] % 2));
-                        let answer = exchange.call(to, Box::new(received.len() as u64)).await;
+                        let answer =
+                            exchange.call(Lane::Client, to, Box::new(received.len() as u64)).await;
                         // A client may be gone before it has read the answer to its last piece.
                         if send(&socket, &answer.to_le_bytes()).await.is_err() {
                             return;

@@ -3,7 +3,7 @@
 use crate::stage::{connection, receive, send};
 use nilas_base::{Clock, ShardId};
 use nilas_shards::{
-    CALLS_IN_FLIGHT_MAX, Delivered, Doorbell, Exchange, ExchangeSeat, Reactor, RingBody,
+    CALLS_IN_FLIGHT_MAX, Delivered, Doorbell, Exchange, ExchangeSeat, Lane, Reactor, RingBody,
     RingOptions, Socket, open_ring, pin_to_core, usable_cores,
 };
 use std::cell::Cell;
@@ -114,7 +114,7 @@ fn serve_and_call(seat: ExchangeSeat<u64>, reactor: &Reactor, answered: &Arc<Ato
         let (exchange, answered) = (exchange.clone(), Arc::clone(answered));
         reactor.spawn(async move {
             for round in 0..10 {
-                let answer = exchange.call(to, Box::new(number + round)).await;
+                let answer = exchange.call(Lane::Client, to, Box::new(number + round)).await;
                 assert_eq!(*answer, 2 * (number + round));
                 answered.fetch_add(1, Ordering::Relaxed);
             }

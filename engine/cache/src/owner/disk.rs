@@ -106,7 +106,7 @@ impl DiskTier {
                     policies,
                 };
                 let slots = devices[device].pools(pools).map(|it| it.share(kind, shard.0));
-                (device, AreaStore::with_share(config, slots))
+                (device, AreaStore::new(config, slots))
             }))
             .with_protection(budget.protection_bytes())
         };
@@ -451,7 +451,7 @@ fn offer(
             area.note_lost();
             return nothing;
         }
-        match area.offer_in((block, share), identity, at as u32, (leases, &pieces)) {
+        match area.offer(block, share, identity, at as u32, leases, &pieces) {
             Offered::Taken | Offered::Held => at = end,
             Offered::Busy => return ByteRange::new(at, run.end),
             Offered::Refused => return nothing,

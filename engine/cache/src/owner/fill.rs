@@ -318,7 +318,7 @@ pub(crate) fn prepare(shard: &Rc<Shard>, want: BlockWant) {
     }
     shard.counters.exchange_call();
     let call = Call::Prepare(want);
-    shard.exchange.notify_on(call.lane(), owner, call);
+    shard.exchange.notify(call.lane(), owner, call);
 }
 
 /// Answers [`Call::Prepare`]: where memory or the origin is short, those who wait go first.

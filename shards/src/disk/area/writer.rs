@@ -169,38 +169,20 @@ impl Writer {
 }
 
 impl AreaStore {
-    /// Keeps the bytes of a block from `first_byte` on, which lies at a page, if there is room for them now.
+    /// Keeps the bytes of a block from `first_byte` on, which lies at a page, if there is room for them now and the
+    /// share stays within its maximum. The bytes are those of `leases`, which are whole pages and are not copied, followed
+    /// by those of `pieces`.
     ///
     /// # Panics
     /// Where they are none, or more than [`RECORD_DATA_BYTES_MAX`].
     pub fn offer(
         &self,
         block: BlockId,
+        share: ShareId,
         identity: &[u8],
         first_byte: u32,
+        leases: Vec<Lease>,
         pieces: &[&[u8]],
-    ) -> Offered {
-        self.offer_leased(block, identity, first_byte, (Vec::new(), pieces))
-    }
-
-    /// The same for the bytes of `leases`, which are whole pages and are not copied, followed by those of `pieces`.
-    pub fn offer_leased(
-        &self,
-        block: BlockId,
-        identity: &[u8],
-        first_byte: u32,
-        bytes: (Vec<Lease>, &[&[u8]]),
-    ) -> Offered {
-        self.offer_in((block, ShareId::NONE), identity, first_byte, bytes)
-    }
-
-    /// The same for a block of a share. Refused if the share would exceed its maximum.
-    pub fn offer_in(
-        &self,
-        (block, share): (BlockId, ShareId),
-        identity: &[u8],
-        first_byte: u32,
-        (leases, pieces): (Vec<Lease>, &[&[u8]]),
     ) -> Offered {
         let mut offer =
             Offer { block, identity, first_byte, leases, pieces, share, carried_uses: None };

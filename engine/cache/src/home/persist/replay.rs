@@ -106,7 +106,7 @@ async fn open(
             outline.pass(bytes.len(), entry, &shard.geometry);
         }
     };
-    let (journal, replay) = Journal::open_in(config, extents(shard, areas), look).await;
+    let (journal, replay) = Journal::open(config, extents(shard, areas), look).await;
     let outcome = match outline {
         Some(_) => "this shard discards its mappings and revalidates objects with the origin",
         None => "this shard relies on the copies on its other devices",

@@ -151,7 +151,9 @@ pub(super) enum Replay {
 /// Opens a journal, and keeps what it shows of itself. Where that is to be believed, it shows the same a second time.
 pub(super) async fn open(config: JournalConfig) -> (Journal, Replay) {
     let mut entries: Vec<Box<[u8]>> = Vec::new();
-    let (journal, replay) = Journal::open(config, |entry| entries.push(entry.into())).await;
+    let extents = config.place.extents();
+    let (journal, replay) =
+        Journal::open(config, extents, |entry| entries.push(entry.into())).await;
     let replay = match replay {
         journal::Replay::Fresh => Replay::Fresh,
         journal::Replay::Another => Replay::Another,
