@@ -275,7 +275,7 @@ pub fn with_tables(arena_bytes: u64, sector_bytes: u64) -> u64 {
 fn with_area(store_bytes: u64, area_bytes: Option<u64>, sector_bytes: u64) -> u64 {
     let mut budget_bytes = store_bytes;
     loop {
-        let left = StoreBudget::new(budget_bytes, area_bytes, sector_bytes).store_bytes;
+        let left = StoreBudget::new(budget_bytes, area_bytes.as_slice(), sector_bytes).store_bytes;
         if left == store_bytes {
             return budget_bytes;
         }

@@ -125,7 +125,7 @@ impl Actor {
         self.scene.origin.disturb_purged(&purge);
         let mut history = self.scene.history.borrow_mut();
         let has_device = self.scene.weather.device.is_some();
-        match done {
+        match done.result {
             // On a device that cannot be written it is known to hold until the node ends.
             Err(PurgeError::Passing) if !has_device => {
                 history.violation("a purge is passing without a device".to_owned());

@@ -13,21 +13,25 @@ use crate::shard::Shard;
 pub const PURGES_WAITING_MAX: usize = 64;
 
 /// What to purge, and where to say that it is done.
-pub type Order = (Purge, oneshot::Sender<Result<(), PurgeError>>);
+pub type Order = (Purge, oneshot::Sender<PurgeOutcome>);
 
-/// An order, and where to name the members that did not confirm it.
-type Queued = (Order, oneshot::Sender<Vec<String>>);
+#[derive(Debug)]
+pub struct PurgeOutcome {
+    pub result: Result<(), PurgeError>,
+    /// The names of the members that did not confirm the purge.
+    pub unconfirmed: Vec<String>,
+}
 
 /// Has things purged; clones reach the same node.
 #[derive(Clone, Debug)]
 pub struct PurgePort {
-    orders: mpsc::Sender<Queued>,
+    orders: mpsc::Sender<Order>,
 }
 
 /// The shards' side of a [`PurgePort`].
 #[derive(Debug)]
 pub struct PurgeQueue {
-    orders: mpsc::Receiver<Queued>,
+    orders: mpsc::Receiver<Order>,
 }
 
 /// Why nothing is known to be purged.
@@ -65,33 +69,27 @@ impl PurgePort {
     }
 
     /// Purges, and waits until every shard has. Works on any executor.
-    pub async fn purge(&self, what: Purge) -> Result<(), PurgeError> {
-        self.purge_naming_members(what).await.0
-    }
-
-    /// The same, with the names of the members that did not confirm it.
-    pub async fn purge_naming_members(&self, what: Purge) -> (Result<(), PurgeError>, Vec<String>) {
+    pub async fn purge(&self, what: Purge) -> PurgeOutcome {
+        let failed = |error| PurgeOutcome { result: Err(error), unconfirmed: Vec::new() };
         let (acknowledge, acknowledged) = oneshot::channel();
-        let (name, named) = oneshot::channel();
-        let result = match self.orders.try_send(((what, acknowledge), name)) {
-            Ok(()) => acknowledged.await.unwrap_or(Err(PurgeError::Stopping)),
-            Err(mpsc::error::TrySendError::Full(_)) => Err(PurgeError::Busy),
-            Err(mpsc::error::TrySendError::Closed(_)) => Err(PurgeError::Stopping),
-        };
-        (result, named.await.unwrap_or_default())
+        match self.orders.try_send((what, acknowledge)) {
+            Ok(()) => acknowledged.await.unwrap_or_else(|_| failed(PurgeError::Stopping)),
+            Err(mpsc::error::TrySendError::Full(_)) => failed(PurgeError::Busy),
+            Err(mpsc::error::TrySendError::Closed(_)) => failed(PurgeError::Stopping),
+        }
     }
 }
 
 impl PurgeQueue {
     /// The next order, and where it is acknowledged; `None` when nobody can give any more.
     pub async fn next(&mut self) -> Option<Order> {
-        self.orders.recv().await.map(|(order, _)| order)
+        self.orders.recv().await
     }
 }
 
 /// Carries the orders out until nobody can give any more.
 pub async fn serve(shard: Rc<Shard>, mut queue: PurgeQueue) {
-    while let Some(((what, acknowledge), name)) = queue.orders.recv().await {
+    while let Some((what, acknowledge)) = queue.next().await {
         let (purged, unconfirmed) = crate::home::purge::purge_everywhere(&shard, &what).await;
         let result = match purged {
             Err(_) => Err(PurgeError::Passing),
@@ -99,7 +97,7 @@ pub async fn serve(shard: Rc<Shard>, mut queue: PurgeQueue) {
             Ok(()) => Err(PurgeError::Unconfirmed),
         };
         // Who has stopped waiting has been served all the same.
-        let _ = (name.send(unconfirmed), acknowledge.send(result));
+        let _ = acknowledge.send(PurgeOutcome { result, unconfirmed });
     }
 }
 
@@ -115,17 +113,17 @@ mod tests {
         let waiting: Vec<_> = (0..PURGES_WAITING_MAX)
             .map(|_| {
                 let port = port.clone();
-                tokio::spawn(async move { port.purge(what()).await })
+                tokio::spawn(async move { port.purge(what()).await.result })
             })
             .collect();
         while port.orders.capacity() > 0 {
             tokio::task::yield_now().await;
         }
-        assert_eq!(port.purge(what()).await, Err(PurgeError::Busy));
+        assert_eq!(port.purge(what()).await.result, Err(PurgeError::Busy));
         drop(queue);
         for purge in waiting {
             assert_eq!(purge.await.expect("no panic"), Err(PurgeError::Stopping));
         }
-        assert_eq!(port.purge(what()).await, Err(PurgeError::Stopping));
+        assert_eq!(port.purge(what()).await.result, Err(PurgeError::Stopping));
     }
 }

@@ -41,7 +41,6 @@ pub struct ScanEvent {
 #[derive(Default)]
 pub struct ScanFeed {
     partitions: Box<[Partition]>,
-    missed: Notify,
     /// It is here because the feed is all that the shards share for prefetch.
     pub(crate) history: ReaderHistory,
 }
@@ -75,7 +74,6 @@ impl ScanFeed {
         ring.force_push(event);
         if is_miss {
             partition.missed.notify_one();
-            self.missed.notify_one();
         }
     }
 
@@ -84,33 +82,19 @@ impl ScanFeed {
         self.partitions.len()
     }
 
-    /// Waits until there has been a miss since the last call.
-    pub async fn missed(&self) {
-        self.missed.notified().await;
-    }
-
-    /// The same for one partition.
-    pub async fn missed_in(&self, partition: usize) {
+    /// Waits until there has been a miss in a partition since the last call.
+    pub async fn missed(&self, partition: usize) {
         self.partitions[partition].missed.notified().await;
     }
 
-    /// Takes the events that wait, oldest first.
-    pub fn drain(&self) -> Vec<ScanEvent> {
-        drain(&self.partitions)
+    /// Takes a partition's events, oldest first.
+    pub fn drain(&self, partition: usize) -> Vec<ScanEvent> {
+        let rings = self.partitions[partition].rings.iter();
+        let mut events: Vec<ScanEvent> =
+            rings.flat_map(|ring| (0..ring.len()).map_while(|_| ring.pop())).collect();
+        events.sort_by_key(|event| event.at);
+        events
     }
-
-    /// The same for one partition.
-    pub fn drain_partition(&self, partition: usize) -> Vec<ScanEvent> {
-        drain(&self.partitions[partition..=partition])
-    }
-}
-
-fn drain(partitions: &[Partition]) -> Vec<ScanEvent> {
-    let rings = partitions.iter().flat_map(|partition| &partition.rings);
-    let mut events: Vec<ScanEvent> =
-        rings.flat_map(|ring| (0..ring.len()).map_while(|_| ring.pop())).collect();
-    events.sort_by_key(|event| event.at);
-    events
 }
 
 /// What a key shares with the other files of its table, or of its folder and that folder's partitions.

@@ -11,7 +11,7 @@ use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Json, Response};
 use nilas_cache::object::purge_log::{Purge, PurgeScope};
-use nilas_cache::port::purge::PurgeError;
+use nilas_cache::port::purge::{PurgeError, PurgeOutcome};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -161,8 +161,9 @@ async fn purge_one(node: &NodeView, what: &Purge) -> Result<(), Failure> {
     let members =
         node.cluster.as_ref().map(|it| it.cluster.settings.peer_timeout.max(PURGE_TIME_MAX));
     let time_max = PURGE_TIME_MAX + members.unwrap_or_default();
-    let purging = node.purges.purge_naming_members(what.clone());
-    let Ok((result, unconfirmed)) = tokio::time::timeout(time_max, purging).await else {
+    let purging = node.purges.purge(what.clone());
+    let Ok(PurgeOutcome { result, unconfirmed }) = tokio::time::timeout(time_max, purging).await
+    else {
         let message = format!(
             "the purge did not finish within {time_max:?} and is still running; repeat it to \
              confirm that it has finished"

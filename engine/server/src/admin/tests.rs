@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use nilas_cache::metrics::{OriginEvent, Resource, Tier};
+use nilas_cache::port::purge::PurgeOutcome;
 use nilas_cache::telemetry::audit::AuditThread;
 use nilas_cache::telemetry::trace::Tracer;
 use nilas_config::{Inputs, Order, load};
@@ -258,7 +259,8 @@ async fn a_purge_is_answered_when_it_is_done() {
     server.show_with(Ok(String::new()), port);
     let shards = tokio::spawn(async move {
         let (what, done) = queue.next().await.expect("an order");
-        done.send(Ok(())).expect("it is waited for");
+        done.send(PurgeOutcome { result: Ok(()), unconfirmed: Vec::new() })
+            .expect("it is waited for");
         what
     });
     let (status, answer) = server.purge(JSON, order).await;
@@ -321,7 +323,7 @@ async fn who_purges_and_who_is_refused_is_recorded_and_who_reads_is_not() {
     server.show_with(Ok("it is there".to_owned()), purges);
     tokio::spawn(async move {
         while let Some((_, acknowledge)) = queue.next().await {
-            let _ = acknowledge.send(Ok(()));
+            let _ = acknowledge.send(PurgeOutcome { result: Ok(()), unconfirmed: Vec::new() });
         }
     });
     let headers = format!("authorization: Bearer {token}\r\ncontent-type: application/json\r\n");

@@ -24,7 +24,7 @@ pub(super) fn purge(node: &TestNode, scope: PurgeScope) {
     let what = Purge { bucket: BUCKET.to_owned(), scope };
     let purges = node.node().purges().clone();
     let purged = node.node().control().block_on(async move { purges.purge(what).await });
-    purged.expect("the shards answer");
+    purged.result.expect("the shards answer");
 }
 
 fn key(text: &str) -> PurgeScope {

@@ -192,7 +192,7 @@ impl Writer<'_> {
         let what = Purge { bucket: BUCKET.to_owned(), scope };
         let purges = self.node.node().purges().clone();
         let purged = self.node.node().control().block_on(async move { purges.purge(what).await });
-        purged.expect("the shards answer");
+        purged.result.expect("the shards answer");
     }
 
     /// Sends a whole write and leaves before its answer. It happens or not; once the origin shows

@@ -81,7 +81,7 @@ fn put(node: &TestNode, key: &str, bytes: &[u8]) -> u16 {
 fn purge(node: &TestNode, scope: PurgeScope) {
     let (purges, what) = (node.node().purges().clone(), Purge { bucket: BUCKET.to_owned(), scope });
     let purged = node.node().control().block_on(async move { purges.purge(what).await });
-    purged.expect("the disk is sound");
+    purged.result.expect("the disk is sound");
 }
 
 fn what_never_changes_is_told_without_a_question_after_a_restart(ring: RingBody) {

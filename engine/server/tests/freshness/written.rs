@@ -176,7 +176,7 @@ fn what_a_purge_has_overtaken_is_not_kept(ring: RingBody) {
         let (purges, what) =
             (node.node().purges().clone(), Purge { bucket: BUCKET.to_owned(), scope });
         let purged = node.node().control().block_on(async move { purges.purge(what).await });
-        purged.expect("the shards answer");
+        purged.result.expect("the shards answer");
     });
     assert!(node.client().get(&target(KEY), &[]).body == noise(1, 5000));
     assert_eq!(origin.requests("GET", &target(KEY)), 1);

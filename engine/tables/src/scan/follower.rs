@@ -98,7 +98,7 @@ pub(super) fn start(tables: &Tables, data_bytes: u64, runtime: &Runtime) {
 async fn run(tables: &Tables, shared: &Shared, partition: usize) {
     let (port, clock) = (&tables.scans, &tables.reading.clock);
     loop {
-        port.feed().missed_in(partition).await;
+        port.feed().missed(partition).await;
         shared.awake.fetch_add(1, Relaxed);
         let (datasets, loads) = (HashMap::default(), JoinSet::new());
         let mut follower = Follower { tables, shared, partition, datasets, loads };
@@ -125,7 +125,7 @@ async fn run(tables: &Tables, shared: &Shared, partition: usize) {
 impl Follower<'_> {
     async fn wait(&mut self, time_max: Duration) {
         tokio::select! {
-            () = self.tables.scans.feed().missed_in(self.partition) => {}
+            () = self.tables.scans.feed().missed(self.partition) => {}
             () = tokio::time::sleep(time_max) => {}
             Some(Ok((id, loaded))) = self.loads.join_next() => self.note_loaded(&id, loaded),
         }
@@ -136,7 +136,7 @@ impl Follower<'_> {
         while let Some(Ok((id, loaded))) = self.loads.try_join_next() {
             self.note_loaded(&id, loaded);
         }
-        for event in port.feed().drain_partition(self.partition) {
+        for event in port.feed().drain(self.partition) {
             self.note(&index, event);
         }
         self.limit_memory();

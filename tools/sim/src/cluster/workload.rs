@@ -253,7 +253,7 @@ impl Client {
         let (start, knew_all) = (scene.now(), self.knows_every_cache(node));
         let purge = Purge { bucket: BUCKET.to_owned(), scope: scope.clone() };
         node.requests.update(|requests| requests + 1);
-        let result = node.node.purges.purge(purge).await;
+        let result = node.node.purges.purge(purge).await.result;
         node.requests.update(|requests| requests - 1);
         let period = Period { start, end: scene.now() };
         let reached_all = knew_all && result.is_ok() && self.knows_every_cache(node);

@@ -86,7 +86,7 @@ impl DirtyObject {
             *result = self.act(async |mut client| {
                 let node = Rc::clone(&client.model.scene.running.borrow()[0]);
                 let purge = Purge { bucket: BUCKET.to_owned(), scope: PurgeScope::Bucket };
-                if let Err(error) = node.node.purges.purge(purge).await {
+                if let Err(error) = node.node.purges.purge(purge).await.result {
                     client.model.violation(&format!("the purge fails: {error}"));
                 }
                 client.read_whole(0).await

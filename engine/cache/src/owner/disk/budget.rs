@@ -72,14 +72,8 @@ impl DiskBudget {
 }
 
 impl StoreBudget {
-    /// A class's budget of so many bytes, whose area has `area_bytes` (none without a device) in sectors of
-    /// `sector_bytes`.
-    pub fn new(budget_bytes: u64, area_bytes: Option<u64>, sector_bytes: u64) -> StoreBudget {
-        StoreBudget::of_areas(budget_bytes, area_bytes.as_slice(), sector_bytes)
-    }
-
-    /// The same for any number of areas of these sizes.
-    pub fn of_areas(budget_bytes: u64, areas: &[u64], sector_bytes: u64) -> StoreBudget {
+    /// Divides a class's budget. `areas` are the sizes of its areas, of which it has none without a device.
+    pub fn new(budget_bytes: u64, areas: &[u64], sector_bytes: u64) -> StoreBudget {
         if areas.is_empty() {
             return StoreBudget { store_bytes: budget_bytes, disk: DiskBudget::default() };
         }
@@ -107,14 +101,14 @@ mod tests {
 
     #[test]
     fn without_a_device_the_store_has_all() {
-        let budget = StoreBudget::new(100 * MIB, None, 64 << 10);
+        let budget = StoreBudget::new(100 * MIB, &[], 64 << 10);
         assert_eq!(budget.store_bytes, 100 * MIB);
         assert_eq!(budget.disk.total_bytes(), 0);
     }
 
     #[test]
     fn a_terabyte_of_data_is_indexed_in_less_than_two_gigabytes() {
-        let budget = StoreBudget::new(8 << 30, Some(1 << 40), 64 << 10);
+        let budget = StoreBudget::new(8 << 30, &[1 << 40], 64 << 10);
         assert!(budget.disk.index_bytes < 2_000_000_000, "{budget:?}");
         assert!(budget.store_bytes > 6 << 30, "{budget:?}");
     }
@@ -125,7 +119,7 @@ mod tests {
             budget_mib in 32_u64..100_000,
             areas in prop::collection::vec((4 * MIB)..(1 << 44), 1..32),
         ) {
-            let StoreBudget { store_bytes, disk } = StoreBudget::of_areas(budget_mib * MIB, &areas, 64 << 10);
+            let StoreBudget { store_bytes, disk } = StoreBudget::new(budget_mib * MIB, &areas, 64 << 10);
             let mut bytes = store_bytes + disk.unwritten_bytes() + disk.protection_bytes();
             for area in &areas {
                 let share = disk.share(areas.len(), *area, areas.iter().sum());
@@ -142,7 +136,7 @@ mod tests {
             is_metadata: bool,
         ) {
             let sector_bytes = if is_metadata { 4 << 10 } else { 64 << 10 };
-            let budget = StoreBudget::new(budget_mib * MIB, Some(area_mib * MIB), sector_bytes);
+            let budget = StoreBudget::new(budget_mib * MIB, &[area_mib * MIB], sector_bytes);
             prop_assert!(budget.store_bytes + budget.disk.total_bytes() <= budget_mib * MIB);
             prop_assert!(budget.store_bytes >= budget_mib * MIB / 3);
         }
