@@ -17,7 +17,6 @@ mod write_back;
 
 pub use error::StartError;
 pub use live::LiveSettings;
-pub use write_back::store_released;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

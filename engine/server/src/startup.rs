@@ -27,7 +27,6 @@ use nilas_shards::{Finding, ProbeReport, Severity};
 pub use bucket::unknown_read_only;
 pub use check::check;
 pub(crate) use device::{Opened, open_each_device, usable_devices};
-pub use device::{open_cache_device, open_cache_devices};
 pub use generate::generate_credential;
 pub use memory::control_threads;
 pub use write_back::STORE_FILE_NAME;

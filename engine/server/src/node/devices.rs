@@ -7,7 +7,7 @@ use nilas_cache::object::identity::Geometry;
 use nilas_cache::owner::disk::{self, DevicePlace};
 use nilas_config::Config;
 use nilas_shards::area::DevicePools;
-use nilas_shards::device::{DeviceError, DeviceProblem, OpenDevice, open_shared_device};
+use nilas_shards::device::{DeviceError, DeviceProblem, OpenDevice};
 use nilas_shards::journal::OfflineJournals;
 use nilas_shards::{Reactor, RingBody, RingOptions, open_ring};
 
@@ -27,7 +27,7 @@ impl Node {
 
     /// Opens the devices, and returns those that are pooled.
     pub(super) fn open_devices(&mut self, config: &Config) -> Result<Vec<DevicePools>, StartError> {
-        let mut opened = startup::open_each_device(config, open_shared_device)?;
+        let mut opened = startup::open_each_device(config)?;
         if opened.iter().flatten().any(|(_, layout)| !layout.serves(config.server.shard_count)) {
             opened = self.reshard(config, opened)?;
         }

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nilas_base::{Clock, random_bytes};
+use nilas_base::random_bytes;
 use nilas_cache::cluster::Cluster;
 use nilas_config::Config;
 use nilas_tables::catalog::{CommitBarrier, CommitFiles, FileBarrier};
@@ -15,9 +15,8 @@ use tokio::runtime::Handle;
 use super::{Node, StartError};
 use crate::startup;
 
-/// How often a drained node checks whether its store is still needed, and how often it logs that it is.
+/// How often a drained node checks whether its store is still needed.
 const NEED_POLL_INTERVAL: Duration = Duration::from_millis(500);
-const NEED_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The time for the handover if the clients have used up `write_back.stop_timeout`.
 const HANDOVER_TIME_MIN: Duration = Duration::from_secs(10);
@@ -130,22 +129,5 @@ impl Node {
             );
         }
         dependents.is_empty()
-    }
-}
-
-/// Waits until nothing depends on the store of a drained node.
-pub async fn store_released(write_back: &WriteBack) {
-    let clock = Clock::system();
-    let mut next_log = clock.now();
-    while write_back.is_needed().await {
-        if clock.now() >= next_log {
-            next_log = clock.now().after(NEED_LOG_INTERVAL);
-            tracing::warn!(
-                "the drained node keeps running, because logs or dirty data still depend on its \
-                 write-back store; if this lasts, see `nilas write-back status`, and add a node or \
-                 run `nilas write-back drain`"
-            );
-        }
-        tokio::time::sleep(NEED_POLL_INTERVAL).await;
     }
 }

@@ -9,7 +9,7 @@ use nilas_origin::OriginSettings;
 use nilas_shards::Finding;
 use nilas_shards::device::{
     Access, Content, DeviceError, DevicePlan, DeviceProblem, DeviceProspect, Fresh, OpenDevice,
-    check_shared_device, open_device,
+    check_shared_device, open_shared_device,
 };
 use nilas_shards::disk::{AreaKind, DeviceId, Layout, Superblock};
 
@@ -108,41 +108,14 @@ fn prospect(found: &DeviceProspect) -> String {
     format!("{done} {} ({layout}), {}", path.display(), access_text(access))
 }
 
-/// As [`open_cache_devices`], but keeps only the first device open.
-///
-/// # Errors
-/// Those of [`open_cache_devices`].
-pub fn open_cache_device(config: &Config) -> Result<Option<OpenDevice>, DeviceError> {
-    Ok(open_cache_devices(config)?.0.into_iter().next())
-}
-
-/// Opens the devices and logs what became of them. Returns those that are open, and the status of all. Each gets
-/// separate areas for each shard, so unlike a node's start, this reformats a device whose shard count has changed.
-///
-/// # Errors
-/// None can be used, or one has a problem that a failed drive does not explain.
-pub fn open_cache_devices(
-    config: &Config,
-) -> Result<(Vec<OpenDevice>, Vec<DeviceStatus>), DeviceError> {
-    let open = |plan: &DevicePlan| {
-        let device = open_device(plan)?;
-        let layout = device.superblock.clone().into();
-        Ok((device, layout))
-    };
-    usable_devices(config, open_each_device(config, open)?)
-}
-
 /// A configured device, or the failure that the node can start without it for.
 pub(crate) type Opened = Result<(OpenDevice, Layout), DeviceError>;
 
 /// Opens each configured device. Fails if one has a problem that a failed drive does not explain.
-pub(crate) fn open_each_device(
-    config: &Config,
-    open: fn(&DevicePlan) -> Opened,
-) -> Result<Vec<Opened>, DeviceError> {
+pub(crate) fn open_each_device(config: &Config) -> Result<Vec<Opened>, DeviceError> {
     let (mut all, mut seen) = (Vec::new(), Vec::new());
     for plan in config.device_plans() {
-        match open(&plan) {
+        match open_shared_device(&plan) {
             Ok((device, layout)) => {
                 note_id(&mut seen, &device.path, &device.superblock)?;
                 log_opened(&device);
@@ -315,6 +288,10 @@ mod tests {
         format!("--{name}={}", path.display())
     }
 
+    fn open_first(config: &Config) -> Result<OpenDevice, DeviceError> {
+        Ok(usable_devices(config, open_each_device(config)?)?.0.remove(0))
+    }
+
     #[test]
     fn a_check_says_what_a_start_then_does() {
         let folder = tempfile::tempdir().expect("a temporary directory can be made");
@@ -325,7 +302,7 @@ mod tests {
             "(44MiB: 18MiB for data, 16MiB for metadata, 8MiB for mappings, in segments of 2MiB)";
         assert!(told.starts_with("format the cache device ") && told.contains(layout), "{told}");
         assert_eq!(std::fs::read_dir(folder.path()).expect("it is there").count(), 0);
-        let device = open_cache_device(&config).expect("it can be used").expect("it is configured");
+        let device = open_first(&config).expect("it can be used");
         assert!(told.contains(&device.path.display().to_string()), "{told}");
         let refusal = probe(&config).expect("it is in use").to_string();
         assert!(refusal.contains("is in use by another process"), "{refusal}");
@@ -344,7 +321,7 @@ mod tests {
             assert!(told.contains(part), "{part} is not in {told}");
         }
         assert_eq!(prospect(&config), None);
-        open_cache_device(&config).expect_err("it is missing");
+        open_first(&config).expect_err("it is missing");
         assert!(!missing.exists());
     }
 

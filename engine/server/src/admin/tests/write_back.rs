@@ -125,7 +125,11 @@ async fn a_node_reports_its_status_but_is_not_ready_until_it_knows_the_layout() 
     let line = format!("\nnilas_write_back_store_bytes {store_bytes}\n");
     assert!(server.get("/metrics", "").await.1.contains(&line));
     let write_back = fixture.node.as_ref().unwrap().write_back().unwrap();
-    let released = crate::node::store_released(write_back);
+    let released = async {
+        while write_back.is_needed().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
     tokio::time::timeout(Duration::from_secs(60), released).await.expect("nothing needs it");
 }
 
