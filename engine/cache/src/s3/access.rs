@@ -237,7 +237,6 @@ const SIGV2_REFUSED: &str = "Signature version 2 is not enabled. Please use AWS4
 mod tests {
     use nilas_service::access::Scope;
 
-    use super::*;
     use crate::home::invalidate::Touched;
 
     #[test]
