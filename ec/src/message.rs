@@ -38,9 +38,9 @@ pub struct Append {
 /// A request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// To any node: [`Response::Report`].
+    /// Retired. Only a member of 0.3.0 or older responds, with [`Response::Report`].
     Hello,
-    /// To a replica: refuse all lower terms from now on. [`Response::Fenced`].
+    /// Retired. It keeps its place, because variants are sent by number.
     Fence {
         /// The log.
         stream: StreamId,
@@ -102,7 +102,7 @@ pub enum Response {
     Done,
     /// The node's store.
     Report(Report),
-    /// The fence is durable, and the replica has these positions of the wanted term.
+    /// Retired, like [`Request::Fence`].
     Fenced(Range<u64>),
     /// The position after the replica's last record.
     Appended(u64),

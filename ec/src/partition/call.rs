@@ -33,7 +33,7 @@ pub enum Call {
     DropUpload(Name, String),
     /// The key's state: [`Reply::Clean`], [`Reply::Deleted`] or [`Reply::Found`].
     Lookup(Name, Wanted),
-    /// The dirty keys with this bucket and prefix that follow a key: [`Reply::Listing`].
+    /// Retired: [`Reply::Refused`]. It keeps its place, because variants are sent by number.
     List(Name, String),
     /// Wait until the origin has the selected writes so far: [`Reply::Done`].
     Flush(Selector),
@@ -116,7 +116,7 @@ pub enum Reply {
     Deleted,
     /// The key has a dirty object.
     Found(Found),
-    /// Keys in order, each with its object or `None` for a tombstone.
+    /// Retired, like [`Call::List`].
     Listing(Vec<(String, Option<Listed>)>),
     /// The backlog, and some of the stuck keys.
     Status(Backlog, Vec<Stuck>),

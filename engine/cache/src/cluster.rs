@@ -22,7 +22,7 @@ mod spare_buffers;
 mod status;
 pub(crate) mod view;
 
-pub use admission::OneWayLink;
+pub use admission::{OneWayLink, too_old_message};
 pub use local::ShardCluster;
 pub(crate) use local::{Route, route};
 pub use service::{CallError, LiveMember, PeerService};

@@ -75,25 +75,16 @@ enum Standing {
 /// The conditions of the members in the directory.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Fleet {
-    /// By name. Members that have not reported yet, or run an earlier release, are missing.
+    /// By name. Members that have not reported yet, or have no store, are missing.
     conditions: BTreeMap<String, MemberCondition>,
-    /// Whether a member runs release fbc96630 or an earlier one.
-    pub(crate) has_older_member: bool,
-    /// Empty while there is such a member, because it would report logs that are spread over zones as misplaced.
     pub(crate) zones: Zones,
 }
 
 impl Fleet {
-    pub(crate) fn new(
-        nodes: &[placement::Node],
-        conditions: BTreeMap<String, MemberCondition>,
-    ) -> Fleet {
-        let has_older_member = nodes
-            .iter()
-            .any(|node| node.report().is_some() && !conditions.contains_key(&node.name));
-        let known = conditions.iter().filter(|_| !has_older_member);
-        let zones = known.filter_map(|(name, it)| Some((name.clone(), it.zone.clone()?))).collect();
-        Fleet { conditions, has_older_member, zones }
+    pub(crate) fn new(conditions: BTreeMap<String, MemberCondition>) -> Fleet {
+        let zones =
+            conditions.iter().filter_map(|(name, it)| Some((name.clone(), it.zone.clone()?)));
+        Fleet { zones: zones.collect(), conditions }
     }
 
     pub(crate) fn condition(&self, name: &str) -> Option<&MemberCondition> {

@@ -152,11 +152,6 @@ impl Lane {
             _ if self.node.is_failed() || self.node.is_retired() => Err(Refusal::Unavailable),
             Request::PutChunk(id, Payload(bytes)) => self.put_chunk(id, bytes).await,
             Request::Append(append) => self.append(append).await,
-            Request::Fence { stream, term, active } => {
-                let mut copies = self.survey(stream, Some(term)).await?.copies.into_iter();
-                let copy = copies.find(|copy| copy.term == active).ok_or(Refusal::Missing)?;
-                Ok(Response::Fenced(copy.positions))
-            }
             _ => Err(Refusal::Incompatible),
         }
     }

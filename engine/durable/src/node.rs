@@ -202,6 +202,11 @@ impl Node {
         self.links().broken.clone()
     }
 
+    /// The live members whose stores this node cannot use because they are older than 0.3.0, and what to do.
+    pub fn old_members(&self) -> Option<String> {
+        self.links().old_members.clone()
+    }
+
     /// Why this member should get no requests, if it is cut off from the owners of the partitions.
     pub fn isolation(&self) -> Option<String> {
         self.links().isolation.clone()
@@ -269,7 +274,7 @@ impl Node {
         Health { doubted, links, layout_age: None }
     }
 
-    /// What the node of each store has last said about itself. A node of release 28b3ed13 says nothing.
+    /// What the node of each store has last said about itself.
     pub(crate) fn healths(&self) -> MutexGuard<'_, BTreeMap<StoreId, Health>> {
         self.healths.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -77,7 +77,7 @@ impl Drop for Serving<'_> {
 }
 
 impl Local {
-    /// Passes a call to the [`crate::LogUser`] of a log's writer, wherever that is.
+    /// Passes a call to the [`crate::LogUser`] of a log's writer. It is repeated on whichever owner the layout names.
     pub async fn call(
         self: &Rc<Self>,
         stream: StreamId,
@@ -94,36 +94,6 @@ impl Local {
                 _ => Err(SendError::Lost),
             }
         };
-        self.call_writer(stream, patience, attempt).await
-    }
-
-    /// The same for a call that release 28b3ed13 does not understand. `None` if the writer runs that release, and so has
-    /// done nothing.
-    pub async fn call_v2(
-        self: &Rc<Self>,
-        stream: StreamId,
-        call: Bytes,
-        patience: Patience,
-    ) -> Result<Option<Bytes>, CallFailure> {
-        let attempt = async |owner: StoreId| {
-            let request = v2::Request::Call(stream, Payload(call.clone()));
-            match self.send_v2(owner, request, patience.for_reply).await {
-                Ok(v2::Response::Bytes(reply)) => Ok(Some(reply.0)),
-                Ok(_) => Err(SendError::Lost),
-                Err(SendError::Refused(Refusal::Incompatible)) => Ok(None),
-                Err(error) => Err(error),
-            }
-        };
-        self.call_writer(stream, patience, attempt).await
-    }
-
-    /// Repeats an attempt on whichever owner the layout names.
-    async fn call_writer<T>(
-        &self,
-        stream: StreamId,
-        patience: Patience,
-        attempt: impl AsyncFn(StoreId) -> Result<T, SendError>,
-    ) -> Result<T, CallFailure> {
         let deadline = self.now().after(patience.for_writer);
         loop {
             if !self.view().layout.logs.contains_key(&stream) {
@@ -177,17 +147,7 @@ impl Local {
         }
         let view = self.view();
         let node = view.directory.find(store).ok_or(SendError::Refused(Refusal::Unavailable))?;
-        self.send_to_member(&node.name, Some(store), request, limit).await
-    }
-
-    pub(crate) async fn send_to_member(
-        &self,
-        name: &str,
-        store: Option<StoreId>,
-        request: Request,
-        limit: Duration,
-    ) -> Result<Response, SendError> {
-        self.exchange(name, self.envelope(store, request), limit).await
+        self.exchange(&node.name, self.envelope(Some(store), request), limit).await
     }
 
     fn envelope(&self, store: Option<StoreId>, request: Request) -> Bytes {
@@ -223,11 +183,8 @@ impl Local {
     }
 
     async fn handle(self: &Rc<Self>, request: Request) -> Result<Response, SendError> {
-        if self.node.is_pending() {
+        let Some(target) = self.target(&request).filter(|_| !self.node.is_pending()) else {
             return Err(SendError::Refused(Refusal::Unavailable));
-        }
-        let Some(target) = self.target(&request) else {
-            return Ok(Response::Report(self.node.report()));
         };
         self.run_at(target, move |local| local.handle_here(target, request)).await
     }
@@ -253,7 +210,7 @@ impl Local {
         response.ok_or(SendError::Lost)?.map_err(SendError::Refused)
     }
 
-    /// `None` for a request to the node as a whole.
+    /// `None` for a request that no node serves any more (see `route`).
     fn target(&self, request: &Request) -> Option<Target> {
         let lane =
             |number: u64| Target::Lane((number % u64::from(self.node.superblock.lanes)) as u16);
@@ -262,8 +219,8 @@ impl Local {
             lane(blob.stream.0.wrapping_add(blob.number).wrapping_add(u64::from(*stripe)))
         };
         Some(match request {
-            Request::Hello => return None,
-            Request::Fence { stream, .. } | Request::Read { stream, .. } => of_log(*stream),
+            Request::Hello | Request::Fence { .. } => return None,
+            Request::Read { stream, .. } => of_log(*stream),
             Request::Append(append) => of_log(append.stream),
             Request::PutChunk(chunk, _) | Request::GetChunk(chunk) | Request::CheckChunk(chunk) => {
                 of_chunk(chunk)

@@ -12,7 +12,6 @@ mod close_partitions;
 mod confirm;
 mod contact;
 mod deposit;
-mod drained_owners;
 mod fitness;
 mod handover;
 mod isolation;
@@ -46,7 +45,6 @@ use crate::Local;
 pub(crate) fn start(local: &Rc<Local>) {
     local.shard.spawn(layout::watch(Rc::clone(local)));
     local.shard.spawn(admission::watch(Rc::clone(local)));
-    local.shard.spawn(drained_owners::watch(Rc::clone(local)));
     local.shard.spawn(members::watch(Rc::clone(local)));
     local.shard.spawn(takeover::watch(Rc::clone(local)));
     local.shard.spawn(uploads::watch(Rc::clone(local)));

@@ -1,5 +1,5 @@
-//! The calls to a partition's owner that release 28b3ed13 lacks, and their replies. They travel beside
-//! [`nilas_ec::partition::Call`], with another first byte. Variants are only added at the end.
+//! Version 2 of the calls to a partition's owner, and their replies. They travel beside [`nilas_ec::partition::Call`],
+//! with another first byte. Variants are sent by number, so they are only added at the end.
 
 use bytes::Bytes;
 use nilas_ec::BlobId;
@@ -20,7 +20,7 @@ pub(crate) enum CallV2 {
     Write(Write),
     /// The first dirty names of a listing in this bucket: [`ReplyV2::Dirty`].
     List(String, DirtyQuery),
-    /// Whether any object is dirty: [`ReplyV2::HasObjects`]. Release fbc96630 also hurries those in these folders.
+    /// Whether any object is dirty: [`ReplyV2::HasObjects`]. The names are unused.
     PrepareCommit(Vec<Name>),
     /// Wait until the origin has the objects so far that have these hashes or are in these folders: [`Reply::Done`] or
     /// [`ReplyV2::Advancing`].
@@ -47,7 +47,7 @@ pub(crate) enum CallV2 {
     FinishPut(Name, BlobId),
     /// The caller has stopped sending: [`Reply::Done`].
     EndPut(BlobId, PutOutcome),
-    /// The caller still waits for the origin's response: [`Reply::Done`]. Release fbc96630 ignores the calls from here on.
+    /// The caller still waits for the origin's response: [`Reply::Done`].
     RenewPut(BlobId),
     RenewClaim(u64),
     /// Whether an open upload lacks the part with this number: [`Reply::Relay`] if so, or [`Reply::Refused`].
@@ -79,8 +79,8 @@ pub(crate) struct PartClaim {
 pub(crate) enum ReplyV2 {
     /// A reply of the first version. Any call can get [`Reply::Unknown`].
     Plain(Reply),
-    /// The owner runs release 28b3ed13, and has done nothing.
-    Unsupported,
+    /// Never sent. It keeps the numbers of the later variants.
+    Retired,
     /// The last policy was drained, so nothing is dirty.
     NoLog,
     /// The reply to a write, and the stamp for the next.
@@ -95,7 +95,7 @@ pub(crate) enum ReplyV2 {
     Assembled(Object),
     /// The origin's ID of the upload.
     Claimed(String),
-    /// The time for a flush is over, but its uploads make progress. Release fbc96630 takes this for a failure.
+    /// The time for a flush is over, but its uploads make progress.
     Advancing,
 }
 

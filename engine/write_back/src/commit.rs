@@ -229,8 +229,7 @@ async fn flush(
     mut hashes: Vec<u64>,
     mut folders: Vec<Name>,
 ) -> Result<(), Error> {
-    let all_objects = Call::Flush(Selector::Commit(None));
-    let patience = Service::patience(&all_objects);
+    let patience = Service::patience(&Call::Flush(Selector::All));
     while !hashes.is_empty() || !folders.is_empty() {
         let batch = hashes.split_off(hashes.len().saturating_sub(HASHES_PER_CALL_MAX));
         let call = CallV2::FlushCommit(batch, std::mem::take(&mut folders));
@@ -238,12 +237,9 @@ async fn flush(
             match service.call_partition_v2(partition, &call, patience).await? {
                 ReplyV2::Plain(Reply::Done) | ReplyV2::NoLog => break,
                 ReplyV2::Advancing => {}
-                // An owner of release 28b3ed13.
                 _ => {
-                    return service
-                        .call_partition(partition, &all_objects, patience)
-                        .await
-                        .map(drop);
+                    let message = "a write-back partition did not confirm its flush; try again";
+                    return Err(Error::Unavailable(message.to_owned()));
                 }
             }
         }

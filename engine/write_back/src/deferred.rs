@@ -9,9 +9,6 @@
 //! - A metadata file with one part is sent by one PUT, for which its completion waits (`metadata`).
 //! - Before any request is relayed, the owner creates the origin's upload, sends the parts, and stores the origin's ID
 //!   in an `alias`. The rest of the upload is relayed under that ID.
-//!
-//! The log gets no new kind of record, so release 28b3ed13 can upload every version. It cannot relay a request for such
-//! an ID, so none is issued while a member runs that release.
 
 pub(crate) mod alias;
 mod metadata;
@@ -103,7 +100,6 @@ pub(crate) async fn create(
     let is_suitable = is_table_file(&name.key)
         && has_put_checksum(request)
         && service.is_writing_back(name, |policy| policy.multipart)
-        && service.local.are_members_upgraded()
         && has_room(service);
     if !is_suitable || !alias::is_permitted(service).await {
         return None;

@@ -224,7 +224,7 @@ impl Service {
         })
     }
 
-    /// The same for a call that an owner of release 28b3ed13 does not understand.
+    /// The same for a call of version 2.
     pub(crate) async fn call_partition_v2(
         &self,
         stream: StreamId,
@@ -233,10 +233,8 @@ impl Service {
     ) -> Result<ReplyV2, Error> {
         let bytes = call.encode();
         let send = async |patience: Patience| {
-            Ok(match self.local.call_v2(stream, bytes.clone(), patience).await? {
-                Some(reply) => wire::decode(&reply).unwrap_or(ReplyV2::Plain(Reply::Unknown)),
-                None => ReplyV2::Unsupported,
-            })
+            let reply = self.local.call(stream, bytes.clone(), patience).await?;
+            Ok(wire::decode(&reply).unwrap_or(ReplyV2::Plain(Reply::Unknown)))
         };
         self.call_until_known(stream, patience, send).await
     }
@@ -282,7 +280,7 @@ impl Service {
         }
     }
 
-    /// The same for a call that an owner of release 28b3ed13 does not understand.
+    /// The same for a call of version 2.
     pub(crate) async fn call_v2(
         &self,
         name: &Name,
@@ -327,9 +325,8 @@ pub(crate) fn reply_after_drain(call: &Call) -> Reply {
         Call::Begin(..) | Call::Put(..) | Call::PutPart(..) | Call::Complete(..) => Reply::Relay,
         Call::Delete(..) | Call::OpenRelay(..) => Reply::Relay,
         Call::Lookup(..) => Reply::Clean,
-        Call::List(..) => Reply::Listing(Vec::new()),
         Call::Status(..) => Reply::Status(Default::default(), Vec::new()),
-        Call::Discard(_) => Reply::Refused,
+        Call::Discard(_) | Call::List(..) => Reply::Refused,
         Call::RenewRelay(..) | Call::EndRelay(..) | Call::Flush(_) => Reply::Done,
         Call::OpenUpload(..) | Call::FlushUpload(..) | Call::DropUpload(..) => Reply::Done,
     }

@@ -29,7 +29,6 @@ impl Service {
                     return Ok(reply);
                 }
                 ReplyV2::Overtaken(newest) => stamp = newest,
-                ReplyV2::Unsupported => return self.call_partition(stream, call, patience).await,
                 ReplyV2::NoLog => return Ok(reply_after_drain(call)),
                 _ => return Ok(Reply::Unknown),
             }

@@ -139,7 +139,7 @@ pub(crate) struct CreationArguments {
 }
 
 impl CreationArguments {
-    /// Adds them to a request. Each is sent only if it was given, since older nodes refuse some.
+    /// Adds those that were given to a request.
     fn add_to(self, mut body: Value) -> Value {
         if let Some(durability) = self.durability {
             body["durability"] = json!(durability);

@@ -91,9 +91,7 @@ fn parse_price(text: &str) -> Result<f64, &'static str> {
 
 async fn priced_sample(port: AdminPort, prices: PriceArguments) -> Result<Sample, Failure> {
     let mut sample = Sample::take_with_tables(port.clone()).await?;
-    // Earlier releases report no negative money, so it is computed here for any node that has a loss.
-    let has_loss = list(&sample.0["savings"]["balance"]).any(|it| it.as_i64() < Some(0));
-    if prices != PriceArguments::default() || has_loss {
+    if prices != PriceArguments::default() {
         let config = port.page("/admin/config").await?;
         let price =
             |given: Option<f64>, key: &str| given.or(config[key]["value"].as_f64()).unwrap_or(0.0);
@@ -293,8 +291,9 @@ mod tests {
 
     #[test]
     fn bytes_from_a_peer_are_hits_and_what_it_fetched_for_them_is_not_saved() {
-        let member = |sent: Value, balance: [i64; 2], money: f64| {
-            let savings = json!({"balance": balance, "money": money, "currency": "USD"});
+        let member = |sent: Value, [requests, bytes]: [i64; 2], money: f64| {
+            let savings =
+                json!({"requests": requests, "bytes": bytes, "money": money, "currency": "USD"});
             Sample(json!({"cluster": {}, "clients": {"sent_bytes": sent}, "savings": savings}))
         };
         let reader = member(json!({"peer": 100, "data": 200, "origin": 100}), [3, 300], 3.0);

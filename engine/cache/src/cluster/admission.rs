@@ -19,7 +19,9 @@ use nilas_net::peer::{Member, Progress};
 use serde::{Deserialize, Serialize};
 
 use super::membership::Contact;
+use super::refusal::LinkError;
 use super::{Cluster, MEMBERS_MAX, lock};
+use crate::metrics::PeerRefusal;
 
 /// How long a failed attempt is remembered. The next one ends within three seconds.
 const ATTEMPT_KEPT_TIME: Duration = Duration::from_secs(6);
@@ -65,12 +67,13 @@ pub(super) struct Admissions {
     failed: BTreeMap<String, Failed>,
     /// The members that may admit this node, and when each was last named.
     candidates: BTreeMap<Contact, Monotonic>,
+    /// The name of the last node that was refused as older than 0.3.0, and when.
+    too_old: Option<(String, Monotonic)>,
 }
 
 struct Failed {
     link: OneWayLink,
-    /// `None` for a release that sends none.
-    profile: Option<Profile>,
+    profile: Profile,
     at: Monotonic,
     count: u32,
 }
@@ -98,14 +101,29 @@ impl OneWayLink {
     }
 }
 
+/// What the operator is told about nodes that are older than 0.3.0.
+pub fn too_old_message(names: &str) -> String {
+    format!(
+        "a release older than 0.3.0 runs on {names}; upgrade every node to 0.3.0 first, or stop \
+         all nodes and start them with this release"
+    )
+}
+
 impl Cluster {
     /// Why this node is kept out of its cluster and should get no requests.
     pub fn unready_reason(&self) -> Option<String> {
         let own = self.profile();
+        // Alone, this node would miss the writes through the old cluster. One old node must not stop a new cluster.
+        if own.members == 1
+            && let Some((name, _)) = &lock(&self.admissions).too_old
+        {
+            return Some(format!("this node cannot join the cluster: {}", too_old_message(name)));
+        }
         let count_min = if own.members > 1 { GROUP_FAILURES_MIN } else { FAILURES_MIN };
-        let (link, _) = self.failures(count_min).into_iter().find(|(link, profile)| {
-            profile.as_ref().is_some_and(|it| own.yields_to(it, link.to == self.settings.name))
-        })?;
+        let (link, _) = self
+            .failures(count_min)
+            .into_iter()
+            .find(|(link, profile)| own.yields_to(profile, link.to == self.settings.name))?;
         Some(format!("this node cannot join the cluster: {}", link.advice()))
     }
 
@@ -120,7 +138,7 @@ impl Cluster {
         self.failures(FAILURES_MIN).into_iter().map(|(link, _)| link).collect()
     }
 
-    fn failures(&self, count_min: u32) -> Vec<(OneWayLink, Option<Profile>)> {
+    fn failures(&self, count_min: u32) -> Vec<(OneWayLink, Profile)> {
         let (view, now) = (self.view(), self.clock.now());
         // In a large cluster, a node that hears nobody takes long to declare all members dead.
         let hears_nobody = lock(&self.membership).hears_nobody(now);
@@ -145,12 +163,7 @@ impl Cluster {
     }
 
     /// Records that the acceptor of a connection could not dial back. `profile` is that of the other node.
-    pub(super) fn note_one_way(
-        &self,
-        acceptor: &Member,
-        dialer: &Member,
-        profile: Option<Profile>,
-    ) {
+    pub(super) fn note_one_way(&self, acceptor: &Member, dialer: &Member, profile: Profile) {
         let now = self.clock.now();
         let other = if dialer.incarnation == self.incarnation { acceptor } else { dialer };
         let mut admissions = lock(&self.admissions);
@@ -164,7 +177,7 @@ impl Cluster {
         if count == FAILURES_MIN {
             tracing::warn!("two nodes cannot become each other's members: {}", link.advice());
         }
-        let last_event = profile.as_ref().map_or(0, |profile| profile.last_event);
+        let last_event = profile.last_event;
         if admissions.failed.len() < OUTSIDERS_MAX {
             admissions.failed.insert(other.name.clone(), Failed { link, profile, at: now, count });
         }
@@ -172,6 +185,12 @@ impl Cluster {
         // Events that do not arrive soon after such a report are treated as a gap.
         let progress = Progress { incarnation: other.incarnation, number: last_event, age_ms: 0 };
         self.received().note_progress(progress, now, self.uptime());
+    }
+
+    /// Records that a node is older than 0.3.0, and returns the error that ends its connection.
+    pub(super) fn refuse_old(&self, name: &str) -> LinkError {
+        lock(&self.admissions).too_old = Some((name.to_owned(), self.clock.now()));
+        LinkError::Refused(PeerRefusal::Version, too_old_message(name))
     }
 
     pub(super) fn note_two_way(&self, name: &str) {
@@ -195,6 +214,7 @@ impl Cluster {
         let mut contacts = lock(&self.membership).contacts(now);
         let mut admissions = lock(&self.admissions);
         admissions.failed.retain(|_, failed| now.since(failed.at) < ATTEMPT_KEPT_TIME);
+        admissions.too_old.take_if(|(_, met_at)| now.since(*met_at) >= ATTEMPT_KEPT_TIME);
         admissions.candidates.retain(|_, named_at| now.since(*named_at) < ATTEMPT_KEPT_TIME);
         for candidate in admissions.candidates.keys() {
             let is_member = candidate.name.as_ref().is_some_and(|name| view.named(name).is_some());

@@ -1,9 +1,9 @@
 //! Both sides of a connection's handshake: the checks of origin and name, and the introduction by which two nodes
 //! become each other's members. A node that was declared dead learns it here, and outranks its own record.
 //!
-//! Each side also sends its profile (see `admission`), in an opaque frame before `Introduce` and `Resume`. Releases up to
-//! fbc96630 would refuse that frame, but ignore the stream number of a handshake message. So the acceptor asks for a
-//! profile by the stream number of its `Welcome`, and sends its own only in return.
+//! Each side also sends its profile (see `admission`), in an opaque frame before `Introduce` and `Resume`.
+//! The acceptor asks for it by the stream number of its `Welcome`. A node that does not ask for a profile, or sends none,
+//! is older than 0.3.0 and is refused.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -31,7 +31,6 @@ pub struct Welcome {
     pub name: String,
     pub incarnation: u64,
     rank_to_beat: Option<u64>,
-    wants_profile: bool,
 }
 
 /// Where the acceptor of a control connection stands.
@@ -75,8 +74,9 @@ pub async fn dial(
         let frame = link.receive().await?;
         let wants_profile = matches!(frame, Frame::Message(bits, _) if bits & WANTS_PROFILE != 0);
         match message_of(frame)? {
+            Handshake::Welcome { name, .. } if !wants_profile => Err(cluster.refuse_old(&name)),
             Handshake::Welcome { name, incarnation, rank_to_beat } => {
-                Ok((link, Welcome { name, incarnation, rank_to_beat, wants_profile }))
+                Ok((link, Welcome { name, incarnation, rank_to_beat }))
             }
             _ => Err(LinkError::unexpected()),
         }
@@ -98,22 +98,20 @@ pub async fn introduce(
         let local = link.socket.local_address().ok().map(|address| address.ip());
         let introduction = cluster.update(|membership| {
             // Gossip would spread a new rank, and so revive a node that is then not admitted.
-            let is_postponed = welcome.wants_profile && membership.has_doubts(cluster.clock.now());
+            let is_postponed = membership.has_doubts(cluster.clock.now());
             Handshake::Introduce {
                 member: membership.introduce(local, welcome.rank_to_beat.filter(|_| !is_postponed)),
                 rank_to_beat: membership.rank_to_beat(&welcome.name, welcome.incarnation),
             }
         });
-        if welcome.wants_profile {
-            queue_profile(link, &cluster.profile());
-        }
+        queue_profile(link, &cluster.profile());
         send(link, 0, introduction).await?;
-        let (profile, Handshake::Resume { member, others, seen, uptime_ms }) =
+        let (Some(profile), Handshake::Resume { member, others, seen, uptime_ms }) =
             receive_with_profile(link).await?
         else {
             return Err(LinkError::unexpected());
         };
-        if profile.as_ref().is_some_and(|profile| profile.has_dial_back_failed) {
+        if profile.has_dial_back_failed {
             cluster.note_one_way(&member, &cluster.view().own().member, profile);
             cluster.add_candidates(others.into_iter().chain([member]));
             return Err(LinkError::Lost);
@@ -121,7 +119,7 @@ pub async fn introduce(
         cluster.note_two_way(&member.name);
         cluster.update(|membership| {
             membership.add(others.into_iter().chain([member]));
-            membership.set_zone(welcome.incarnation, profile.and_then(|it| it.zone).as_deref());
+            membership.set_zone(welcome.incarnation, profile.zone.as_deref());
             membership.introduce(local, welcome.rank_to_beat);
         });
         Ok(Resume { seen, uptime: Duration::from_millis(uptime_ms) })
@@ -162,6 +160,7 @@ async fn accept_introduction(shard: &Rc<Shard>, link: &Link) -> Result<(), LinkE
     else {
         return Err(LinkError::unexpected());
     };
+    let Some(profile) = profile else { return Err(cluster.refuse_old(&member.name)) };
     let are_members =
         || rank_to_beat.is_none() && cluster.view().has_incarnation(member.incarnation);
     let limit = connect_time(cluster).min(DIAL_BACK_TIME_MAX);
@@ -170,23 +169,17 @@ async fn accept_introduction(shard: &Rc<Shard>, link: &Link) -> Result<(), LinkE
     let local = link.socket.local_address().ok().map(|address| address.ip());
     // Even without an admission: the new rank may reach the dialer through a third member.
     let own = cluster.update(|membership| membership.introduce(local, rank_to_beat));
-    let has_profile = profile.is_some();
-    if has_profile {
-        let mut own_profile = cluster.profile();
-        own_profile.has_dial_back_failed = !is_admitted;
-        queue_profile(link, &own_profile);
-    }
+    let mut own_profile = cluster.profile();
+    own_profile.has_dial_back_failed = !is_admitted;
+    queue_profile(link, &own_profile);
     if !is_admitted {
         cluster.note_one_way(&own, &member, profile);
-        // An earlier release would take the list of members for an admission.
-        if has_profile {
-            resume(cluster, link, Purpose::Join, None).await?;
-        }
+        resume(cluster, link, Purpose::Join, None).await?;
         return Err(LinkError::Lost);
     }
     cluster.note_two_way(&member.name);
     cluster.update(|membership| {
-        membership.set_zone(member.incarnation, profile.and_then(|it| it.zone).as_deref());
+        membership.set_zone(member.incarnation, profile.zone.as_deref());
         membership.add([member]);
     });
     Ok(())

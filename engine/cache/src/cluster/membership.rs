@@ -51,7 +51,7 @@ pub struct Membership {
     suspicions: Suspicions,
     /// When gossip last arrived.
     heard_at: Option<(Monotonic, UnixMillis)>,
-    /// By incarnation. They come from handshakes, since earlier releases could not read gossip with another field.
+    /// By incarnation. They come from handshakes, since the format of gossip has no field for them.
     zones: BTreeMap<u64, Arc<str>>,
     has_new_zone: bool,
 }
@@ -383,7 +383,7 @@ impl Membership {
         self.effects.send_to(packet.header.dst.clone(), &packet.encode());
     }
 
-    /// A packet as it is sent. Members of earlier releases accept any report of a death.
+    /// A packet as it is sent. A node that doubts itself reports no deaths (see `suspicion`).
     fn outgoing(&self, bytes: &[u8], now: Monotonic) -> Vec<u8> {
         if self.has_doubts(now)
             && let Some(mut packet) = Packet::decode(bytes)

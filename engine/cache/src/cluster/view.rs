@@ -34,8 +34,7 @@ pub type Donors = ArrayVec<Arc<Peer>, DONORS_MAX>;
 #[derive(Debug)]
 pub struct View {
     pub entries: Vec<Entry>,
-    /// A digest of the names and weights that decide ownership. It leaves out the zones, which earlier releases do not
-    /// know.
+    /// A digest of the names and weights that decide ownership. It leaves out the zones, which gossip does not carry.
     pub placement: u64,
     /// This node's zone.
     zone: Option<Arc<str>>,

@@ -1,5 +1,5 @@
 //! Requests about staged parts, to this node or to another member of its zone. Between members they are opaque frames:
-//! [`PREFIX`] and JSON, or a segment's bytes. An earlier release refuses such a frame, and counts as having no parts.
+//! [`PREFIX`] and JSON, or a segment's bytes.
 
 use std::cell::Cell;
 use std::rc::Rc;

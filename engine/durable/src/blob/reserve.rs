@@ -4,7 +4,6 @@
 use std::rc::Rc;
 
 use nilas_ec::StoreId;
-use nilas_ec::message::Refusal;
 use tokio::sync::oneshot;
 
 use crate::Local;
@@ -31,9 +30,7 @@ impl Reservation {
         local.shard.spawn(async move {
             let send = |it| holder.send_v2(store, v2::Request::Room(it, room), REQUEST_TIME_MAX);
             let reserved = send(RoomAction::Reserve).await;
-            // A store of release 28b3ed13 takes chunks for as long as it has room.
-            let is_older = matches!(reserved, Err(SendError::Refused(Refusal::Incompatible)));
-            let _ = verdict.send(reserved.is_ok() || is_older);
+            let _ = verdict.send(reserved.is_ok());
             if matches!(reserved, Err(SendError::Refused(_))) {
                 return;
             }

@@ -7,7 +7,7 @@ use nilas_ec::StoreId;
 use nilas_ec::message::Refusal;
 
 use super::Lane;
-use crate::transport::{REQUEST_TIME_MAX, SendError, v2};
+use crate::transport::{REQUEST_TIME_MAX, v2};
 use crate::{Counter, Local};
 
 /// Counts the starts and the ends of a writer's I/O, so it is odd while some is in flight.
@@ -59,9 +59,8 @@ impl Lane {
 }
 
 impl Local {
-    /// Whether a store completes a sync within `limit`. One of release fbc96630 or earlier only has to respond.
+    /// Whether a store completes a sync within `limit`.
     pub async fn can_sync(self: &Rc<Self>, store: StoreId, limit: Duration) -> bool {
-        let response = self.send_v2(store, v2::Request::Sync, limit).await;
-        matches!(response, Ok(_) | Err(SendError::Refused(Refusal::Incompatible)))
+        self.send_v2(store, v2::Request::Sync, limit).await.is_ok()
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nilas_base::Monotonic;
-use nilas_ec::message::{Refusal, Request, Response};
+use nilas_ec::message::Refusal;
 use nilas_ec::wire::Payload;
 use nilas_ec::{StoreId, StreamId};
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ pub(crate) struct WriterTime {
 }
 
 impl Local {
-    /// Sends a call once. A writer of release 28b3ed13 gets it without a deadline.
+    /// Sends a call once.
     pub(super) async fn send_expiring(
         self: &Rc<Self>,
         owner: StoreId,
@@ -36,12 +36,6 @@ impl Local {
     ) -> Result<Bytes, SendError> {
         let time = match self.send_v2(owner, v2::Request::Time(stream), REQUEST_TIME_MAX).await {
             Ok(v2::Response::Time(time)) => time,
-            Err(SendError::Refused(Refusal::Incompatible)) => {
-                return match self.send(owner, Request::Call(stream, call), limit).await? {
-                    Response::Bytes(reply) => Ok(reply.0),
-                    _ => Err(SendError::Lost),
-                };
-            }
             Err(SendError::Refused(refusal)) => return Err(SendError::Refused(refusal)),
             _ => return Err(SendError::Refused(Refusal::Unavailable)),
         };

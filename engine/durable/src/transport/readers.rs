@@ -18,7 +18,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 impl Local {
     /// The name of a live member, possibly this one, for which [`crate::LogUser::has_readers`] is true. Fails if a member
-    /// does not respond. Members of release fbc96630 or earlier cannot tell, and count as having no readers.
+    /// does not respond. A member without a store has no readers.
     pub async fn find_reader(
         self: &Rc<Self>,
         log: &LogName,

@@ -1,6 +1,10 @@
 //! The way to another member: directly, or through a third member while the direct link is broken. The third member
 //! passes the envelope on unread and over its own direct link, so a request takes two hops at most and cannot loop.
 //! The greetings of the first shard find the routes.
+//!
+//! A member with a store that is older than 0.3.0 gets no report from this node, and its own report is ignored. Each side
+//! then finds the other silent, as in a split of the network, which is safe. Its greetings must be refused as `Unavailable`:
+//! `Incompatible` would say that this node has no store, and the member would treat this node's replicas as lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,13 +34,20 @@ pub(crate) struct Route<'a> {
     pub(crate) via: Option<&'a str>,
 }
 
+/// What a greeting shows about a member that responds.
+pub(crate) enum Greeted {
+    Report(Box<MemberReport>),
+    /// It has no store, or uses another layout.
+    NotConfigured,
+    /// It has a store, and runs a release older than 0.3.0.
+    TooOld,
+}
+
 /// A member's response to a greeting.
 pub(crate) struct MemberReport {
     pub(crate) report: Report,
-    /// `None` from release 28b3ed13.
-    pub(crate) health: Option<v2::Health>,
-    /// `None` from release fbc96630 or earlier.
-    pub(crate) condition: Option<MemberCondition>,
+    pub(crate) health: v2::Health,
+    pub(crate) condition: MemberCondition,
     /// The final copies whose records its store has.
     pub(crate) deposits: BTreeSet<FinalCopy>,
 }
@@ -92,42 +103,33 @@ impl Local {
         response.unwrap_or_else(|error| encode_response(Err::<(), _>(error)))
     }
 
-    /// Greets a member on a given route, in the newest form that it understands.
+    /// Greets a member on a given route.
     pub(crate) async fn ask_for_report(
         &self,
         route: Route<'_>,
         has_news: bool,
         is_padded: bool,
         limit: Duration,
-    ) -> Result<MemberReport, SendError> {
+    ) -> Result<Greeted, SendError> {
         let padding = Payload(Bytes::from_static(if is_padded { &PADDING } else { &[] }));
-        let newest = v2::Request::GreetPadded { has_news, padding };
-        for request in [newest, v2::Request::Greet { has_news }, v2::Request::Hello] {
-            let (greeting, deposits) =
-                match self.exchange_on(route, self.envelope_v2(None, request), limit).await {
-                    Ok(v2::Response::PaddedGreeting(greeting, deposits, _)) => (greeting, deposits),
-                    Ok(v2::Response::Greeting(greeting)) => (greeting, BTreeSet::new()),
-                    Ok(v2::Response::Report(report, health)) => {
-                        return Ok(MemberReport::of_older_release(report, Some(health)));
-                    }
-                    Err(SendError::Refused(Refusal::Incompatible)) => continue,
-                    Ok(_) => return Err(SendError::Lost),
-                    Err(error) => return Err(error),
-                };
-            let (report, health, condition) = *greeting;
-            let (health, condition) = (Some(health), Some(condition));
-            return Ok(MemberReport { report, health, condition, deposits });
+        let request = v2::Request::GreetPadded { has_news, padding };
+        match self.exchange_on(route, self.envelope_v2(None, request), limit).await {
+            Ok(v2::Response::PaddedGreeting(greeting, deposits, _)) => {
+                let (report, health, condition) = *greeting;
+                let report = MemberReport { report, health, condition, deposits };
+                return Ok(Greeted::Report(Box::new(report)));
+            }
+            Ok(_) => return Err(SendError::Lost),
+            Err(SendError::Refused(Refusal::Incompatible)) => {}
+            Err(error) => return Err(error),
         }
-        match self.exchange_on(route, self.envelope(None, Request::Hello), limit).await? {
-            Response::Report(report) => Ok(MemberReport::of_older_release(report, None)),
-            _ => Err(SendError::Lost),
+        // An old member refuses the greeting just as one without a store does, but only the old one responds to `Hello`.
+        match self.exchange_on::<Response>(route, self.envelope(None, Request::Hello), limit).await
+        {
+            Ok(_) => Ok(Greeted::TooOld),
+            Err(SendError::Refused(Refusal::Incompatible)) => Ok(Greeted::NotConfigured),
+            Err(error) => Err(error),
         }
-    }
-}
-
-impl MemberReport {
-    fn of_older_release(report: Report, health: Option<v2::Health>) -> MemberReport {
-        MemberReport { report, health, condition: None, deposits: BTreeSet::new() }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Version 2 of the requests between nodes. They travel beside those of [`nilas_ec::message`], with another first byte.
-//! A node of release 28b3ed13 refuses them as `Incompatible` without any effect, and the sender then does without.
-//! Variants are only added at the end, and a node that does not know one refuses it in the same way.
+//! Variants are sent by number, so they are only added at the end, and retired ones keep their places. A node that does not
+//! know a variant refuses it as `Incompatible`, without any effect.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -36,9 +36,9 @@ pub(super) struct Envelope {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// To any node: [`Response::Report`].
+    /// Retired: the greeting of a member older than 0.3.0.
     Hello,
-    /// To a writer: a message for the log's user, which release 28b3ed13 would not understand. [`Response::Bytes`].
+    /// To a writer: a message for the log's user, as 0.3.0 sends some of them. [`Response::Bytes`].
     Call(StreamId, Payload),
     /// To a store: [`Response::Holdings`] of a log. With a term, all lower ones are refused from now on.
     Survey(StreamId, Option<u64>),
@@ -56,15 +56,15 @@ pub(crate) enum Request {
     Layout,
     /// To a store: reserve, renew or release the room for a fragment. [`Response::Done`].
     Room(RoomAction, Room),
-    /// To any node after release fbc96630: [`Response::Greeting`]. `has_news` asks it to greet back at once.
+    /// Retired: the greeting of a member older than 0.3.0.
     Greet { has_news: bool },
-    /// To a store after release fbc96630: [`Response::Done`] once it has completed a sync.
+    /// To a store: [`Response::Done`] once it has completed a sync.
     Sync,
     /// To any node: [`Response::Identity`], also before its store is admitted.
     Identify,
     /// To any node: [`Response::Busy`] if [`crate::LogUser::has_readers`], or else [`Response::Done`].
     HasReaders(LogName, Option<String>),
-    /// To any node after release f44778d4: as [`Request::Greet`], but [`Response::PaddedGreeting`] with the same padding.
+    /// To any node: [`Response::PaddedGreeting`] with the same padding. `has_news` asks it to greet back at once.
     GreetPadded { has_news: bool, padding: Payload },
     /// To a store: records of a copy that is going away, and the final copies of that term. [`Response::End`].
     Deposit(Append, BTreeSet<FinalCopy>),
@@ -74,13 +74,13 @@ pub(crate) enum Request {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
-    Report(Report, Health),
+    RetiredReport,
     Bytes(Payload),
     Holdings(Holdings),
     Done,
     Busy,
     Time(WriterTime),
-    Greeting(Box<(Report, Health, MemberCondition)>),
+    RetiredGreeting,
     Identity(Identity),
     PaddedGreeting(Box<(Report, Health, MemberCondition)>, BTreeSet<FinalCopy>, Payload),
     /// The position after the last record of a copy.
@@ -163,14 +163,11 @@ impl Local {
         self.handle_v2(envelope.request).await
     }
 
-    fn health(&self) -> Health {
-        Health { layout_age: self.layout_age(), ..self.node.health() }
-    }
-
     fn greeting(&self, has_news: bool) -> Box<(Report, Health, MemberCondition)> {
         self.node.has_news.fetch_or(has_news, Ordering::Relaxed);
         let condition = self.node.condition().clone();
-        Box::new((self.node.report(), self.health(), condition))
+        let health = Health { layout_age: self.layout_age(), ..self.node.health() };
+        Box::new((self.node.report(), health, condition))
     }
 
     async fn run_in_lane<T, F>(
@@ -194,15 +191,8 @@ impl Local {
             Request::Identify => Ok(Response::Identity(self.node.identity())),
             Request::HasReaders(log, part) => self.report_readers(log, part).await,
             _ if self.node.is_pending() => Err(SendError::Refused(Refusal::Unavailable)),
-            Request::Hello => {
-                let mut health = self.health();
-                // The sender knows no conditions, but treats a sidelined member as draining.
-                if self.node.condition().is_draining() {
-                    health.links.yields_to.get_or_insert_default();
-                }
-                Ok(Response::Report(self.node.report(), health))
-            }
-            Request::Greet { has_news } => Ok(Response::Greeting(self.greeting(has_news))),
+            // Not `Incompatible`; see `route`.
+            Request::Hello | Request::Greet { .. } => Err(SendError::Refused(Refusal::Unavailable)),
             Request::GreetPadded { has_news, padding } => {
                 let deposits = self.node.own_deposits();
                 Ok(Response::PaddedGreeting(self.greeting(has_news), deposits, padding))

@@ -7,11 +7,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use nilas_ec::StreamId;
 use nilas_ec::layout::Term;
-use nilas_ec::message::{Refusal, Request, Response};
+use nilas_ec::message::{Request, Response};
 use nilas_ec::wire::Payload;
 
 use super::route::decode_response;
-use super::{SendError, v2};
+use super::v2;
 use crate::{Local, View};
 
 impl Local {
@@ -34,8 +34,6 @@ impl Local {
                     Ok(v2::Response::Bytes(Payload(bytes))) => {
                         Some(decode_response(&bytes) == Ok(Response::Busy))
                     }
-                    // Release 28b3ed13 forwards nothing.
-                    Err(SendError::Refused(Refusal::Incompatible)) => Some(false),
                     _ => None,
                 }
             });

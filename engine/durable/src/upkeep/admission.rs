@@ -6,8 +6,8 @@
 //!
 //! So a store that was in use before this start is *pending*: it serves no request and takes no log until the node has
 //! asked the live members which stores they have. If one has the same ID, both nodes apply the same [`precedence`], and
-//! the loser is *refused*. A refused node fails `/readyz`, and reports a failed store with another ID, which members of
-//! every release know to avoid. That lasts until the process ends, so that a copy does not step in when its original
+//! the loser is *refused*. A refused node fails `/readyz`, and reports a failed store with another ID, which the members
+//! avoid. That lasts until the process ends, so that a copy does not step in when its original
 //! restarts. Two nodes that were admitted while they could not reach each other are compared as soon as they can.
 //!
 //! A copy that never meets its original cannot be told from a store that has moved. So a store in a new place or
@@ -26,7 +26,6 @@ use nilas_ec::layout::Layout;
 use nilas_ec::message::Refusal;
 use serde::{Deserialize, Serialize};
 
-use crate::transport::route::Route;
 use crate::transport::{SendError, v2};
 use crate::{Local, Node};
 
@@ -159,6 +158,7 @@ async fn compare_with_members(local: &Local, cluster: &Cluster) -> Verdict {
                     return Verdict::Refuse(member.name);
                 }
             }
+            // It has another store, or none.
             Ok(_) | Err(SendError::Refused(Refusal::Incompatible)) => {}
             // Only the likely original is waited for, or one silent member would keep all others from restarting.
             Err(_) => {
@@ -175,12 +175,6 @@ async fn ask_for_identity(local: &Local, member: &str) -> Result<Identity, SendE
     match local.send_v2_to_member(member, None, v2::Request::Identify, RESPONSE_TIME_MAX).await {
         Ok(v2::Response::Identity(identity)) => Ok(identity),
         Ok(_) => Err(SendError::Lost),
-        // Earlier releases admit every store.
-        Err(SendError::Refused(Refusal::Incompatible)) => {
-            let route = Route { to: member, via: None };
-            let report = local.ask_for_report(route, false, false, RESPONSE_TIME_MAX).await?.report;
-            Ok(Identity { store: report.store, is_admitted: true })
-        }
         Err(error) => Err(error),
     }
 }

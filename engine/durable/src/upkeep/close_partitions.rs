@@ -70,9 +70,7 @@ fn remainder(local: &Local, log: &Log) -> Option<ClosedLog> {
         return None;
     }
     let records = local.user(None)?.closing_records(log.stream())?;
-    // An earlier release cannot read a layout with records.
-    let bytes_max = if local.node.fleet().has_older_member { 0 } else { RECORD_BYTES_MAX };
-    if records.iter().map(|record| record.len()).sum::<usize>() > bytes_max {
+    if records.iter().map(|record| record.len()).sum::<usize>() > RECORD_BYTES_MAX {
         return None;
     }
     let mut remainder = ClosedLog::default();

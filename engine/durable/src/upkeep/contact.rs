@@ -5,20 +5,17 @@
 //! are padded in both directions, and after a failure all of them are until one succeeds. Such a link is then simply silent.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 use nilas_base::Monotonic;
-use nilas_cache::cluster::LiveMember;
-use nilas_ec::message::Refusal;
+use nilas_cache::cluster::{LiveMember, too_old_message};
 use nilas_ec::placement::Heard;
 
 use super::links::LinkHealth;
 use crate::Local;
 use crate::fleet::MemberCondition;
-use crate::transport::SendError;
-use crate::transport::route::Route;
+use crate::transport::route::{Greeted, MemberReport, Route};
 
 const HELLO_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a greeting on a working link is padded. Padding all would be costly between zones.
@@ -47,7 +44,7 @@ pub(super) struct Answer {
     pub(super) revision: u64,
     /// How long ago that revision was known to be the newest.
     pub(super) layout_age: Option<Duration>,
-    /// `None` if it cannot forward, because it lacks the layout or runs release 28b3ed13.
+    /// `None` if it cannot forward, because it lacks the layout.
     pub(super) links: Option<LinkHealth>,
     condition: Option<MemberCondition>,
 }
@@ -83,6 +80,8 @@ pub(super) struct Contact {
     silence: Duration,
     /// Whether it has come back from the dead since the silence began.
     pub(super) was_revived: bool,
+    /// Whether it runs a release older than 0.3.0. It then counts as silent.
+    pub(super) is_too_old: bool,
 }
 
 impl Contact {
@@ -106,6 +105,7 @@ impl Contact {
             is_outdated: false,
             silence: Duration::ZERO,
             was_revived: false,
+            is_too_old: false,
         }
     }
 
@@ -244,7 +244,7 @@ fn next_greeting(local: &Local, is_answered: bool) -> Greeting {
     Greeting::Due(local.now().after(if is_answered { HELLO_INTERVAL } else { RETRY_INTERVAL }))
 }
 
-/// Returns whether the member has responded.
+/// Returns whether the member has given a response that this node can use.
 async fn greet(
     local: &Local,
     contact: &RefCell<Contact>,
@@ -255,30 +255,37 @@ async fn greet(
     let has_news = std::mem::take(&mut contact.borrow_mut().has_news);
     let route = Route { to: &name, via };
     let response = local.ask_for_report(route, has_news, is_padded, RESPONSIVE_TIME).await;
-    let (report, health, condition, deposits) = match response {
-        Ok(it) => (Some(it.report), it.health, it.condition, it.deposits),
-        Err(SendError::Refused(Refusal::Incompatible)) => (None, None, None, BTreeSet::new()),
+    let contact = &mut *contact.borrow_mut();
+    let greeting = match response {
+        Ok(Greeted::Report(greeting)) => Some(*greeting),
+        Ok(Greeted::NotConfigured) => None,
+        Ok(Greeted::TooOld) => {
+            if !std::mem::replace(&mut contact.is_too_old, true) {
+                tracing::error!("write-back cannot use a member: {}", too_old_message(&name));
+            }
+            return false;
+        }
         Err(_) => return false,
     };
-    let contact = &mut *contact.borrow_mut();
+    contact.is_too_old = false;
     if contact.answer.as_ref().is_some_and(|newer| newer.asked_at > asked_at) {
         return true;
     }
-    contact.heard = report.map_or(Heard::NotConfigured, Heard::Report);
+    contact.heard = greeting.as_ref().map_or(Heard::NotConfigured, |it| Heard::Report(it.report));
     contact.heard_at = local.now();
     contact.answer = Some(Answer {
         asked_at,
-        revision: report.map_or(0, |report| report.revision),
-        layout_age: health.as_ref().and_then(|health| health.layout_age),
-        links: health.as_ref().map(|health| health.links.clone()),
-        condition,
+        revision: greeting.as_ref().map_or(0, |it| it.report.revision),
+        layout_age: greeting.as_ref().and_then(|it| it.health.layout_age),
+        links: greeting.as_ref().map(|it| it.health.links.clone()),
+        condition: greeting.as_ref().map(|it| it.condition.clone()),
     });
     if contact.links().is_none_or(|links| links.reaches(local.member_name())) {
         contact.silence = Duration::ZERO;
         contact.was_revived = false;
     }
-    if let Some(report) = report {
-        local.node.healths().insert(report.store, health.unwrap_or_default());
+    if let Some(MemberReport { report, health, deposits, .. }) = greeting {
+        local.node.healths().insert(report.store, health);
         // A member may have a copy of this node's store.
         if report.store != local.node.superblock.store {
             local.node.deposits().insert(report.store, deposits);

@@ -97,4 +97,6 @@ pub(crate) struct Links {
     pub(crate) broken: Vec<BrokenLink>,
     /// Why this node should get no requests.
     pub(crate) isolation: Option<String>,
+    /// The message about the live members that are older than 0.3.0.
+    pub(crate) old_members: Option<String>,
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use nilas_base::Monotonic;
-use nilas_cache::cluster::LiveMember;
+use nilas_cache::cluster::{LiveMember, too_old_message};
 use nilas_ec::layout::Layout;
 use nilas_ec::placement::{Directory, Heard, Node};
 use nilas_net::peer::MemberState;
@@ -126,7 +126,7 @@ impl Watcher {
             };
             Some((node.name.clone(), condition))
         });
-        Fleet::new(&directory.nodes, conditions.collect())
+        Fleet::new(conditions.collect())
     }
 
     fn follow_gossip(&mut self, members: &[LiveMember], layout: &Layout, elapsed: Duration) {
@@ -253,14 +253,15 @@ impl Watcher {
             yields_to: own.yields_to.as_deref(),
             unconfirmed_by: if local.is_layout_stale() { out_of_reach } else { 0 },
         };
-        let isolation = situation.isolation();
+        let old_members = old_members(contacts);
+        let isolation = situation.isolation().map(|reason| old_members.clone().unwrap_or(reason));
         // A node that has just started has yet to find the members.
         let lasting = isolation.as_ref().filter(|_| cluster.shared.is_ready());
         if let Some(reason) = lasting.filter(|_| !self.has_logged_isolation) {
             tracing::warn!("this member is cut off, and fails /readyz: {reason}");
         }
         self.has_logged_isolation = lasting.is_some();
-        *local.node.links() = Links { own, broken, isolation };
+        *local.node.links() = Links { own, broken, isolation, old_members };
     }
 }
 
@@ -274,6 +275,12 @@ impl Local {
     pub(crate) fn member_name(&self) -> &str {
         self.shard.cluster.as_ref().map_or("local", |cluster| &cluster.shared.settings.name)
     }
+}
+
+fn old_members(contacts: &[Ref<'_, Contact>]) -> Option<String> {
+    let old = contacts.iter().filter(|contact| contact.is_live && contact.is_too_old);
+    let names: Vec<&str> = old.map(|contact| contact.member.name.as_str()).collect();
+    (!names.is_empty()).then(|| too_old_message(&names.join(", ")))
 }
 
 fn live_members(local: &Local) -> Vec<LiveMember> {

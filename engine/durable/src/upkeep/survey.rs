@@ -10,14 +10,13 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use nilas_ec::layout::{Document, Fallback, Term};
 use nilas_ec::log::Witness;
-use nilas_ec::message::{Refusal, Request, Response};
 use nilas_ec::mutation::{Loss, Mutation};
 use nilas_ec::placement::{Directory, Presence};
 use nilas_ec::{Holder, StoreId, StreamId};
 
 use super::FinalCopy;
-use crate::transport::v2::{self, Copy, Holdings};
-use crate::transport::{REQUEST_TIME_MAX, SendError};
+use crate::transport::REQUEST_TIME_MAX;
+use crate::transport::v2::{self, Holdings};
 use crate::{Local, Node};
 
 /// How often a survey checks whether the stores that it waits for are still reachable.
@@ -54,7 +53,7 @@ fn choose_source<'a>(
     let written_off = document.guards.written_off.get(&stream);
     let witnesses = |term: &Term| -> Vec<Witness> {
         let judge = |replica: &Holder| match witness(term, replica) {
-            // Release 28b3ed13 accepts a loss without naming the stores.
+            // A layout that release 28b3ed13 has stored accepts a loss without naming the stores.
             Witness::Silent
                 if entry.accepts_loss
                     && written_off.is_none_or(|it| it.contains(&replica.store)) =>
@@ -195,8 +194,7 @@ impl Local {
             self.node.deposits_of(stream).into_iter().unzip();
         awaited.extend(replicas(document, stream).map(|replica| replica.store).chain(members));
         let active = document.layout.active(stream).map_or(0, |active| active.term);
-        let ask =
-            |store| async move { (store, self.ask_holdings(store, stream, fence, active).await) };
+        let ask = |store| async move { (store, self.ask_holdings(store, stream, fence).await) };
         let mut responses: FuturesUnordered<_> = awaited.iter().copied().map(ask).collect();
         let is_hasty = Loss::TrustOneReplica.is_planted() || Mutation::FenceTooFew.is_planted();
         let mut survey = Survey { holdings: BTreeMap::new(), deposits };
@@ -236,22 +234,10 @@ impl Local {
         store: StoreId,
         stream: StreamId,
         fence: Option<u64>,
-        active: u64,
     ) -> Option<Holdings> {
         match self.send_v2(store, v2::Request::Survey(stream, fence), REQUEST_TIME_MAX).await {
-            Ok(v2::Response::Holdings(holdings)) => return Some(holdings),
-            Err(SendError::Refused(Refusal::Incompatible)) => {}
-            _ => return None,
+            Ok(v2::Response::Holdings(holdings)) => Some(holdings),
+            _ => None,
         }
-        // Release 28b3ed13 reports one copy, and only when it is fenced. The active term's own fence changes nothing.
-        let request = Request::Fence { stream, term: fence.unwrap_or(active), active };
-        let copies = match self.send(store, request, REQUEST_TIME_MAX).await {
-            Ok(Response::Fenced(positions)) => {
-                vec![Copy { term: active, positions, is_in_doubt: false }]
-            }
-            Err(SendError::Refused(Refusal::Missing)) => Vec::new(),
-            _ => return None,
-        };
-        Some(Holdings { is_failed: false, copies })
     }
 }

@@ -112,6 +112,9 @@ async fn status(State(state): State<Arc<AdminState>>) -> Response {
         let write_back = configured(&state)?.1;
         let mut page = json!(write_back.status_report().await?);
         page["broken_links"] = json!(write_back.durable().broken_links());
+        if let Some(message) = write_back.durable().old_members() {
+            page["old_members"] = json!(message);
+        }
         Ok::<_, Failure>(page)
     };
     respond(page.await)

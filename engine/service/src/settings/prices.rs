@@ -29,7 +29,7 @@ pub struct Prices {
 pub struct Savings<'a> {
     requests: i64,
     bytes: i64,
-    /// The same two again, where earlier releases had their signs.
+    /// The same two again. The `nilas` of 0.3.0 reads them here.
     balance: [i64; 2],
     money: f64,
     /// What was subtracted from `money` for the traffic between clients and the node, if that has a price.

@@ -35,12 +35,6 @@ pub(super) fn roll_up<'a>(prefix: &str, delimiter: &str, key: &'a str) -> Option
     Some(&key[..prefix.len() + rest.find(delimiter)? + delimiter.len()])
 }
 
-/// A string that is below, by bytes, every key under `prefix` that follows `after` in either order.
-pub(super) fn lower_bound<'a>(prefix: &str, after: &'a str) -> &'a str {
-    let Some(rest) = after.strip_prefix(prefix) else { return "" };
-    &after[..prefix.len() + rest.find('/').unwrap_or(rest.len())]
-}
-
 /// A string that precedes a key in both orders, as closely as possible. A key that ends in `/` has none.
 pub(super) fn just_before(key: &str) -> Option<String> {
     let mut characters = key.chars();

@@ -1,16 +1,12 @@
 //! Asks the owners of all partitions for the first dirty names of a listing.
 //! Keys are spread by their hash, so each owner is first asked for little more than its share of the names.
 
-use std::collections::BTreeMap;
-
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use nilas_ec::StreamId;
-use nilas_ec::partition::{Call, Listed, Name, Reply};
 use tokio::sync::Semaphore;
 
-use super::dirty::{Dirty, DirtyQuery, Index};
-use super::order;
+use super::dirty::{Dirty, DirtyQuery};
 use crate::call::{CallV2, ReplyV2};
 use crate::service::Service;
 use crate::{Error, status};
@@ -68,29 +64,8 @@ async fn ask(
     match service.call_partition_v2(partition, &call, Service::READ_PATIENCE).await? {
         ReplyV2::Dirty(dirty) => Ok(dirty),
         ReplyV2::NoLog => Ok(Dirty::default()),
-        ReplyV2::Unsupported => Box::pin(ask_old_owner(service, partition, bucket, query)).await,
         _ => Err(no_listing()),
     }
-}
-
-/// An owner of release 28b3ed13 returns all its dirty keys after a given one.
-async fn ask_old_owner(
-    service: &Service,
-    partition: StreamId,
-    bucket: &str,
-    query: &DirtyQuery,
-) -> Result<Dirty, Error> {
-    let bounds = query.starts.iter().map(|(_, it)| order::lower_bound(&query.prefix, it.name()));
-    let mut after = bounds.min().unwrap_or_default().to_owned();
-    // The start itself may be wanted.
-    after.pop();
-    let call = Call::List(Name::new(bucket, &query.prefix), after);
-    let reply = service.call_partition(partition, &call, Service::READ_PATIENCE).await?;
-    let Reply::Listing(keys) = reply else { return Err(no_listing()) };
-    let keys: BTreeMap<String, Option<Listed>> = keys.into_iter().collect();
-    let mut index = Index::default();
-    keys.iter().for_each(|(key, object)| index.set(Name::new(bucket, key), Some(object.is_none())));
-    Ok(index.find(bucket, query, |name| keys[&name.key].clone()))
 }
 
 fn no_listing() -> Error {

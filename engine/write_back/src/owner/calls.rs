@@ -94,7 +94,7 @@ impl Partition {
 
     /// `None` if the call should be sent again later.
     pub(crate) async fn handle(self: Rc<Self>, call: Call) -> Option<Reply> {
-        let is_read = matches!(call, Call::Lookup(..) | Call::List(..));
+        let is_read = matches!(call, Call::Lookup(..));
         let reply = match call {
             // These two change nothing that must last, and the commit or relay after them is confirmed.
             Call::Begin(name, upload) if self.admits(&name, upload.as_deref(), 0) => {
@@ -125,7 +125,7 @@ impl Partition {
             Call::Lookup(name, wanted) => {
                 self.state().version(&name).map_or(Reply::Clean, |it| found(it, wanted))
             }
-            Call::List(prefix, after) => self.list(&prefix, after),
+            Call::List(..) => return Some(Reply::Refused),
             Call::Flush(selector) => self.flush(&selector).await,
             Call::Status(_, revision) if self.service.local.view().layout.revision < revision => {
                 return None;
@@ -276,19 +276,6 @@ impl Partition {
             (false, _) => {}
         }
         Reply::Done
-    }
-
-    fn list(&self, prefix: &Name, after: String) -> Reply {
-        let (state, first) =
-            (self.state(), Name::new(&prefix.bucket, prefix.key.as_str().max(&after)));
-        let keys = state.keys().range(first..);
-        let keys = keys.take_while(|(name, _)| {
-            name.bucket == prefix.bucket && name.key.starts_with(&prefix.key)
-        });
-        let dirty = keys
-            .filter(|(name, _)| name.key > after)
-            .filter_map(|(name, key)| Some((name.key.clone(), listed(key.version.as_ref()?))));
-        Reply::Listing(dirty.collect())
     }
 
     fn discard(self: &Rc<Self>, name: Name) -> Reply {

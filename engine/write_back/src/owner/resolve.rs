@@ -67,7 +67,7 @@ impl Partition {
     /// was thus open during all attempts of earlier owners, and is the one that they tried to complete. The log does not
     /// say which upload an attempt completes, but owners create another one only after the client's is gone.
     pub(super) fn adopt_completions(&self, name: &Name, version: &Version, upload_id: &str) {
-        // Release 28b3ed13 could replace an upload that was still open, if the key was already dirty.
+        // In a log that release 28b3ed13 wrote, an upload that was still open may have been replaced if the key was dirty.
         if version.dirty_sequence != version.sequence || !ends_atomically(upload_id) {
             return;
         }

@@ -63,9 +63,7 @@ pub(super) async fn is_spread_over_zones(service: &Service) -> Option<bool> {
     let (local, view) = (&service.local, service.local.view());
     let zones = local.partition_placement(&view).zones;
     if zones.is_empty() {
-        // A node with a zone ignores it while a member runs an earlier release.
-        let cluster = service.shard.cluster.as_ref()?;
-        return cluster.shared.zone().map(|_| false);
+        return None;
     }
     let call = CallV2::CheckZones;
     let ask = |stream| service.call_partition_v2(stream, &call, STATUS_PATIENCE);

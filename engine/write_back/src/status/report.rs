@@ -137,7 +137,6 @@ async fn layout_doubt(service: &Service) -> Option<String> {
     }
 }
 
-/// An owner of release 28b3ed13 names none.
 async fn holds(service: &Service) -> (Vec<Hold>, u64) {
     let call = CallV2::Holds;
     let ask = |stream| service.call_partition_v2(stream, &call, STATUS_PATIENCE);

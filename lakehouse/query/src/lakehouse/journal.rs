@@ -98,11 +98,7 @@ impl Lakehouse {
                 "files": files,
             }));
             let sent = patiently(|| catalog.session.post(&request, body.clone())).await;
-            match succeeded(&catalog, "record the deletion of files", sent) {
-                // The catalogs of earlier releases have no journal.
-                Err(error) if error.kind == ErrorKind::NotFound => return Ok(()),
-                outcome => outcome?,
-            };
+            succeeded(&catalog, "record the deletion of files", sent)?;
         }
         Ok(())
     }

@@ -39,11 +39,7 @@ impl Lakehouse {
         let catalog = self.catalogs.open(caller, &name.catalog).await?;
         let mut request = table_request(&catalog, name).await?;
         request.path.push_str("/nilas-importer");
-        let response = match catalog.get(&request, "find other users of the table's files").await {
-            // The catalog of release fbc96630 has no such route.
-            Err(error) if error.kind == ErrorKind::NotFound => return Ok(()),
-            response => response?,
-        };
+        let response = catalog.get(&request, "find other users of the table's files").await?;
         let found: Value = serde_json::from_slice(&response.body).map_err(|error| {
             ErrorKind::Unavailable.error(format!("the catalog's response is invalid: {error}"))
         })?;

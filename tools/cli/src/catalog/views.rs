@@ -26,10 +26,6 @@ pub(super) async fn lines(session: &CatalogSession, json: bool) -> Result<Vec<St
     let request =
         Question { path, query: String::new(), known_etag: None, lends_credentials: false };
     let response = session.get(&request).await?;
-    // An earlier release has neither the route nor views.
-    if response.status == 404 {
-        return Ok(Vec::new());
-    }
     if let Some(error) = response.error() {
         return Err(error.into());
     }

@@ -18,11 +18,10 @@ pub(super) async fn check(node: Result<AdminPort, &'static str>) -> Vec<Check> {
         Err(reason) => Err(reason.to_owned()),
     };
     match sample {
-        Ok(sample) if sample.0["io_paths"].is_object() => IoPath::ALL
+        Ok(sample) => IoPath::ALL
             .iter()
             .filter_map(|&path| of_path(path, &sample.0["io_paths"][path.name()]))
             .collect(),
-        Ok(_) => vec![Check::skipped(NAME, "the node is of an earlier version")],
         Err(reason) => vec![Check::skipped(NAME, &reason)],
     }
 }

@@ -144,7 +144,6 @@ async fn workers(url: &str, key: &Key) -> Check {
 
 /// The tables may have moved to another catalog, so the advice does not change the exit code.
 async fn dropped_tables(url: &str, key: &Key) -> Option<Check> {
-    // The catalogs of earlier releases have no such route.
     let space = get(url, "/catalog/v1/nilas/dropped/space", Some(key)).await.ok()?;
     let tables = Some(number(&space["tables"])).filter(|count| *count > 0)?;
     let advice = format!(

@@ -35,7 +35,7 @@ impl Sample {
         }
     }
 
-    /// The same with the `tables` of `/admin/savings`, which earlier releases do not have.
+    /// The same with the `tables` of `/admin/savings`.
     pub(crate) async fn take_with_tables(port: AdminPort) -> Result<Sample, Failure> {
         let mut sample = Sample::take(port.clone()).await?;
         if sample.0["counted_tables"].as_u64().is_some_and(|count| count > 0) {

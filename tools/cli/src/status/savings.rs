@@ -17,9 +17,9 @@ pub(super) struct Savings {
     pub(super) money: BTreeMap<String, f64>,
 }
 
-/// Of a node's `savings`. Earlier releases have the sign only in `balance`.
+/// Of a node's `savings`.
 fn requests_and_bytes(saved: &Value) -> [i64; 2] {
-    [0, 1].map(|index: usize| saved["balance"][index].as_i64().unwrap_or(0))
+    ["requests", "bytes"].map(|field| saved[field].as_i64().unwrap_or(0))
 }
 
 /// Replaces the money in a node's `savings`.

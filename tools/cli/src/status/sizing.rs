@@ -10,7 +10,7 @@ use crate::output::{Style, escape, percent_text, size_text, table};
 
 const BAR_COLUMNS: f64 = 40.0;
 
-/// The sum of the estimates that these nodes have. Earlier releases have none.
+/// The sum of the estimates that these nodes have.
 pub(super) fn total(samples: &[&Sample]) -> Option<SizeEstimate> {
     let estimates = samples.iter().map(|it| SizeEstimate::deserialize(&it.0["size_estimate"]));
     estimates.flatten().reduce(|mut sum, other| {

@@ -8,14 +8,9 @@ use serde_json::Value;
 use crate::admin::{list, number, text};
 use crate::output::{size_text, table};
 
-/// Whether a status covers all partitions. That of an older node does not say so itself.
+/// Whether a status covers all partitions.
 pub(crate) fn is_complete(page: &Value) -> bool {
-    page["is_backlog_complete"].as_bool().unwrap_or_else(|| {
-        let has_policies = list(&page["policies"]).next().is_some();
-        page["backlog"].is_object()
-            && (has_policies || page["problem"].is_null())
-            && list(&page["unavailable_partitions"]).next().is_none()
-    })
+    page["is_backlog_complete"] == true
 }
 
 /// The backlog of a status.

@@ -98,8 +98,7 @@ pub(super) async fn accept(
         )
         .into());
     }
-    // A node of release 28b3ed13 makes no forecast.
-    let forecast = port.page(&format!("{PATH}/loss")).await.unwrap_or_default();
+    let forecast = port.page(&format!("{PATH}/loss")).await?;
     let forecasts: Vec<&Value> =
         list(&forecast["logs"]).filter(|it| is_meant(number(&it["number"]))).collect();
     // A refusal shows that this node misjudges the others, so nothing that it calls lost can be trusted.

@@ -208,6 +208,13 @@ pub(crate) fn problems(page: &Value) -> Vec<Finding> {
     let mut problems = Vec::new();
     let mut add =
         |cause, consequence: &str, cure: &str| problems.push(warning(cause, consequence, cure));
+    if page["old_members"].is_string() {
+        add(
+            format!("Members cannot work together: {}.", text(&page["old_members"])),
+            "They treat each other as cut off, so requests can fail with 503.",
+            "Keep all stores, and accept no loss. docs/UPGRADING.md#a-cluster has the steps.",
+        );
+    }
     if !page["problem"].is_null() {
         add(
             format!("The layout is unusable: {}.", text(&page["problem"]).trim_end_matches('.')),

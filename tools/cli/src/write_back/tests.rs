@@ -26,6 +26,9 @@ pub(crate) fn page(state: &str, changes: Value) -> Value {
     for (field, value) in changes.as_object().unwrap() {
         page[field] = value.clone();
     }
+    let has_all_partitions = page["unavailable_partitions"] == json!([]);
+    page["is_backlog_complete"] =
+        json!(has_all_partitions && page["problem"].is_null() && page["layout_doubt"].is_null());
     page
 }
 
@@ -200,6 +203,7 @@ fn status_shows_the_backlog_and_each_problem_and_escapes_keys() {
         "stuck": [{"bucket": "lake", "key": "db/\x1b[2J", "reason": "403\nAccessDenied"}],
         "unavailable_partitions": [3, 17],
         "stores": [store("a", "failed"), store("b", "missing")],
+        "old_members": "a release older than 0.3.0 runs on c",
     });
     let text = status::status_text(&page("active", changes));
     for part in [
@@ -210,6 +214,7 @@ fn status_shows_the_backlog_and_each_problem_and_escapes_keys() {
         "These partitions are unavailable: 3, 17.",
         "The store of a has failed.",
         "Member b has no store.",
+        "Members cannot work together: a release older than 0.3.0 runs on c.",
     ] {
         assert!(text.contains(part), "{part}: {text}");
     }
@@ -223,7 +228,7 @@ fn status_calls_the_backlog_empty_only_if_it_is_known() {
     for unknown in [
         page("active", json!({"unavailable_partitions": [3]})),
         page("", json!({"policies": [], "problem": "no layout"})),
-        page("", json!({"policies": [], "is_backlog_complete": false, "layout_doubt": "why"})),
+        page("", json!({"policies": [], "layout_doubt": "why"})),
         Value::Null,
     ] {
         let text = status::status_text(&unknown);
