@@ -155,30 +155,6 @@ impl Directory {
         ranked
     }
 
-    /// [`Placement::wanted_replicas`] without zones.
-    pub fn wanted_replicas(&self, stream: StreamId, log: &LogEntry) -> Vec<Holder> {
-        self.without_zones().wanted_replicas(stream, log)
-    }
-
-    /// [`Placement::is_settled`] without zones.
-    pub fn is_settled(&self, stream: StreamId, log: &LogEntry) -> bool {
-        self.without_zones().is_settled(stream, log)
-    }
-
-    /// [`Placement::takeover`] without zones.
-    pub fn takeover(
-        &self,
-        stream: StreamId,
-        log: &LogEntry,
-        is_open: bool,
-    ) -> Option<(Urgency, Vec<Holder>)> {
-        self.without_zones().takeover(stream, log, is_open)
-    }
-
-    fn without_zones(&self) -> Placement {
-        Placement::new(self.clone(), Zones::default())
-    }
-
     /// Whether a log has no working owner, and a takeover is under way or will be once that owner is declared dead.
     pub fn awaits_takeover(&self, log: &LogEntry) -> bool {
         let is_claimed = log.claim.as_ref().is_some_and(|claim| self.is_reachable(&claim.owner));

@@ -19,16 +19,6 @@ pub enum Interest {
 }
 
 impl Directory {
-    /// [`Placement::named_takeover`] without zones.
-    pub fn named_takeover(
-        &self,
-        stream: StreamId,
-        log: &LogEntry,
-        interest: Interest,
-    ) -> Option<(Urgency, Vec<Holder>)> {
-        self.without_zones().named_takeover(stream, log, interest)
-    }
-
     /// Whether enough replicas are reachable to recover a log, or their loss is accepted.
     pub fn can_recover(&self, log: &LogEntry) -> bool {
         log.accepts_loss

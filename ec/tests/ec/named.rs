@@ -3,7 +3,7 @@
 use nilas_ec::layout::{Layout, LogEntry, Term};
 use nilas_ec::log::{Entry, Writer};
 use nilas_ec::message::Report;
-use nilas_ec::placement::{Directory, Heard, Interest, Node, Urgency};
+use nilas_ec::placement::{Directory, Heard, Interest, Node, Placement, Urgency, Zones};
 use nilas_ec::wire::{self, Payload};
 use nilas_ec::{Holder, LogName, StoreId, StreamId};
 
@@ -44,7 +44,8 @@ fn decide(live: &[u64], log: &LogEntry, interest: Interest) -> Option<(Urgency, 
         }),
     };
     let directory = Directory { nodes: live.iter().map(node).collect() };
-    let (urgency, replicas) = directory.named_takeover(name().stream(1), log, interest)?;
+    let placement = Placement::new(directory, Zones::default());
+    let (urgency, replicas) = placement.named_takeover(name().stream(1), log, interest)?;
     let mut stores: Vec<u64> = replicas.iter().map(|replica| replica.store.0).collect();
     stores[1..].sort_unstable();
     Some((urgency, stores))

@@ -58,7 +58,8 @@ proptest! {
 
         let ranked = placement.directory.ranked(partition).into_iter().filter_map(Node::holder);
         let ranked: Vec<Holder> = ranked.take(wanted.len()).collect();
-        prop_assert_eq!(&placement.directory.wanted_replicas(stream, &log), &ranked);
+        let without_zones = Placement::new(placement.directory.clone(), Default::default());
+        prop_assert_eq!(&without_zones.wanted_replicas(stream, &log), &ranked);
         prop_assert_eq!(&wanted[0], &ranked[0], "zones do not change the owner");
         let expected = (wanted[0] == holder(0)).then_some((Urgency::Now, wanted));
         prop_assert_eq!(placement.takeover(stream, &log, false), expected);

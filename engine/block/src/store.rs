@@ -156,7 +156,7 @@ impl Store {
         choice: Option<Durability>,
     ) -> Result<(), Error> {
         let (Settings { bucket, prefix, .. }, log) = (self.settings(), self.shared.log_name(name));
-        let created = self.local.create_log_with(&log, choice, bucket, prefix).await;
+        let created = self.local.create_log(&log, choice, bucket, prefix).await;
         created.map(drop).map_err(|error| Error::of_log(name, error))
     }
 

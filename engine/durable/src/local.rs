@@ -68,15 +68,10 @@ pub trait LogUser {
         true
     }
 
-    /// Whether a partition's records add up to nothing, so that its log can be dropped.
-    fn is_empty(&self, _stream: StreamId) -> bool {
-        false
-    }
-
     /// The records with which a partition could start again if its log were dropped now. They must name no blob. `None`
     /// while it has writes that the origin lacks.
-    fn closing_records(&self, stream: StreamId) -> Option<Vec<Bytes>> {
-        self.is_empty(stream).then(Vec::new)
+    fn closing_records(&self, _stream: StreamId) -> Option<Vec<Bytes>> {
+        None
     }
 
     /// The records to add to these when a partition continues from its [fallback](nilas_ec::layout::Fallback). `None` if

@@ -88,18 +88,8 @@ impl Node {
 impl Local {
     /// Adds a log to the layout, or changes the durability of one that exists. Its content will be uploaded under `bucket`
     /// and `prefix`, where the origin is probed first. The log has no owner until a node acquires it or stands by for it.
+    /// Without a `choice`, it gets the cluster's tolerance.
     pub async fn create_log(
-        self: &Rc<Self>,
-        name: &LogName,
-        durability: Durability,
-        bucket: &str,
-        prefix: &str,
-    ) -> Result<StreamId, LogError> {
-        self.create_log_with(name, Some(durability), bucket, prefix).await
-    }
-
-    /// The same, but without a `choice` the log gets the cluster's tolerance.
-    pub async fn create_log_with(
         self: &Rc<Self>,
         name: &LogName,
         choice: Option<Durability>,

@@ -194,7 +194,7 @@ async fn watch_log(local: Rc<Local>, entry: Arc<Entry>) {
     };
     let (bucket, prefix) = (&location.bucket, location.key(""));
     loop {
-        while let Err(error) = local.create_log_with(&entry.log, choice, bucket, &prefix).await {
+        while let Err(error) = local.create_log(&entry.log, choice, bucket, &prefix).await {
             report(Some(format!("its log cannot be opened: {error}")));
             let is_refused = matches!(error, LogError::Invalid(_));
             let pause = if is_refused { INVALID_RETRY_INTERVAL } else { RETRY_INTERVAL_MAX };

@@ -96,7 +96,7 @@ pub(crate) async fn is_needed(service: &Service) -> bool {
 
 /// Whether a node goes on after it has waited in vain.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Afterwards {
+pub enum Afterwards {
     WaitsAgain,
     Exits,
 }

@@ -23,8 +23,7 @@ use crate::pace::Pace;
 use crate::put::early;
 use crate::service::Service;
 use crate::{
-    Commit, Error, LossForecast, Metrics, Settings, Status, StatusReport, commit, departure, loss,
-    policy, status,
+    Commit, Error, LossForecast, Metrics, Settings, Status, commit, departure, loss, policy, status,
 };
 
 /// A node's write-back; clones share it. Its futures work on any executor.
@@ -160,14 +159,15 @@ impl WriteBack {
         self.0.mailboxes.run(0, work).await.ok_or_else(stopping)?
     }
 
-    /// The state of the whole cluster's write-back.
+    /// The state of the whole cluster's write-back. Every store in use completes a sync for it.
     pub async fn status(&self) -> Result<Status, Error> {
-        self.run(|service| async move { Ok(status::gather(&service).await) }).await
+        self.run(|service| async move { Ok(status::report(&service).await) }).await
     }
 
-    /// The same, with whether the backlog is known and with the keys that hold something up.
-    pub async fn status_report(&self) -> Result<StatusReport, Error> {
-        self.run(|service| async move { Ok(status::report(&service).await) }).await
+    /// Only its fields up to `logs`. The simulator polls this, because the syncs and layout reads of a full status
+    /// could hide the faults that it looks for.
+    pub async fn passive_status(&self) -> Result<Status, Error> {
+        self.run(|service| async move { Ok(status::gather(&service).await) }).await
     }
 
     /// Whether the backlogs in the nodes' [`WriteBack::metrics`] add up to the whole, as far as this node can tell.
@@ -232,18 +232,9 @@ impl WriteBack {
     }
 
     /// Waits until nothing depends on the store of this node, whose clients are done, but not much longer than `limit`.
-    /// Returns what still may. If that is nothing, the store can be erased.
-    pub async fn leave(&self, limit: Duration) -> Vec<String> {
-        self.run_departure(limit, Afterwards::WaitsAgain).await
-    }
-
-    /// The same for a node that exits afterwards in any case. It deposits the logs that have not moved in time with members
-    /// that stay, which ends its part in them.
-    pub async fn leave_for_good(&self, limit: Duration) -> Vec<String> {
-        self.run_departure(limit, Afterwards::Exits).await
-    }
-
-    async fn run_departure(&self, limit: Duration, then: Afterwards) -> Vec<String> {
+    /// Returns what still may. If that is nothing, the store can be erased. A node that exits afterwards in any case
+    /// deposits the logs that have not moved in time with members that stay, which ends its part in them.
+    pub async fn leave(&self, limit: Duration, then: Afterwards) -> Vec<String> {
         if Loss::StopLeavesBacklog.is_planted() {
             return Vec::new();
         }

@@ -33,11 +33,11 @@ mod unconfigured;
 mod write;
 
 pub use commit::Commit;
+pub use departure::Afterwards;
 pub use handle::WriteBack;
 pub use loss::LossForecast;
 pub use status::{
-    Hold, HoldKind, LogStatus, Metrics, PolicyStatus, Shortfall, Status, StatusReport, StoreStatus,
-    SyncLatency,
+    Hold, HoldKind, LogStatus, Metrics, PolicyStatus, Shortfall, Status, StoreStatus, SyncLatency,
 };
 pub use unconfigured::start_unconfigured;
 

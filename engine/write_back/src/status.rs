@@ -1,5 +1,4 @@
 //! What write-back reports: the state of the cluster, which it asks all owners for, and the figures of this node.
-//! [`StatusReport`] adds to the [`Status`] what an operator needs, and is the JSON of the admin port.
 
 mod logs;
 mod redundancy;
@@ -7,7 +6,7 @@ mod report;
 
 pub(crate) use logs::count_logs;
 pub use logs::{LogStatus, Shortfall};
-pub use report::{Hold, HoldKind, StatusReport};
+pub use report::{Hold, HoldKind};
 pub(crate) use report::{is_own_backlog_complete, report};
 
 use std::time::Duration;
@@ -30,7 +29,7 @@ const STATUS_PATIENCE: Patience = Patience {
     is_repeatable: true,
 };
 
-/// The cluster's write-back.
+/// The cluster's write-back, and the JSON of the admin port.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Status {
     /// The layout revision that this node knows.
@@ -54,8 +53,23 @@ pub struct Status {
     /// The stores of the live members.
     pub stores: Vec<StoreStatus>,
     /// The logs of WAL streams and block devices.
-    #[serde(default)]
     pub logs: Vec<LogStatus>,
+    /// Whether the backlog covers all partitions. If not, its figures are lower bounds, and zero does not mean empty.
+    pub is_backlog_complete: bool,
+    /// Why there may be policies although the status lists none.
+    pub layout_doubt: Option<String>,
+    /// The first holds, by kind and then the longest first.
+    pub holds: Vec<Hold>,
+    /// How many more the available partitions have.
+    pub holds_omitted: u64,
+    /// Whether any stores can be lost now, as many as are tolerated.
+    pub is_redundancy_complete: bool,
+    /// The same, except that it ignores the [`Status::shortfalls`], which waiting does not end.
+    pub is_repair_complete: bool,
+    /// The named logs that survive less than that.
+    pub shortfalls: Vec<Shortfall>,
+    /// Whether all stores of any one zone can be lost now. `None` without zones.
+    pub survives_zone_loss: Option<bool>,
 }
 
 /// One policy.
@@ -206,6 +220,7 @@ pub(crate) async fn ask_owner(
     }
 }
 
+/// The fields up to `logs`; [`report`] adds the others.
 pub(crate) async fn gather(service: &Service) -> Status {
     let asked = service.local.view();
     let replies = join_all(partitions(&asked).map(|it| ask_owner(service, it, None, 0))).await;

@@ -215,7 +215,7 @@ fn call<T: 'static>(
 }
 
 fn status(run: &Run) -> Result<Status, String> {
-    call(run, async |node| node.status().await)
+    call(run, async |node| node.passive_status().await)
 }
 
 /// One run.

@@ -110,7 +110,7 @@ pub(super) fn unready_reason(node: &NodeView) -> Option<String> {
 async fn status(State(state): State<Arc<AdminState>>) -> Response {
     let page = async {
         let write_back = configured(&state)?.1;
-        let mut page = json!(write_back.status_report().await?);
+        let mut page = json!(write_back.status().await?);
         page["broken_links"] = json!(write_back.durable().broken_links());
         if let Some(message) = write_back.durable().old_members() {
             page["old_members"] = json!(message);

@@ -9,7 +9,7 @@ use nilas_base::random_bytes;
 use nilas_cache::cluster::Cluster;
 use nilas_config::Config;
 use nilas_tables::catalog::{CommitBarrier, CommitFiles, FileBarrier};
-use nilas_write_back::{Commit, LAYOUT_MISSING, Settings, WriteBack};
+use nilas_write_back::{Afterwards, Commit, LAYOUT_MISSING, Settings, WriteBack};
 use tokio::runtime::Handle;
 
 use super::{Node, StartError};
@@ -96,7 +96,10 @@ impl Node {
     pub(super) fn try_store_handover(&self) -> bool {
         let Some(write_back) = &self.write_back else { return true };
         self.begin_store_handover();
-        let is_released = self.control().block_on(write_back.leave(HANDOVER_TIME_MIN)).is_empty();
+        let is_released = self
+            .control()
+            .block_on(write_back.leave(HANDOVER_TIME_MIN, Afterwards::WaitsAgain))
+            .is_empty();
         if !is_released {
             self.control.sleep(NEED_POLL_INTERVAL);
         }
@@ -113,7 +116,7 @@ impl Node {
         }
         let least = HANDOVER_TIME_MIN.min(self.stop_timeout);
         let limit = self.stop_timeout.saturating_sub(elapsed).max(least);
-        let dependents = self.control().block_on(write_back.leave_for_good(limit));
+        let dependents = self.control().block_on(write_back.leave(limit, Afterwards::Exits));
         if dependents.is_empty() {
             // People and termination hooks rely on this line, so no log level may hide it.
             let _ = writeln!(

@@ -75,7 +75,7 @@ impl Streams {
         }
         let (bucket, mut probed) = (&location.bucket, self.wal.0.probed_buckets.lock().await);
         if !probed.contains(bucket) {
-            self.local.create_log_with(&entry.log, choice, bucket, &location.key("")).await?;
+            self.local.create_log(&entry.log, choice, bucket, &location.key("")).await?;
             probed.insert(bucket.clone());
         }
         Ok(())

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, join5};
 use serde::{Deserialize, Serialize};
 
-use super::{STATUS_PATIENCE, Shortfall, Status, gather, logs, partitions, redundancy};
+use super::{STATUS_PATIENCE, Status, gather, logs, partitions, redundancy};
 use crate::LAYOUT_MISSING;
 use crate::call::{CallV2, ReplyV2};
 use crate::handle::Shared;
@@ -17,34 +17,6 @@ use crate::service::Service;
 const HOLDS_MAX: usize = 32;
 /// How long the origin has to confirm that there is no policy.
 const LAYOUT_TIME_MAX: Duration = Duration::from_secs(3);
-
-/// The JSON of the admin port.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct StatusReport {
-    /// Its fields appear beside the others.
-    #[serde(flatten)]
-    pub status: Status,
-    /// Whether the backlog covers all partitions. If not, its figures are lower bounds, and zero does not mean empty.
-    pub is_backlog_complete: bool,
-    /// Why there may be policies although the status lists none.
-    pub layout_doubt: Option<String>,
-    /// The first holds, by kind and then the longest first.
-    pub holds: Vec<Hold>,
-    /// How many more the available partitions have.
-    pub holds_omitted: u64,
-    /// Whether any stores can be lost now, as many as are tolerated.
-    #[serde(default)]
-    pub is_redundancy_complete: bool,
-    /// The same, except that it ignores the [`StatusReport::shortfalls`], which waiting does not end.
-    #[serde(default)]
-    pub is_repair_complete: bool,
-    /// The named logs that survive less than that.
-    #[serde(default)]
-    pub shortfalls: Vec<Shortfall>,
-    /// Whether all stores of any one zone can be lost now. `None` without zones.
-    #[serde(default)]
-    pub survives_zone_loss: Option<bool>,
-}
 
 /// A key that holds something up without being stuck.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -89,7 +61,7 @@ impl Hold {
     }
 }
 
-pub(crate) async fn report(service: &Service) -> StatusReport {
+pub(crate) async fn report(service: &Service) -> Status {
     let (mut status, (holds, holds_omitted), layout_doubt, stalled, is_spread) = join5(
         gather(service),
         holds(service),
@@ -109,8 +81,7 @@ pub(crate) async fn report(service: &Service) -> StatusReport {
     let shortfalls = logs::shortfalls(&service.local.node, &service.local.view());
     let is_redundancy_complete = is_repair_complete && shortfalls.is_empty();
     let survives_zone_loss = is_spread.map(|is_spread| is_spread && is_redundancy_complete);
-    StatusReport {
-        status,
+    Status {
         is_backlog_complete,
         layout_doubt,
         holds,
@@ -119,6 +90,7 @@ pub(crate) async fn report(service: &Service) -> StatusReport {
         is_repair_complete,
         shortfalls,
         survives_zone_loss,
+        ..status
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use nilas_write_back::Afterwards;
+
 use super::store::STOP_TIMEOUT;
 use super::{call, slowness};
 use crate::cluster::{FINISH_TIME_MAX, Run};
@@ -44,5 +46,5 @@ pub fn dependents_after_failed_move(seed: u64) -> Result<Vec<String>, String> {
     simulation.run.pass(OUTAGE_TIME)?;
     simulation.model.scene.origin_outages.set(0);
     process.cluster.begin_leaving();
-    call(&simulation.run, async move |_| Ok(node.leave(STOP_TIMEOUT).await))
+    call(&simulation.run, async move |_| Ok(node.leave(STOP_TIMEOUT, Afterwards::WaitsAgain).await))
 }

@@ -144,7 +144,7 @@ pub fn accept_loss_on_cut_off_node(faults: &mut Faults<'_>, stores: &Rc<Stores>)
 
 async fn accept_loss(model: Rc<Model>, process: Rc<Process>) {
     if let Some(node) = &process.write_back
-        && let Ok(status) = node.status().await
+        && let Ok(status) = node.passive_status().await
     {
         let logs = status.logs.iter().filter(|log| log.state == "unavailable").map(|it| it.number);
         for number in status.unavailable_partitions.iter().copied().chain(logs) {

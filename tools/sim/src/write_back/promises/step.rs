@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use nilas_write_back::StatusReport;
+use nilas_write_back::Status;
 
 use super::clients::Clients;
 use super::exemptions::{self, Exemption};
@@ -38,7 +38,7 @@ pub struct Fleet<'a, 'b> {
 impl Fleet<'_, '_> {
     pub fn take(&mut self, step: Step) -> Result<(), String> {
         self.note(format!("the next step is {step:?}"));
-        let is_spread = |report: &StatusReport| report.survives_zone_loss == Some(true);
+        let is_spread = |report: &Status| report.survives_zone_loss == Some(true);
         let mut survives_zone_loss =
             step.action == Action::DestroyZone && self.is_promised(is_spread);
         self.build_backlog(&step, None)?;
@@ -267,14 +267,14 @@ impl Fleet<'_, '_> {
         })
     }
 
-    fn report(&self) -> Result<StatusReport, String> {
+    fn report(&self) -> Result<Status, String> {
         let node = self.clients.draw_process().and_then(|process| process.write_back.clone());
         let node = node.ok_or("no member is ready")?;
-        call(self.faults.run, async move |_| node.status_report().await)
+        call(self.faults.run, async move |_| node.status().await)
     }
 
     /// Whether the status soon says something.
-    fn is_promised(&mut self, says: fn(&StatusReport) -> bool) -> bool {
+    fn is_promised(&mut self, says: fn(&Status) -> bool) -> bool {
         let check = |fleet: &mut Self| says(&fleet.report()?).then_some(()).ok_or(String::new());
         self.wait_until(PROMISE_TIME, check).is_ok()
     }

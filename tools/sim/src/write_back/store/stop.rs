@@ -94,7 +94,7 @@ impl Stores {
             // What is not uploaded by then stays in the log, and `leave` must account for it.
             let _ = scene.reactor.timeout(UPLOAD_TIME_MAX, blocks.shut_down()).await;
         }
-        let dependents = node.leave_for_good(plan.limit).await;
+        let dependents = node.leave(plan.limit, nilas_write_back::Afterwards::Exits).await;
         scene.note(|| format!("{process} leaves with {plan:?}; dependents: {dependents:?}"));
         if dependents.is_empty() || plan.erasure == Erasure::Always {
             let is_erased = plan.erasure != Erasure::Never;

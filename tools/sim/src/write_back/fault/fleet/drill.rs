@@ -105,8 +105,8 @@ impl Drill<'_, '_> {
             drill.faults.run.check_each(check_ready)?;
             let report = redundancy::status(drill.faults, drill.stores).ok_or("no status")?;
             // A node that the status does not list yet is about to take partitions over.
-            let is_settled = drill.stores.is_healthy(&report.status);
-            if report.is_repair_complete && is_settled && report.status.backlog.unresolved == 0 {
+            let is_settled = drill.stores.is_healthy(&report);
+            if report.is_repair_complete && is_settled && report.backlog.unresolved == 0 {
                 return Ok(());
             }
             Err(format!("the redundancy is not complete: {report:?}"))

@@ -11,7 +11,7 @@ use std::time::Duration;
 use nilas_base::{Monotonic, Rng};
 use nilas_ec::StoreId;
 use nilas_ec::layout::Layout;
-use nilas_write_back::StatusReport;
+use nilas_write_back::Status;
 
 use super::partial;
 use crate::cluster::fault::Faults;
@@ -44,14 +44,14 @@ pub async fn watch(stores: Rc<Stores>, mut rng: Rng) {
 }
 
 /// A node's status, after it has been checked. `None` if there is none, or the layout has just changed.
-async fn checked_status(stores: &Stores, process: &Process) -> Option<StatusReport> {
+async fn checked_status(stores: &Stores, process: &Process) -> Option<Status> {
     let (model, node) = (&stores.model, process.write_back.as_ref()?);
     let asked_at = model.scene.now();
-    let report = model.scene.reactor.timeout(STATUS_TIME_MAX, node.status_report()).await;
+    let report = model.scene.reactor.timeout(STATUS_TIME_MAX, node.status()).await;
     let report = report.ok()?.ok()?;
     let layout = model.layout.borrow();
     let may_lag = asked_at < model.layout_changed_at.get().after(LAYOUT_LAG_MAX);
-    if report.status.revision < layout.revision && may_lag {
+    if report.revision < layout.revision && may_lag {
         return None;
     }
     let absent = stores.absent(asked_at);
@@ -69,7 +69,7 @@ async fn checked_status(stores: &Stores, process: &Process) -> Option<StatusRepo
 fn check_logs(
     stores: &Stores,
     layout: &Layout,
-    report: &StatusReport,
+    report: &Status,
     absent: &[StoreId],
 ) -> Result<(), String> {
     let zones = stores.model.scene.scenario.zones;
@@ -99,7 +99,7 @@ fn machines_in(stores: &Stores, zone: usize) -> impl Iterator<Item = usize> + us
 }
 
 /// The checked status of a random node.
-pub fn status(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> Option<StatusReport> {
+pub fn status(faults: &mut Faults<'_>, stores: &Rc<Stores>) -> Option<Status> {
     let (stores, process) = (Rc::clone(stores), targets(faults).pop()?);
     call(faults.run, async move |_| Ok(checked_status(&stores, &process).await)).ok()?
 }
@@ -109,7 +109,7 @@ struct Ambush {
     stores: Rc<Stores>,
     deadline: Monotonic,
     /// Returns whether it has struck.
-    strike: fn(&mut Faults<'_>, &Stores, &StatusReport) -> bool,
+    strike: fn(&mut Faults<'_>, &Stores, &Status) -> bool,
 }
 
 impl Ambush {
@@ -152,7 +152,7 @@ pub fn lose_when_complete(faults: &mut Faults<'_>, stores: &Rc<Stores>, first: &
 }
 
 /// Hung stores are destroyed too, beyond the tolerance, since they are not to count as copies.
-fn destroy_tolerated(faults: &mut Faults<'_>, stores: &Stores, report: &StatusReport) -> bool {
+fn destroy_tolerated(faults: &mut Faults<'_>, stores: &Stores, report: &Status) -> bool {
     let mut machines: Vec<usize> = (0..stores.model.scene.scenario.nodes).collect();
     let is_unnoticed = |it: &usize| stores.is_hung(*it) && !stores.is_written_off(*it);
     if !report.is_redundancy_complete || stores.losses() > 0 || machines.iter().any(is_unnoticed) {
@@ -177,7 +177,7 @@ pub fn lose_zone(faults: &mut Faults<'_>, stores: &Rc<Stores>, writer: &Process)
         .begin(faults, writer, delay);
 }
 
-fn destroy_zone(faults: &mut Faults<'_>, stores: &Stores, report: &StatusReport) -> bool {
+fn destroy_zone(faults: &mut Faults<'_>, stores: &Stores, report: &Status) -> bool {
     let model = &stores.model;
     let zone = faults.run.rng.below(model.scene.scenario.zones as u64) as usize;
     if report.survives_zone_loss != Some(true)
