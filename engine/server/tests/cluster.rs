@@ -6,7 +6,7 @@
 mod time;
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -18,8 +18,8 @@ use nilas_cache::metrics::PeerRefusal;
 use nilas_config::{Inputs, Order, load};
 use nilas_engine::node::{Node, StartError};
 use nilas_iceberg::catalog::TableName;
-use nilas_net::peer::{Message, PREAMBLE, data_header};
-use nilas_net::tls::{PeerKeys, RECORD_BYTES_MAX};
+use nilas_net::peer::{Handshake, Message, PREAMBLE, data_header};
+use nilas_net::tls::{PeerKeys, RECORD_BYTES_MAX, Session};
 use nilas_shards::RingBody;
 use nilas_tables::catalog::CatalogCount;
 use serde_json::json;
@@ -153,10 +153,17 @@ fn a_hint_reaches_each_member_once() {
 }
 
 /// Completes the peers' TLS handshake, sends `plaintext`, and returns once the node has closed the connection.
-fn send_as_peer(node: &Node, mut plaintext: &[u8]) {
+fn send_as_peer(node: &Node, plaintext: &[u8]) {
     let address = peer_endpoint(node);
-    let mut session = PeerKeys::new("s".repeat(32).as_bytes(), None).connect(address.ip());
-    let mut stream = TcpStream::connect(address).expect("the node listens");
+    let stream = TcpStream::connect(address).expect("the node listens");
+    send_in_session(peer_keys().connect(address.ip()), stream, plaintext);
+}
+
+fn peer_keys() -> PeerKeys {
+    PeerKeys::new("s".repeat(32).as_bytes(), None)
+}
+
+fn send_in_session(mut session: Session, mut stream: TcpStream, mut plaintext: &[u8]) {
     let mut received = [0; 4096];
     loop {
         let mut records = BytesMut::with_capacity(2 * RECORD_BYTES_MAX);
@@ -168,6 +175,27 @@ fn send_as_peer(node: &Node, mut plaintext: &[u8]) {
         let Ok(count @ 1..) = stream.read(&mut received) else { return };
         session.decrypt(&received[..count], &mut Vec::new()).expect("the secret is the node's");
     }
+}
+
+#[test]
+fn a_node_whose_seed_asks_for_no_profile_stays_out_and_names_it_as_too_old() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let seed = format!("--cluster.seeds={}", listener.local_addr().expect("it is bound"));
+    let welcome = Handshake::Welcome { name: "old".to_owned(), incarnation: 1, rank_to_beat: None };
+    let frame = Message::Handshake(welcome).to_frame(0).expect("it is short");
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let bytes = [&PREAMBLE, &frame[..]].concat();
+            std::thread::spawn(move || send_in_session(peer_keys().accept(), stream, &bytes));
+        }
+    });
+    let directory = directory();
+    let node = start(&directory, &[seed]).expect("it starts");
+    eventually("the old node is named", || {
+        let reason = cluster(&node).unready_reason();
+        reason.is_some_and(|it| it.contains("older than 0.3.0 runs on old; upgrade every node"))
+    });
+    assert_eq!(cluster(&node).live_members().len(), 1);
 }
 
 #[test]

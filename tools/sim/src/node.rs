@@ -44,6 +44,7 @@ pub const ORIGIN_ID: [u8; 16] = [7; 16];
 pub struct SimulatedNode {
     /// Each shard's reactor.
     pub reactors: Vec<Reactor>,
+    pub(crate) shards: Vec<Rc<Shard>>,
     /// A look at each shard.
     pub watches: Vec<Watch>,
     /// What its shards count.
@@ -187,7 +188,13 @@ pub(crate) fn assemble_at(
     let seats = Exchange::mesh(usize::from(shape.shards));
     let (purges, orders) = PurgePort::pair();
     let mut orders = Some(orders);
-    let mut node = SimulatedNode { reactors: Vec::new(), watches: Vec::new(), metrics, purges };
+    let mut node = SimulatedNode {
+        reactors: Vec::new(),
+        shards: Vec::new(),
+        watches: Vec::new(),
+        metrics,
+        purges,
+    };
     for (number, (seat, counters)) in seats.into_iter().zip(counters).enumerate() {
         let reactor = host.map_or_else(|| world.reactor(), |host| world.reactor_on(host));
         let listen = |address| reactor.listen(address).expect("a simulated address is free");
@@ -206,6 +213,7 @@ pub(crate) fn assemble_at(
         if let Some(orders) = orders.take() {
             reactor.spawn(nilas_cache::port::purge::serve(Rc::clone(&shard), orders));
         }
+        node.shards.push(Rc::clone(&shard));
         node.watches.push(watch(shard));
         node.reactors.push(reactor);
     }

@@ -12,6 +12,7 @@ mod fault;
 mod history;
 pub mod hot_key;
 mod linearizability;
+pub mod old_member;
 mod origin;
 pub mod promises;
 pub mod retirement;

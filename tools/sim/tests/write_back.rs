@@ -19,6 +19,7 @@ use nilas_ec::Geometry;
 use nilas_sim::write_back::corruption::DirtyObject;
 use nilas_sim::write_back::early_put::put_and_delete;
 use nilas_sim::write_back::hot_key::flush_during_overwrites;
+use nilas_sim::write_back::old_member::reports_of_old_member;
 use nilas_sim::write_back::retirement::{dependents_after_failed_move, takeovers_after_retirement};
 use nilas_sim::write_back::slowness::{surplus_layout_changes, writes_across_pause};
 use nilas_sim::write_back::{Count, Coverage, run};
@@ -40,6 +41,16 @@ fn one_seed_gives_one_run_and_another_seed_another() {
     assert_ne!(trace(7).0, trace(8).0);
     for count in [Count::Puts, Count::Completions, Count::RelayedPuts, Count::Takeovers] {
         assert!(coverage.get(count) > 0, "{coverage}");
+    }
+}
+
+#[test]
+fn an_old_member_is_reported_by_name_and_neither_side_counts_a_store_as_lost() {
+    let message = "a release older than 0.3.0 runs on node-0; upgrade every node to 0.3.0 first, \
+                   or stop all nodes and start them with this release";
+    for seed in 1..=3 {
+        let expected = vec![Some(message.to_owned()); 3];
+        assert_eq!(reports_of_old_member(seed), Ok(expected), "seed {seed}");
     }
 }
 

@@ -5,7 +5,7 @@ mod absence;
 mod damage;
 mod stop;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -53,6 +53,8 @@ struct Store {
 /// The stores by machine, and the origin.
 pub struct Stores {
     pub model: Rc<Model>,
+    /// The machine that starts without write-back.
+    pub unconfigured: Cell<Option<usize>>,
     origin: Rc<Origin>,
     stores: RefCell<Vec<Store>>,
     /// Those that were lost or damaged since the redundancy was last complete.
@@ -67,6 +69,9 @@ impl Backend for Stores {
     }
 
     fn open_store(&self, machine: usize, shape: &mut NodeShape) -> Option<WriteBack> {
+        if self.unconfigured.get() == Some(machine) {
+            return None;
+        }
         let (store, mut rng) = (&mut self.stores.borrow_mut()[machine], self.rng.borrow_mut());
         // A cache device is laid out for one number of shards.
         if shape.device.is_none() {
@@ -116,6 +121,7 @@ impl Stores {
         let mut fork = || RefCell::new(Rng::from_seed(rng.next_u64()));
         Stores {
             model: Rc::clone(model),
+            unconfigured: Cell::new(None),
             origin: Rc::new(Origin { model: Rc::clone(model), rng: fork() }),
             stores: RefCell::new(stores),
             lost: RefCell::default(),

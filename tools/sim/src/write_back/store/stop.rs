@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use nilas_base::Rng;
+use nilas_write_back::Afterwards;
 
 use super::Stores;
 use crate::cluster::node::Process;
@@ -94,7 +95,7 @@ impl Stores {
             // What is not uploaded by then stays in the log, and `leave` must account for it.
             let _ = scene.reactor.timeout(UPLOAD_TIME_MAX, blocks.shut_down()).await;
         }
-        let dependents = node.leave(plan.limit, nilas_write_back::Afterwards::Exits).await;
+        let dependents = node.leave(plan.limit, Afterwards::Exits).await;
         scene.note(|| format!("{process} leaves with {plan:?}; dependents: {dependents:?}"));
         if dependents.is_empty() || plan.erasure == Erasure::Always {
             let is_erased = plan.erasure != Erasure::Never;
