@@ -98,7 +98,8 @@ pub(super) async fn accept(
         )
         .into());
     }
-    let forecast = port.page(&format!("{PATH}/loss")).await?;
+    // A forecast that fails for one log must not hold up the others. The node checks each loss again.
+    let forecast = port.page(&format!("{PATH}/loss")).await.unwrap_or_default();
     let forecasts: Vec<&Value> =
         list(&forecast["logs"]).filter(|it| is_meant(number(&it["number"]))).collect();
     // A refusal shows that this node misjudges the others, so nothing that it calls lost can be trusted.

@@ -75,7 +75,7 @@ impl Fleet<'_, '_> {
             fleet.faults.run.publish_seeds();
             fleet.faults.run.check_agreement()?;
             fleet.faults.run.check_each(check_ready)?;
-            let status = fleet.report()?.status;
+            let status = fleet.report()?;
             let is_healthy = fleet.stores.is_healthy(&status);
             is_healthy.then_some(()).ok_or_else(|| format!("the cluster is not whole: {status:?}"))
         })?;
