@@ -50,6 +50,16 @@ def test_the_readme_installs_only_the_server_and_the_command():
     assert {target["name"] for target in targets if "bin" in target["kind"]} == {"nilas", "nilas-server"}
 
 
+def test_the_readme_compiles_each_library_once():
+    assert re.search(r"cargo install .*--target-dir", (REPOSITORY / "README.md").read_text())
+
+    def libraries(package):
+        options = ["--locked", "--edges=normal,build", "--prefix=none", "--format={p} {f}"]
+        return set(output("cargo", "tree", f"--package={package}", *options, cwd=REPOSITORY).replace(" (*)", "").splitlines())
+
+    assert libraries("nilas-engine") - libraries("nilas-tools") == set(), "add the command's features to engine/server/Cargo.toml"
+
+
 def test_every_artifact_names_the_version_of_the_binary():
     version = re.fullmatch(r"nilas-server (\d+\.\d+\.\d+) \(commit \S+; debug; features \S+\)\n", run(["--version"])[1])[1]
     assert output(sys.executable, DEPLOY / "version.py", "--check").strip() == version

@@ -7,7 +7,6 @@ for the release build, except in `cargo install`, which takes about an hour on t
 import glob
 import json
 import os
-import re
 import secrets
 import shlex
 import shutil
@@ -180,7 +179,7 @@ def test_both_packages_serve_and_query_a_table_under_systemd(root, seaweed):
 @pytest.mark.timeout(14400)
 def test_the_binaries_from_a_git_url_serve_and_query_a_table(seaweed, tmp_path):
     """Installs the last commit, or that of REPOSITORY_URL, with the manual's commands."""
-    commands = re.findall(r"^cargo install .*--git .*", page.read("docs/INSTALL.md"), re.MULTILINE)
+    commands = page.install_commands()
     defaults = {"REPOSITORY_URL": REPOSITORY.as_uri(), "CARGO_TARGET_DIR": str(REPOSITORY / "target" / "install")}
     environment = {**defaults, **os.environ, "CARGO_INSTALL_ROOT": str(tmp_path)}
     # Cargo does not notice a new commit of an installed repository, and would reuse the crates of the previous one.

@@ -149,6 +149,6 @@ def test_the_quickstart_works_from_a_git_url(commit, tmp_path):
     clone = tmp_path / commit
     output("git", "clone", "--bare", REPOSITORY, clone)
     variables = {"REPOSITORY_URL": clone.as_uri(), "CARGO_TARGET_DIR": str(TARGET), "CARGO_INSTALL_ROOT": str(tmp_path)}
-    for command in re.findall(r"(?m)^cargo install .*--git .*", page.read("docs/INSTALL.md")):
+    for command in page.install_commands():
         output("sh", "-c", command, cwd=tmp_path, env=os.environ | variables)
     follow_quickstart(tmp_path, f"{tmp_path}/bin:/usr/bin:/bin")

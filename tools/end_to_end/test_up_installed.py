@@ -52,7 +52,7 @@ def test_up_works_from_a_git_url(tmp_path):
     output("git", "clone", "--bare", REPOSITORY, clone)
     variables = {"REPOSITORY_URL": clone.as_uri(), "CARGO_TARGET_DIR": str(target), "CARGO_INSTALL_ROOT": str(tmp_path)}
     variables |= {f"CARGO_PROFILE_DEV_{name}": value for name, value in {"OPT_LEVEL": "0", "DEBUG": "0", "INCREMENTAL": "false"}.items()}
-    for command in reversed(re.findall(r"(?m)^cargo install .*--git .*", page.read("docs/INSTALL.md"))):
+    for command in reversed(page.install_commands()):
         if "release-query" not in command or not (target / "release-query").is_dir():
             command = command.replace("--profile release-query", "") + " --debug"
         output("sh", "-c", command, cwd=tmp_path, env=os.environ | variables)

@@ -26,6 +26,12 @@ def read(page):
     return (REPOSITORY / page).read_text()
 
 
+def install_commands() -> list[str]:
+    """The manual's commands that install from git, but building in `CARGO_TARGET_DIR`, which tests share."""
+    commands = re.findall(r"(?m)^cargo install .*--git .*", read("docs/INSTALL.md"))
+    return [command.replace(' --target-dir "$(mktemp -d)"', "") for command in commands]
+
+
 def examples(text):
     """The blocks to run. Raises ValueError for one that can neither be run nor has a reason."""
     blocks, markers = [], {}
