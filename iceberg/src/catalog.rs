@@ -1,6 +1,6 @@
-//! The Iceberg REST catalog's protocol without I/O: what to ask goes out as a [`Question`], what came
-//! back goes in as an [`Answer`], and facts come out. The spec is Iceberg's `rest-catalog-open-api.yaml`.
-//! Nothing here connects, signs, waits or knows the time; locations are kept as they were written.
+//! The Iceberg REST catalog protocol, without I/O. This module builds requests ([`Question`]) and
+//! parses responses ([`Answer`]), as specified in Iceberg's `rest-catalog-open-api.yaml`. The
+//! caller connects, signs, waits and keeps time. Locations are never normalised.
 
 mod answer;
 mod credential;
@@ -32,5 +32,4 @@ pub use server::ServerConfig;
 pub use table::{LoadedTable, TableAnswer};
 pub use token::{Token, token_answer, token_form};
 
-/// Properties as catalogs send them.
 pub type Properties = std::collections::BTreeMap<String, String>;

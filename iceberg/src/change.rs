@@ -1,8 +1,13 @@
-//! What became of a table between two states: files and metadata that came and went, every commit in
-//! between, and what moved. Manifests are compared by path first; unchanged ones are only asked
-//! whether they, too, have a file that came or went elsewhere.
-//! → `commit` for one snapshot against its parent, `gap` for commits that were never seen, `lineage` for where
-//! `main` went, `reuse` for paths that were written again.
+//! The difference between two states of a table: added and removed files and metadata, the commits
+//! in between, and moved references.
+//!
+//! Manifests are compared by path first. An unchanged manifest is only checked for files that were
+//! added or removed in another manifest.
+//!
+//! - `commit` compares one snapshot with its parent.
+//! - `gap` infers commits that were never seen.
+//! - `lineage` finds how `main` moved.
+//! - `reuse` finds paths that were rewritten.
 
 mod commit;
 mod gap;
@@ -33,7 +38,7 @@ pub use reuse::{
     table_version,
 };
 
-/// A file of a manifest, held on to.
+/// An owned reference to one entry of a manifest.
 #[derive(Clone, Debug)]
 pub struct FileRef {
     manifest: Arc<Manifest>,
@@ -41,59 +46,54 @@ pub struct FileRef {
 }
 
 impl FileRef {
-    /// The entry.
     pub fn file(&self) -> File<'_> {
         self.manifest.file(self.index as usize)
     }
 
-    /// The manifest that lists it.
     pub fn manifest(&self) -> &Arc<Manifest> {
         &self.manifest
     }
 }
 
-/// What became of a table.
+/// The difference between two states of a table.
 #[derive(Clone, Debug)]
 pub struct Change {
-    /// Another table has taken the name: nothing of the old one is of use.
+    /// A different table now has the name, so nothing of the old state applies.
     pub is_another_table: bool,
-    /// Every list and manifest of the new state was held. Without them it cannot be known that a file
-    /// is listed nowhere, and `removed` is empty.
+    /// Every manifest list and manifest of the new state was loaded. Otherwise no file can be shown
+    /// to be unreferenced, and `removed` is empty.
     pub is_complete: bool,
-    /// Files that some snapshot has and none had, as far as the old state held its manifests: what it
-    /// lacked counts as added.
+    /// Files that are in a new snapshot and were in no old one. Files in manifests that the old
+    /// state had not loaded count as added.
     pub added: Vec<FileRef>,
-    /// Files that some snapshot had and none has.
+    /// Files that no snapshot references any more.
     pub removed: Vec<FileRef>,
-    /// Metadata files that the table names and did not name.
+    /// Metadata files that only the new state references.
     pub objects_added: Vec<Arc<str>>,
-    /// Metadata files that the table named and names no more.
+    /// Metadata files that only the old state references.
     pub objects_removed: Vec<Arc<str>>,
-    /// Metadata files that it named and still names.
+    /// Number of metadata files that both states reference.
     pub objects_kept: usize,
-    /// Snapshots that are new, the oldest first.
+    /// The new snapshots, oldest first.
     pub commits: Vec<Commit>,
-    /// Snapshots that are no more.
+    /// IDs of the snapshots that were removed.
     pub expired: Vec<i64>,
-    /// Branches and tags that came, went or moved.
     pub references: Vec<ReferenceChange>,
-    /// Where `main` went.
     pub lineage: Lineage,
 }
 
-/// A branch or a tag that came, went or moved.
+/// A branch or tag that was created, deleted or moved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReferenceChange {
-    /// Its name.
     pub name: Box<str>,
-    /// The snapshot that it named.
+    /// The old snapshot ID, or `None` if the reference was created.
     pub from: Option<i64>,
-    /// The snapshot that it names.
+    /// The new snapshot ID, or `None` if the reference was deleted.
     pub to: Option<i64>,
 }
 
 impl Change {
-    /// The change from one state of a table to another, later or earlier.
+    /// Compares two states of a table. `new` may also be the earlier state.
     pub fn between(old: &TableState, new: &TableState) -> Change {
         let is_complete = new.is_complete();
         let (added, mut removed) = files(old, new);
@@ -117,14 +117,15 @@ impl Change {
         }
     }
 
-    /// Files that some snapshot had and some snapshot has; `new` is the state that the change leads to.
+    /// The files that both states reference. `new` is the state that was passed to
+    /// [`Change::between`].
     pub fn kept<'a>(&self, new: &'a TableState) -> impl Iterator<Item = File<'a>> {
         let added: HashSet<FileKey<'_>> =
             self.added.iter().map(|added| added.file().key()).collect();
         new.live_files().filter(move |file| !added.contains(&file.key()))
     }
 
-    /// Whether nothing that a cache cares for has changed.
+    /// Whether no file, metadata file or reference has changed.
     pub fn is_empty(&self) -> bool {
         self.added.is_empty()
             && self.removed.is_empty()
@@ -134,7 +135,8 @@ impl Change {
     }
 }
 
-/// Whether another table has taken a name. Without uuids, as in some tables of format 1, the root tells.
+/// Whether the two documents describe different tables. Without UUIDs, as in some format 1 tables,
+/// the locations are compared.
 pub fn is_another_table(old: &TableMetadata, new: &TableMetadata) -> bool {
     match (&old.uuid, &new.uuid) {
         (Some(old), Some(new)) => !old.eq_ignore_ascii_case(new),
@@ -145,7 +147,7 @@ pub fn is_another_table(old: &TableMetadata, new: &TableMetadata) -> bool {
 fn files(old: &TableState, new: &TableState) -> (Vec<FileRef>, Vec<FileRef>) {
     let (came, went) = (only_in(new, old), only_in(old, new));
     let (mut added, mut removed) = (live_keys(&came), live_keys(&went));
-    // Rewritten manifests list again what was there.
+    // A rewritten manifest lists existing files again.
     added.retain(|key, _| removed.remove(key).is_none());
     if !(added.is_empty() && removed.is_empty()) {
         for (_, manifest) in old.manifests().filter(|(file, _)| new.manifest(&file.path).is_some())
@@ -160,7 +162,7 @@ fn files(old: &TableState, new: &TableState) -> (Vec<FileRef>, Vec<FileRef>) {
     (in_order(&came, added), in_order(&went, removed))
 }
 
-/// Manifests that one state holds and the other does not, the oldest first.
+/// Manifests that are loaded in `one` and not in `other`, oldest first.
 fn only_in<'a>(one: &'a TableState, other: &TableState) -> Vec<&'a Arc<Manifest>> {
     let mut only: Vec<_> =
         one.manifests().filter(|(file, _)| other.manifest(&file.path).is_none()).collect();
@@ -168,7 +170,7 @@ fn only_in<'a>(one: &'a TableState, other: &TableState) -> Vec<&'a Arc<Manifest>
     only.into_iter().map(|(_, manifest)| manifest).collect()
 }
 
-/// The files of some manifests that are live there, each once: by the manifest's number and its own.
+/// Maps each live file to the index of its first manifest and the index of its entry there.
 fn live_keys<'a>(manifests: &[&'a Arc<Manifest>]) -> HashMap<FileKey<'a>, (u32, u32)> {
     let mut keys = HashMap::default();
     for (number, manifest) in manifests.iter().enumerate() {
@@ -201,7 +203,7 @@ fn expired(old: &TableMetadata, new: &TableMetadata) -> Vec<i64> {
     ids.filter(|id| !there.contains(id)).collect()
 }
 
-/// Both are ordered by name but for a `main` that nobody wrote down.
+/// Both slices are sorted by name, except for an implicit `main`.
 fn references(old: &[Reference], new: &[Reference]) -> Vec<ReferenceChange> {
     let target = |references: &[Reference], name: &str| {
         let found = references.iter().find(|reference| &*reference.name == name);

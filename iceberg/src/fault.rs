@@ -1,84 +1,62 @@
-//! What is wrong with a piece of a table: its path, what was found there, and what to do about it.
-//! A fault concerns one object of one table. Nothing here logs, counts or asks again.
+//! Errors in a table's metadata and files. Each fault concerns one object of one table. The caller
+//! does the logging, counting and retrying.
 
-/// A variant says what the caller should do; the text says what a person should know.
+/// The variant determines what the caller should do, and `what` is the detail for the operator.
+/// `path` is verbatim from the table's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// The bytes are not what their format says. Fetch them once more from the origin itself; if
-    /// they stay so, the table's owner has to restore or drop the object.
+    /// The bytes are not valid in their format. Fetch them again directly from the origin. If they
+    /// are still invalid, the table's owner must restore or drop the object.
     #[error("{path}: damaged: {what}")]
-    Damaged {
-        /// The object, verbatim as the table names it.
-        path: Box<str>,
-        /// What was found instead of what was due.
-        what: Box<str>,
-    },
-    /// More than this build holds. Leave the object out; its bytes are cached as any other's.
+    Damaged { path: Box<str>, what: Box<str> },
+    /// The object exceeds a limit of this build. Skip it; its bytes are still cached like any other
+    /// object's.
     #[error("{path}: too large: {what} exceed the limit of {limit}")]
     TooLarge {
-        /// The object, verbatim as the table names it.
         path: Box<str>,
-        /// What there is too much of, in the plural, with its unit.
+        /// The quantity that exceeds the limit, in the plural and with its unit.
         what: Box<str>,
-        /// How much of it is taken.
         limit: u64,
     },
-    /// Sound, as far as can be told, but of a kind that this build does not read: encrypted, or of
-    /// a later format. Leave the object out; its bytes are cached as any other's.
+    /// The object appears valid, but is encrypted or has a newer format. Skip it; its bytes are
+    /// still cached like any other object's.
     #[error("{path}: unsupported: {what}")]
-    Unsupported {
-        /// The object, verbatim as the table names it.
-        path: Box<str>,
-        /// The kind.
-        what: Box<str>,
-    },
-    /// The object cannot be had: it is gone, forbidden, or not where it can be read. Whoever reads the
-    /// table fails on it too; its owner has to restore it, or to allow it to be read.
+    Unsupported { path: Box<str>, what: Box<str> },
+    /// The object is missing, forbidden, or in a store that cannot be read. Readers of the table
+    /// fail on it too, so its owner must restore it or grant access.
     #[error("{path}: cannot be read: {what}")]
     Unreadable {
-        /// The object, verbatim as the table names it.
         path: Box<str>,
-        /// What the store says.
+        /// The store's error.
         what: Box<str>,
     },
-    /// Two pieces of the table say different things, and the object at `path` is the one that is
-    /// not believed. Tell the operator: the program that wrote it errs.
+    /// Two parts of the table disagree, and the object at `path` is the one that is not trusted.
+    /// Report it to the operator, because the writer has a bug.
     #[error("{path}: inconsistent: {what}")]
-    Contradicted {
-        /// The object that is not believed.
-        path: Box<str>,
-        /// What it says, and what says otherwise.
-        what: Box<str>,
-    },
+    Contradicted { path: Box<str>, what: Box<str> },
 }
 
 impl Fault {
-    /// A [`Fault::Damaged`].
     pub fn damaged(path: &str, what: impl Into<Box<str>>) -> Fault {
         Fault::Damaged { path: path.into(), what: what.into() }
     }
 
-    /// A [`Fault::TooLarge`].
     pub fn too_large(path: &str, what: impl Into<Box<str>>, limit: u64) -> Fault {
         Fault::TooLarge { path: path.into(), what: what.into(), limit }
     }
 
-    /// A [`Fault::Unsupported`].
     pub fn unsupported(path: &str, what: impl Into<Box<str>>) -> Fault {
         Fault::Unsupported { path: path.into(), what: what.into() }
     }
 
-    /// A [`Fault::Unreadable`].
     pub fn unreadable(path: &str, what: impl Into<Box<str>>) -> Fault {
         Fault::Unreadable { path: path.into(), what: what.into() }
     }
 
-    /// A [`Fault::Contradicted`].
     pub fn contradicted(path: &str, what: impl Into<Box<str>>) -> Fault {
         Fault::Contradicted { path: path.into(), what: what.into() }
     }
 
-    /// The object that the fault concerns.
     pub fn path(&self) -> &str {
         match self {
             Fault::Damaged { path, .. }
@@ -90,7 +68,8 @@ impl Fault {
     }
 }
 
-/// Faults of one document, the first few: a file with a million bad elements has one cause.
+/// The first few faults of a document, and a count of the rest. A million bad elements usually have
+/// one cause.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
     kept: Vec<Fault>,
@@ -98,10 +77,9 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// Faults that are kept one by one; the rest is only counted.
+    /// Faults beyond this number are only counted.
     pub const FAULTS_MAX: usize = 16;
 
-    /// Takes one more.
     pub fn push(&mut self, fault: Fault) {
         if self.kept.len() < Self::FAULTS_MAX {
             self.kept.push(fault);
@@ -110,17 +88,17 @@ impl Faults {
         }
     }
 
-    /// Takes the fault of what failed, and gives what did not.
+    /// Records the fault if `result` is an error, and otherwise returns the value.
     pub fn keep<T>(&mut self, result: Result<T, Fault>) -> Option<T> {
         result.map_err(|fault| self.push(fault)).ok()
     }
 
-    /// Those that were kept, in order.
+    /// The stored faults, in order.
     pub fn iter(&self) -> impl Iterator<Item = &Fault> {
         self.kept.iter()
     }
 
-    /// How many there were, those that were not kept included.
+    /// The total, including faults that were not stored.
     pub fn count(&self) -> u64 {
         self.kept.len() as u64 + self.more
     }

@@ -1,6 +1,8 @@
-//! Parquet footers: the tail of a file in, out comes whose bytes each range of the file holds.
-//! The Thrift is read by a reader of our own that allocates nothing for a length it was told: a footer
-//! comes from strangers (docs/DECISIONS.md). Nothing here reads data; `mapper` keeps what is found.
+//! Parses a Parquet footer to find which column and row group each byte range of the file belongs
+//! to.
+//!
+//! Footers are untrusted input, so they are decoded by our own Thrift reader, which never allocates
+//! for a declared length (docs/DECISIONS.md). Data pages are not read. `mapper` stores the results.
 
 mod decode;
 mod error;
@@ -19,7 +21,7 @@ pub use name_mapping::NameMapping;
 #[cfg(test)]
 pub(crate) use tests::write_file;
 
-/// How much of a file's end is read at first. Most footers are smaller.
+/// Size of the first read from the end of a file. Most footers are smaller.
 pub const WINDOW_BYTES: u64 = 64 << 10;
 /// The largest footer that is read, its last eight bytes included.
 pub const FOOTER_BYTES_MAX: u64 = 64 << 20;
@@ -29,33 +31,30 @@ const TRAILER_BYTES: u64 = 8;
 /// The magic at a file's beginning.
 pub(crate) const HEAD_BYTES: u64 = 4;
 
-/// What the end of a file gave.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FooterRead {
-    /// The footer is larger than what was given: so many bytes of the file's end are needed.
+    /// The footer is larger than the supplied tail. This many bytes from the end of the file are
+    /// needed.
     Needs(u64),
-    /// All of it.
     Whole(Footer),
 }
 
-/// What a footer says of its file.
+/// A parsed Parquet footer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Footer {
-    /// Rows of the file.
     pub rows: u64,
-    /// Its row groups, in order.
     pub row_groups: Vec<RowGroup>,
-    /// Its leaf columns, in order.
+    /// The leaf columns, in order.
     pub columns: Vec<Column>,
-    /// Whose the file's bytes are: by place, disjoint, none empty. What is between is nobody's.
+    /// Sorted by offset, disjoint and never empty. Bytes between spans belong to no column.
     pub spans: Vec<Span>,
-    /// Where the footer itself begins.
+    /// The offset of the footer itself.
     pub start: u64,
 }
 
 impl Footer {
-    /// From where on the file holds page indexes and, behind them, its footer: no data. `None` of a file without
-    /// indexes, and of one that mixes them with its data.
+    /// The offset after which the file holds page indexes and the footer, but no data. `None` if
+    /// the file has no indexes or interleaves them with data.
     pub fn indexes_start(&self) -> Option<u64> {
         let is_index = |span: &&Span| matches!(span.part, Part::OffsetIndex | Part::ColumnIndex);
         let start = self.spans.iter().find(is_index)?.range.start;
@@ -64,18 +63,17 @@ impl Footer {
     }
 }
 
-/// A row group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RowGroup {
-    /// Its rows.
     pub rows: u64,
 }
 
 /// A leaf column.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Column {
-    /// Its field id, which stays through renames and moves, or else that of the nearest group around it, as for the
-    /// parts of a variant. `None` where neither the file nor a name mapping gives one.
+    /// The field ID, which survives renames and moves. A column without one, such as a part of a
+    /// variant, has the ID of the nearest enclosing group. `None` if neither the file nor a name
+    /// mapping gives an ID.
     pub field_id: Option<i32>,
     /// The names from the root, joined by dots.
     pub path: Box<str>,
@@ -88,37 +86,34 @@ pub struct Span {
     pub row_group: u32,
     /// Index of the column.
     pub column: u32,
-    /// What of it.
     pub part: Part,
-    /// Which bytes of the file.
     pub range: ByteRange,
 }
 
-/// What a range holds of a column.
+/// The part of a column chunk that a range holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// Its pages, the dictionary's included.
+    /// The pages, including the dictionary page.
     Data,
-    /// Where its pages are.
+    /// The locations of the pages.
     OffsetIndex,
-    /// What its pages hold, by their bounds.
+    /// The minimum and maximum values of the pages.
     ColumnIndex,
-    /// What values it does not hold.
     BloomFilter,
 }
 
 impl Part {
-    /// All, in the order of their numbers.
+    /// In the order of the discriminants.
     pub(crate) const ALL: [Part; 4] =
         [Part::Data, Part::OffsetIndex, Part::ColumnIndex, Part::BloomFilter];
 }
 
-/// Reads the footer of a file of `file_bytes` from the last `tail.len()` of them. `names` gives field ids
-/// where the file has none.
+/// Parses the footer from `tail`, the end of a file of `file_bytes` bytes. `names` supplies field
+/// IDs if the file has none.
 ///
 /// # Errors
-/// Whatever is wrong with the file, see [`FooterError`]. Never panics, whatever the bytes, and holds at
-/// most [`CHUNKS_MAX`] chunks and 16 MiB of paths.
+/// See [`FooterError`]. No input causes a panic, and memory is limited to [`CHUNKS_MAX`] chunks and
+/// 16 MiB of paths.
 pub fn read_footer(
     tail: &[u8],
     file_bytes: u64,

@@ -1,6 +1,12 @@
-//! The heat ledger: bytes and requests under (table, partition, field id), decaying exponentially. No key names a
-//! file or a column's name, so heat outlives rewrites and renames. Under its memory ceiling the coldest partitions
-//! go first. Time is an argument. → `tally` for what is fed in, `transition` for what a commit means, `checkpoint`.
+//! The heat ledger: exponentially decaying counts of bytes and requests, keyed by table, partition
+//! and field ID.
+//!
+//! Keys contain no file or column names, so heat survives rewrites and renames. At the memory
+//! limit, the coldest partitions are evicted first. The caller passes in the time.
+//!
+//! - `tally` converts reads to heat.
+//! - `transition` applies commits.
+//! - `checkpoint` saves and restores the ledger.
 
 pub mod checkpoint;
 mod tally;
@@ -21,22 +27,20 @@ pub const WHOLE_FILE: i32 = -1;
 /// The field id of delete files.
 pub const DELETES: i32 = -2;
 
-/// Fields of a partition that are told apart; further ones count as [`WHOLE_FILE`].
+/// Limit on the distinct fields of a partition. Further fields count as [`WHOLE_FILE`].
 const FIELDS_MAX: usize = 16 << 10;
-/// What a partition is charged beside its name and fields: its place in a B-tree node that may be less than half
-/// full, two allocator headers, and its place in the list that eviction sorts.
+/// Memory charged per partition in addition to its name and fields: a slot in a B-tree node that
+/// may be less than half full, two allocator headers, and a slot in the list that eviction sorts.
 const PARTITION_BYTES: usize = 208;
-/// The same of a table, whose first node is nearly empty.
+/// Memory charged per table, whose first B-tree node is nearly empty.
 const TABLE_BYTES: usize = 1024;
-/// Eviction frees one part in so many of the ceiling, so that its pass over all partitions is rare.
+/// Eviction frees the memory limit divided by this, so that its scan of all partitions is rare.
 const EVICTED_DIVISOR: usize = 8;
 
 /// Decayed counts: each read weighs 2^(−age ÷ half-life).
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Heat {
-    /// Bytes that were asked for.
     pub bytes: f64,
-    /// Requests.
     pub requests: f64,
 }
 
@@ -58,7 +62,7 @@ impl Mul<f64> for Heat {
 /// The heat of a partition, or of several together.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FieldHeat {
-    /// Of all fields; a request that spans several counts once.
+    /// Over all fields. A request that spans several fields counts once.
     pub total: Heat,
     /// By ascending field id.
     fields: Vec<(i32, Heat)>,
@@ -115,7 +119,7 @@ impl FieldHeat {
     }
 }
 
-/// A partition's heat as it was at one time; decay is applied when it is next touched.
+/// A partition's heat at time `at`. Decay is applied lazily, on the next access.
 struct Entry {
     at: UnixMillis,
     heat: FieldHeat,
@@ -127,18 +131,18 @@ impl Entry {
     }
 }
 
-/// What a ledger holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LedgerUsage {
     /// (table, partition, field id) keys.
     pub keys: usize,
-    /// An upper bound of their memory, never above the ceiling.
+    /// An upper bound on the memory in use. Never above the limit.
     pub memory_bytes: usize,
-    /// Keys that were dropped for want of memory.
+    /// Keys that were evicted to stay within the limit.
     pub evicted_keys: u64,
 }
 
-/// The heat of all tables. A table is known by [`crate::metadata::TableMetadata::identity`], a partition by its text.
+/// The heat of all tables. Tables are keyed by [`crate::metadata::TableMetadata::identity`], and
+/// partitions by their text.
 pub struct Ledger {
     half_life: Duration,
     memory_bytes_max: usize,
@@ -147,19 +151,17 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// An empty one.
     pub fn new(half_life: Duration, memory_bytes_max: usize) -> Ledger {
         assert!(!half_life.is_zero(), "heat takes time to decay");
         let (tables, usage) = Default::default();
         Ledger { half_life, memory_bytes_max, tables, usage }
     }
 
-    /// What it holds.
     pub fn usage(&self) -> LedgerUsage {
         self.usage
     }
 
-    /// Adds heat that was measured at `at`, which may be earlier than what is there.
+    /// Adds heat that was measured at `at`, which may be earlier than the last update.
     pub fn add(&mut self, table: &str, partition: &str, heat: &FieldHeat, at: UnixMillis) {
         if heat.fields.is_empty() {
             return;
@@ -213,7 +215,7 @@ impl Ledger {
         all.into_iter().take(count_max).map(|(name, heat)| (name.clone(), heat)).collect()
     }
 
-    /// Takes a share (0 to 1) of a partition's heat out.
+    /// Removes and returns a share (0 to 1) of a partition's heat.
     fn take(&mut self, table: &str, name: &str, share: f64, now: UnixMillis) -> Option<FieldHeat> {
         let mut taken = self.partition(table, name, now)?;
         taken.scale(share);
@@ -225,7 +227,7 @@ impl Ledger {
     fn evict(&mut self) {
         let Ledger { tables, usage, half_life, memory_bytes_max } = self;
         let goal = *memory_bytes_max - *memory_bytes_max / EVICTED_DIVISOR;
-        // The logarithm of the heat at any common time, but for a constant.
+        // The rank is the logarithm of the heat at any common time, plus a constant.
         let half_life_ms = half_life.as_secs_f64() * 1e3;
         let rank = |it: &Entry| it.heat.total.bytes.log2() + it.at.0 as f64 / half_life_ms;
         let mut ranks = Vec::with_capacity(tables.values().map(BTreeMap::len).sum());
@@ -237,7 +239,7 @@ impl Ledger {
             left <= goal
         });
         let bar = last.map_or(f64::INFINITY, |(rank, _)| *rank);
-        // All below the bar, then as many at it as must.
+        // Evict everything below the threshold, then as many ties as necessary.
         for takes_equals in [false, true] {
             tables.retain(|table, partitions| {
                 partitions.retain(|name, entry| {
@@ -259,7 +261,7 @@ impl Ledger {
     }
 }
 
-/// What is left at `to` of a read at `from`; all of it where the clock went back.
+/// The weight at `to` of a read at `from`. It is 1 if the clock went backwards.
 fn decay(half_life: Duration, from: UnixMillis, to: UnixMillis) -> f64 {
     let age = Duration::from_millis(to.0.saturating_sub(from.0));
     (-age.div_duration_f64(half_life)).exp2()

@@ -1,5 +1,6 @@
-//! Which snapshots hold valid idempotency keys: the current snapshot of `main` and its predecessors.
-//! The writer that looks keys up and the upkeep that retains them must agree on this.
+//! Defines which snapshots hold valid idempotency keys: the current snapshot of `main` and its
+//! predecessors. The writer that looks up keys and the maintenance that retains them must agree on
+//! this.
 
 /// The summary property with the idempotency key of a snapshot's commit.
 pub const KEY: &str = "nilas.idempotency-key";

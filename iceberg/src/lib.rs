@@ -1,6 +1,7 @@
-//! Catalog and metadata bytes in, facts out: what tables there are, which files their snapshots list,
-//! what a commit changed, and whose column a byte range of a file is.
-//! Nothing here does I/O, knows the time or decides what is kept: `nilas-engine` asks and acts.
+//! Parsers for Iceberg catalogs and metadata. This crate determines which tables exist, which files
+//! their snapshots list, what a commit changed, and which column a byte range belongs to.
+//!
+//! It does no I/O, reads no clock and makes no caching decisions. `nilas-engine` does those.
 
 pub mod catalog;
 pub mod change;

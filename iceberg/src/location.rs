@@ -1,9 +1,9 @@
-//! Where an object lies, read from the text that a table names it by. Nothing is decoded, encoded,
-//! normalised or copied: engines use these texts as they are, and so does the cache.
+//! Parses the locations in table metadata. Nothing is decoded, encoded, normalised or copied,
+//! because engines use locations verbatim and the cache must do the same.
 
 use crate::fault::Fault;
 
-/// The store that a location speaks of. Several schemes may mean one of the configured buckets.
+/// The kind of store that a location refers to. Several schemes may map to one configured bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Scheme {
     /// `s3`, Hadoop's `s3a` and `s3n`, and `oss` and `r2`, which engines read through the S3 API.
@@ -32,16 +32,15 @@ const SCHEMES: &[(&str, Scheme)] = &[
     ("file", Scheme::File),
 ];
 
-/// A location's parts, slices of its text.
+/// The parts of a location, borrowed from its text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Location<'a> {
-    /// The store.
     pub scheme: Scheme,
     /// Bucket or container; empty for a file.
     pub bucket: &'a str,
-    /// Azure's account and its domain: what stands after the `@`.
+    /// Azure's account and domain: the text after the `@`.
     pub account: Option<&'a str>,
-    /// What stands after the bucket and one `/`, verbatim; a file's path keeps its first `/`.
+    /// The text after the bucket and one `/`, verbatim. A file's path keeps its leading `/`.
     pub key: &'a str,
 }
 
@@ -98,7 +97,7 @@ fn known(name: &str) -> Option<Scheme> {
     schemes.find(|(spelt, _)| spelt.eq_ignore_ascii_case(name)).map(|(_, scheme)| *scheme)
 }
 
-/// `///path` and `/path` are the path; `//host/path` is the path on that host, which is this one.
+/// Extracts the path from `///path`, `/path` or `//host/path`. The host is assumed to be local.
 fn file_path(rest: &str) -> &str {
     match rest.strip_prefix("//") {
         Some(after) => after.find('/').map_or("", |slash| &after[slash..]),

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Users may set the table properties that begin with this, unlike the others of Nilas.
+/// Users may set table properties with this prefix, unlike the other `nilas.` properties.
 pub const SETTING_PREFIX: &str = "nilas.maintenance.";
 /// The table property that turns automatic maintenance off. See [`is_on`].
 pub const ENABLED: &str = "nilas.maintenance.enabled";
@@ -15,9 +15,11 @@ pub const DELETE_AFTER_COMMIT: &str = "write.metadata.delete-after-commit.enable
 /// Followed by `TIME_MS-BYTES-RANDOM`. The value is the location of a list of files that wait for their deletion. The
 /// built-in catalog refuses commits that name a file on such a list.
 pub const DELETION_LIST_PREFIX: &str = "nilas.deletion-list.";
-/// The value of such a property is JSON, whose `file` has the idempotency keys of expired snapshots.
+/// The prefix of properties whose value is JSON, in which `file` names a file with the idempotency
+/// keys of expired snapshots.
 pub const EXPIRED_KEYS_PREFIX: &str = "nilas.expired-keys.";
-/// Holds those files, within a table's location. Spark's `remove_orphan_files` skips folders that begin with `_`.
+/// The folder for deletion lists and expired keys, within a table's location. Spark's
+/// `remove_orphan_files` skips folders that begin with `_`.
 pub const FOLDER: &str = "metadata/_maintenance/";
 
 /// Followed by the name of a tag or branch. The value is when it was set to an older snapshot, in milliseconds since 1970.
@@ -25,7 +27,8 @@ pub const REFERENCED_PREFIX: &str = "nilas.referenced-ms.";
 /// Followed by a snapshot's ID. The value is when a tag or branch last left it, if the metadata does not show that.
 pub const RETIRED_PREFIX: &str = "nilas.retired-ms.";
 
-/// In a request to the built-in catalog: the key that its journal is to name, beside the sender's.
+/// A parameter of requests to the built-in catalog: the key that its journal records in addition to
+/// the sender's.
 pub const CALLER_PARAMETER: &str = "nilas-caller";
 /// In the `config` of a view from a catalog that understands [`CALLER_PARAMETER`].
 pub const JOURNAL_CONFIG: &str = "nilas.journal";
@@ -38,7 +41,7 @@ pub const REGISTERED_CONFIG: &str = "nilas.registered";
 /// In the same `config`: a JSON object with the [`PriorContent`] of each of the table's folders.
 pub const FOLDERS_CONFIG: &str = "nilas.folders";
 
-/// What a folder held when a table got it.
+/// What a folder held when it was assigned to a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PriorContent {
@@ -58,8 +61,8 @@ impl PriorContent {
     }
 }
 
-/// Whether [`ENABLED`] or [`GC_ENABLED`] allows its work. Engines can set any value, and a misspelt one was meant to
-/// stop the work.
+/// Whether a value of [`ENABLED`] or [`GC_ENABLED`] means on. Engines can set any value, and a
+/// misspelt one was probably meant to turn the work off.
 pub fn is_on(value: Option<impl AsRef<str>>) -> bool {
     value.is_none_or(|it| it.as_ref().eq_ignore_ascii_case("true"))
 }

@@ -1,7 +1,10 @@
-//! Manifest lists and manifests: Avro bytes in, facts out, projected by Iceberg's field ids, so that
-//! renamed, missing and unknown members cost nothing. Statistics of columns are skipped unread.
-//! → `container` and `codec` for Avro's blocks, `schema` and `walk` for its values, `list`, `entry`;
-//! `file` is how a million files are kept, `partition` their tuples. `encode` writes such files, and `edit` changes them.
+//! Reads and writes manifest lists and manifests. Avro fields are selected by Iceberg field ID, so
+//! renamed, missing and unknown fields need no special handling. Column statistics are skipped.
+//!
+//! - `container` and `codec` read Avro blocks, and `schema` and `walk` read Avro values.
+//! - `list` parses manifest lists, and `entry` parses manifests.
+//! - `file` stores entries compactly, and `partition` stores their partition tuples.
+//! - `encode` writes Avro files, and `edit` changes them.
 
 mod codec;
 mod container;
@@ -27,15 +30,15 @@ pub use list::{ManifestContent, ManifestFile, ManifestList};
 pub use partition::{Partition, PartitionValue};
 pub use records::{Field, Value, read_records};
 
-/// Bytes of one file's header: schemas as text, and the partition spec.
+/// Limit on a file's header, which holds the schemas as text and the partition spec.
 pub const HEADER_BYTES_MAX: usize = 16 << 20;
-/// Bytes of one block, inflated. Writers close a block after some KiB.
+/// Limit on one decompressed block. Writers close a block after a few KiB.
 pub const BLOCK_BYTES_MAX: usize = 128 << 20;
-/// Bytes of one manifest or manifest list, inflated. Writers aim at 8 MiB before compression.
+/// Limit on one decompressed manifest or manifest list. Writers aim at 8 MiB before compression.
 pub const INFLATED_BYTES_MAX: usize = 512 << 20;
-/// Entries of one manifest.
+/// Limit on the entries of one manifest.
 pub const ENTRIES_MAX: usize = 4 << 20;
-/// Manifests of one snapshot.
+/// Limit on the manifests of one snapshot.
 pub const MANIFESTS_MAX: usize = 1 << 18;
-/// Bytes of one path. Object stores take 1024.
+/// Object stores allow keys of 1024 bytes.
 pub const PATH_BYTES_MAX: usize = 16 << 10;

@@ -1,8 +1,9 @@
-//! The mapper: an immutable index from an object's path to the table, partition and kind of file it is, and
-//! from a range of a Parquet file to row groups and columns by field id. Built aside and published whole, as
-//! an `Arc` that readers swap; a lookup takes no lock, allocates nothing and does no I/O.
-//! That it lists a file says that the file never changes; what else it says is advice. Footers come from
-//! `footer`.
+//! An immutable index from an object's path to its table, partition and kind of file, and from a
+//! byte range of a Parquet file to row groups and field IDs.
+//!
+//! An index is built off the serving path and published as a whole, by swapping an `Arc`. A lookup
+//! takes no lock, allocates nothing and does no I/O. A file that the index lists is treated as
+//! immutable; all other information is advisory. Footers are parsed by `footer`.
 
 mod builder;
 mod columns;
@@ -31,10 +32,10 @@ pub use path_hash::{PathHash, SECRET_BYTES};
 use file_table::FileTable;
 use footer_table::FooterTable;
 
-/// The two counts that an `Arc` puts before what it holds.
+/// The two reference counts at the start of an `Arc` allocation.
 const SHARED_BYTES: usize = 2 * size_of::<usize>();
 
-/// The index of one moment.
+/// One version of the index.
 pub struct Mapper {
     hash: Arc<PathHash>,
     files: Arc<FileTable>,
@@ -49,33 +50,33 @@ impl Mapper {
         Mapper { hash, files, footers }
     }
 
-    /// The same files with the footers that the cache has now; the table of files is shared.
+    /// A new index that shares this one's files and has the cache's current footers.
     ///
     /// # Panics
-    /// When `footers` was made with another hash.
+    /// If `footers` was created with another hash.
     pub fn with_footers(&self, footers: &mut FooterCache) -> Mapper {
         Mapper::of(Arc::clone(&self.hash), Arc::clone(&self.files), footers)
     }
 
-    /// What is known of an object; `None` where no table lists it.
+    /// Looks up an object. Returns `None` if no table lists it.
     pub fn file(&self, bucket: &[u8], key: &[u8]) -> Option<FileFact> {
         let entry = self.files.find(self.hash.file_id(bucket, key))?;
         Some(entry.fact(&self.files.names))
     }
 
-    /// Whose the bytes of a range of an object are; `None` where its footer is not kept. Bytes that are no
-    /// column's are passed over: magic, padding, the footer itself.
+    /// The column chunks that a range overlaps, or `None` if the object's footer is not cached.
+    /// Bytes outside any column (magic, padding and the footer) are skipped.
     pub fn range(&self, bucket: &[u8], key: &[u8], range: ByteRange) -> Option<Overlaps<'_>> {
         let footer = self.footers.find(self.hash.file_id(bucket, key))?;
         Some(footer.overlaps(range))
     }
 
-    /// The name of a table and what its files come to.
+    /// The name and totals of a table.
     pub fn table(&self, number: TableNumber) -> Option<(&str, Sums)> {
         self.files.names.table(number)
     }
 
-    /// The name of a partition and what its files come to.
+    /// The name and totals of a partition.
     pub fn partition(&self, number: PartitionNumber) -> Option<(&str, Sums)> {
         self.files.names.partition(number)
     }
@@ -91,18 +92,17 @@ impl Mapper {
         partitions.map(|(owner, name, sums)| (owner.table, owner.partition, name, sums))
     }
 
-    /// Files that are known; one that several tables list counts for each.
+    /// A file that several tables list counts once for each.
     pub fn file_count(&self) -> usize {
         self.files.entries().len()
     }
 
-    /// Footers that are known.
     pub fn footer_count(&self) -> usize {
         self.footers.len()
     }
 
-    /// What it has on the heap, to the byte. The table of files may be shared with an index before or after
-    /// it, footers with those and the cache: each counts them.
+    /// Exact heap usage. The file table may be shared with other versions of the index, and footers
+    /// also with the cache. Each owner counts shared memory.
     pub fn memory_bytes(&self) -> usize {
         self.files.memory_bytes() + self.footers.memory_bytes()
     }

@@ -1,6 +1,9 @@
-//! A table's metadata.json, of format 1 to 3, plain or gzip-compressed: only what a cache needs, and
-//! nothing refused for what it does not know. A bad element of a list becomes a fault and is left out.
-//! → `document` for the JSON, `field` for schemas, `snapshot`; manifests are read in `manifest`.
+//! Parses a table's metadata.json in format 1 to 3, plain or gzip-compressed. Only the fields that
+//! a cache needs are read, and unknown fields are ignored. An invalid list element is skipped and
+//! reported as a fault.
+//!
+//! `document` parses the JSON, `field` the schemas and `snapshot` the snapshots. Manifests are
+//! parsed in `manifest`.
 
 mod document;
 mod field;
@@ -21,13 +24,13 @@ pub use snapshot::{
     MetadataLogEntry, Operation, Reference, ReferenceKind, Snapshot, StatisticsFile, Summary,
 };
 
-/// Bytes of one metadata.json, inflated. Documents of 100 MiB have been seen in the field.
+/// Limit on a decompressed metadata.json. Documents of 100 MiB occur in practice.
 pub const METADATA_BYTES_MAX: u64 = 256 << 20;
-/// Elements of one list of the document.
+/// Limit on the elements of one list in the document.
 pub const ELEMENTS_MAX: usize = 1 << 20;
-/// Bytes of one element, such as a schema or a snapshot.
+/// Limit on one element, such as a schema or a snapshot.
 pub const ELEMENT_BYTES_MAX: usize = 4 << 20;
-/// Bytes of the names and types of all columns.
+/// Limit on the names and types of all columns together.
 pub const FIELD_TEXT_BYTES_MAX: usize = 64 << 20;
 /// The latest format that is read.
 pub const FORMAT_VERSION_MAX: u32 = 3;
@@ -35,14 +38,15 @@ pub const FORMAT_VERSION_MAX: u32 = 3;
 /// Iceberg's default of `history.expire.max-snapshot-age-ms`: five days.
 const SNAPSHOT_AGE_MAX_DEFAULT: Duration = Duration::from_secs(5 * 24 * 3600);
 
-/// What a metadata.json says.
+/// A parsed metadata.json.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TableMetadata {
     /// The document's own location.
     pub path: Arc<str>,
     /// 1 to 3.
     pub format_version: u32,
-    /// Absent from some tables of format 1. Another uuid under the same name is another table.
+    /// Absent from some format 1 tables. A different UUID under the same name means a different
+    /// table.
     pub uuid: Option<Box<str>>,
     /// The table's root.
     pub location: Box<str>,
@@ -70,13 +74,13 @@ pub struct TableMetadata {
     pub partition_statistics: Vec<StatisticsFile>,
     /// Earlier documents.
     pub metadata_log: Vec<MetadataLogEntry>,
-    /// Those properties that bear on a cache: see [`PROPERTIES_USED`].
+    /// Only the properties in [`PROPERTIES_USED`].
     pub properties: Vec<(Box<str>, Box<str>)>,
-    /// What was left out, and why.
+    /// The elements that were skipped or inconsistent.
     pub faults: Faults,
 }
 
-/// Properties that are kept.
+/// The table properties that affect the cache.
 pub const PROPERTIES_USED: &[&str] = &[
     "history.expire.max-snapshot-age-ms",
     "schema.name-mapping.default",
@@ -87,13 +91,13 @@ pub const PROPERTIES_USED: &[&str] = &[
 ];
 
 impl TableMetadata {
-    /// Reads the bytes at `path`. Gzip is told by its magic, whatever the name says.
+    /// Parses the document at `path`. Gzip is detected by its magic, regardless of the file name.
     pub fn parse(path: &str, bytes: &[u8]) -> Result<TableMetadata, Fault> {
         let inflated = inflate::inflate(path, bytes)?;
         document::read(path, &inflated)
     }
 
-    /// What it has on the heap, about.
+    /// Approximate heap usage.
     pub fn memory_bytes(&self) -> usize {
         let snapshot = |snapshot: &Snapshot| {
             let paths = snapshot.manifests.iter().chain(snapshot.manifest_list.as_ref());
@@ -106,7 +110,6 @@ impl TableMetadata {
             + logged.sum::<usize>()
     }
 
-    /// The snapshot of that id, if the table still has it.
     pub fn snapshot(&self, id: i64) -> Option<&Snapshot> {
         self.snapshots.iter().find(|snapshot| snapshot.id == id)
     }
@@ -116,19 +119,18 @@ impl TableMetadata {
         self.snapshot(self.current_snapshot_id?)
     }
 
-    /// The column of that id.
     pub fn field(&self, id: i32) -> Option<&Field> {
         let place = self.fields.binary_search_by_key(&id, |field| field.id).ok()?;
         Some(&self.fields[place])
     }
 
-    /// The folders that the table's files lie in, as a rule: its root, and those that its properties name.
+    /// The folders that normally hold the table's files: its location, and those in its properties.
     pub fn folders(&self) -> impl Iterator<Item = &str> {
         let named = self.properties.iter().filter(|(name, _)| name.ends_with(".path"));
         std::iter::once(&*self.location).chain(named.map(|(_, folder)| &**folder))
     }
 
-    /// The folder that new metadata files go to, without a last slash.
+    /// The folder for new metadata files, without a trailing slash.
     pub fn metadata_folder(&self) -> String {
         match self.property("write.metadata.path") {
             Some(folder) => folder.trim_end_matches('/').to_owned(),
@@ -136,7 +138,7 @@ impl TableMetadata {
         }
     }
 
-    /// What the table is known by whatever it is called: its uuid, or its root where it has none.
+    /// An identifier that survives renames: the UUID, or the location if there is no UUID.
     pub fn identity(&self) -> &str {
         self.uuid.as_deref().unwrap_or(&self.location)
     }
@@ -150,7 +152,7 @@ impl TableMetadata {
         }
     }
 
-    /// The age from which its snapshots may be expired.
+    /// The age at which snapshots may be expired.
     pub fn snapshot_age_max(&self) -> Duration {
         let said = self.property("history.expire.max-snapshot-age-ms");
         said.and_then(|ms| ms.parse().ok()).map_or(SNAPSHOT_AGE_MAX_DEFAULT, Duration::from_millis)
@@ -160,7 +162,7 @@ impl TableMetadata {
     pub fn latest_statistics(&self) -> Option<&StatisticsFile> {
         self.statistics.first()?;
         let ancestry = std::iter::successors(self.current(), |it| self.snapshot(it.parent_id?));
-        // Parents may form a ring.
+        // Parents may form a cycle.
         let mut ancestry = ancestry.take(self.snapshots.len());
         ancestry.find_map(|it| self.statistics.iter().find(|file| file.snapshot_id == it.id))
     }

@@ -1,6 +1,6 @@
-//! Puffin files (Iceberg's "Puffin file format", version 1): magic, blobs, magic, a JSON footer, its length, flags,
-//! magic. Blobs are opaque here and what the footer says of them is kept, so that a file can be written
-//! again with one blob more and lose nothing of the others.
+//! Reads and writes Puffin files (Iceberg's "Puffin file format", version 1). The layout is magic,
+//! blobs, magic, a JSON footer, its length, flags and magic. Blobs are opaque and their footer
+//! entries are preserved, so that a blob can be added without changing the others.
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -8,14 +8,13 @@ use serde_json::value::RawValue;
 use crate::metadata::Snapshot;
 
 const MAGIC: &[u8; 4] = b"PFA1";
-/// The longest footer that is read: sketches of some ten thousand columns.
+/// Enough for the sketches of about ten thousand columns.
 const FOOTER_BYTES_MAX: usize = 4 << 20;
 
 /// One blob, and its entry in the footer.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Blob<'a> {
-    /// What it is.
     #[serde(rename = "type")]
     pub kind: String,
     fields: Vec<i32>,
@@ -25,16 +24,17 @@ pub struct Blob<'a> {
     length: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     compression_codec: Option<String>,
-    /// Not parsed: a tree of a stranger's JSON may take a hundred times its text.
+    /// Left unparsed, because a tree of untrusted JSON can take a hundred times the size of its
+    /// text.
     #[serde(borrow, skip_serializing_if = "Option::is_none")]
     properties: Option<&'a RawValue>,
-    /// Its bytes, compressed if the entry says so.
+    /// Compressed if the footer entry names a codec.
     #[serde(skip)]
     pub bytes: &'a [u8],
 }
 
 impl<'a> Blob<'a> {
-    /// An uncompressed one about some fields of a snapshot.
+    /// Creates an uncompressed blob that describes `fields` of a snapshot.
     pub fn new(kind: &str, fields: Vec<i32>, of: &Snapshot, bytes: &'a [u8]) -> Blob<'a> {
         let (kind, snapshot_id, sequence_number) = (kind.to_owned(), of.id, of.sequence_number);
         Blob { kind, fields, snapshot_id, sequence_number, bytes, ..Blob::default() }
@@ -47,12 +47,11 @@ struct Footer<'a> {
     blobs: Vec<Blob<'a>>,
 }
 
-/// Why a file is not read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a Puffin file with an uncompressed footer of at most {FOOTER_BYTES_MAX} bytes")]
 pub struct NotPuffin;
 
-/// The blobs of a file; together they are no longer than it.
+/// Parses the blobs of a file. Their total length is at most the file's.
 pub fn read(file: &[u8]) -> Result<Vec<Blob<'_>>, NotPuffin> {
     let blobs = || {
         let inner = file.strip_prefix(MAGIC)?.strip_suffix(MAGIC)?.strip_suffix(&[0; 4])?;
@@ -71,7 +70,7 @@ pub fn read(file: &[u8]) -> Result<Vec<Blob<'_>>, NotPuffin> {
     blobs().ok_or(NotPuffin)
 }
 
-/// A file of these blobs, and the length of its footer as table metadata states it.
+/// Returns a file of these blobs, and its footer size as table metadata records it.
 pub fn write(mut blobs: Vec<Blob<'_>>) -> (Vec<u8>, usize) {
     let mut file = MAGIC.to_vec();
     for blob in &mut blobs {

@@ -1,6 +1,9 @@
-//! What of a table's metadata to keep resident, in the order in which it is worth its bytes: current
-//! snapshots before named ones before history, and within each what a query reads first. What a change
-//! brought comes before what was there. Nothing here reads a budget: who fetches stops where it likes.
+//! Lists the parts of a table's metadata that should stay cached (its *residents*), most valuable
+//! first.
+//!
+//! The current snapshot comes before other branches and tags, and those before history. Within each
+//! tier, objects are in the order in which a query reads them, and new objects come before
+//! unchanged ones. The caller applies the budget by stopping early.
 
 #[cfg(test)]
 mod tests;
@@ -17,25 +20,22 @@ use crate::manifest::{Content, File, FilePath, Format, ManifestFile};
 use crate::metadata::{Snapshot, StatisticsFile};
 use crate::state::{TableState, Tier};
 
-/// Bytes of the end of a file that hold its footer, as a rule. Readers ask for this much or less.
+/// The end of a file that usually contains its footer. Readers request this much or less.
 pub const FOOTER_WINDOW_BYTES: u64 = 64 << 10;
 
-/// An object, or a part of one, that is worth keeping.
+/// An object, or a part of one, that should stay cached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resident<'a> {
-    /// Where it is.
     pub path: ResidentPath<'a>,
-    /// What it is.
     pub kind: ResidentKind,
-    /// Which of its bytes.
     pub part: Part,
-    /// Which snapshots want it: the most asked for of them.
+    /// The highest tier among the snapshots that reference the object.
     pub tier: Tier,
-    /// The partition of the file; empty for what belongs to none.
+    /// Empty for an object outside any partition.
     pub partition: &'a str,
 }
 
-/// A path, whole or as a manifest has it.
+/// A path, either as one string or split as a manifest stores it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ResidentPath<'a> {
     /// An object of the table's metadata.
@@ -53,18 +53,14 @@ impl fmt::Display for ResidentPath<'_> {
     }
 }
 
-/// What a resident is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ResidentKind {
     /// The table's metadata.json.
     Metadata,
-    /// A manifest list.
     ManifestList,
-    /// A manifest.
     Manifest,
     /// The footer of a data or delete file.
     Footer,
-    /// A deletion vector.
     Vector,
     /// A file with statistics, or its footer.
     Statistics,
@@ -73,22 +69,19 @@ pub enum ResidentKind {
 /// Which bytes of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Part {
-    /// All; 0 where the size is not known.
+    /// The whole object. `size` is 0 if it is unknown.
     Whole {
-        /// The object's size.
         size: u64,
     },
-    /// These.
     Range(ByteRange),
-    /// As many from the end of an object whose size is not known.
+    /// The last `count` bytes of an object of unknown size.
     Suffix {
-        /// How many.
         count: u64,
     },
 }
 
 impl Part {
-    /// Bytes to fetch, as far as is known.
+    /// Bytes to fetch, or 0 if unknown.
     pub fn bytes(&self) -> u64 {
         match self {
             Part::Whole { size } => *size,
@@ -105,7 +98,7 @@ impl Part {
     }
 }
 
-/// All residents of a table: see [`visit`], which keeps none of them.
+/// Collects all residents of a table. [`visit`] does the same without storing them.
 pub fn residents<'a>(state: &'a TableState, change: Option<&Change>) -> Vec<Resident<'a>> {
     let mut residents = Vec::new();
     let _ = visit(state, change, &[], |resident| {
@@ -115,9 +108,9 @@ pub fn residents<'a>(state: &'a TableState, change: Option<&Change>) -> Vec<Resi
     residents
 }
 
-/// Shows the residents of a table, the most valuable first, each part once, until `take` breaks off.
-/// After a change, what it brought comes first within its kind; before that come the footers of the `hottest`
-/// partitions, in their order.
+/// Passes each resident to `take` once, most valuable first, until `take` breaks. Objects that
+/// `change` added come first within their kind. The footers of the `hottest` partitions, in that
+/// order, come before all other footers.
 pub fn visit<'a>(
     state: &'a TableState,
     change: Option<&Change>,
@@ -146,9 +139,9 @@ pub fn visit<'a>(
 
 struct Listing<'a, 'c, T> {
     state: &'a TableState,
-    /// Paths of metadata that the change brought.
+    /// Paths of the metadata files that the change added.
     fresh: HashSet<&'c str>,
-    /// Hashes of parts that were shown: two of one hash cost the second its warmth, no more.
+    /// Hashes of the parts already visited. A collision only means that one part is not prefetched.
     seen: HashSet<u64>,
     visited: HashSet<&'a str>,
     take: T,
@@ -212,7 +205,7 @@ impl<'a, 'c, T: FnMut(Resident<'a>) -> ControlFlow<()>> Listing<'a, 'c, T> {
         files
     }
 
-    /// Those whose bytes were never supplied are residents too.
+    /// Includes manifests that the state has not loaded.
     fn manifest_objects(&mut self, files: &[&'a Arc<ManifestFile>]) -> ControlFlow<()> {
         for file in files {
             let path = ResidentPath::Object(&file.path);
@@ -246,8 +239,8 @@ impl<'a, 'c, T: FnMut(Resident<'a>) -> ControlFlow<()>> Listing<'a, 'c, T> {
         ControlFlow::Continue(())
     }
 
-    /// ORC's and Avro's files are kept whole or not at all, by their heat; a reader cannot use the
-    /// footer of an encrypted file before it has a key, but asks for it all the same.
+    /// ORC and Avro files are cached whole or not at all, depending on their heat. Encrypted files
+    /// are included, because readers request their footers too.
     fn footer(&mut self, file: File<'a>) -> ControlFlow<()> {
         if !matches!(file.format, Format::Parquet | Format::Puffin) {
             return ControlFlow::Continue(());
@@ -256,7 +249,7 @@ impl<'a, 'c, T: FnMut(Resident<'a>) -> ControlFlow<()>> Listing<'a, 'c, T> {
         let footer = Part::footer(file.size, FOOTER_WINDOW_BYTES);
         self.push(path, ResidentKind::Footer, footer, partition)?;
         match vector_range(&file) {
-            // What lies within the footer's window has come with it.
+            // A vector inside the footer window is fetched with the footer.
             Some(vector) if !matches!(footer, Part::Range(window) if window.contains(vector)) => {
                 self.push(path, ResidentKind::Vector, Part::Range(vector), partition)
             }
@@ -291,7 +284,7 @@ impl<'a, 'c, T: FnMut(Resident<'a>) -> ControlFlow<()>> Listing<'a, 'c, T> {
     }
 }
 
-/// Where a deletion vector lies, if its entry says so and it lies within the file.
+/// A deletion vector's range, if its entry has one that is within the file.
 fn vector_range(file: &File<'_>) -> Option<ByteRange> {
     let vector = file.vector.filter(|_| file.content == Content::DeletionVector)?;
     let (start, size) = (vector.offset?, vector.size?);

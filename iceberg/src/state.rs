@@ -1,6 +1,9 @@
-//! A table at one moment: its metadata, and the manifest lists and manifests that its snapshots name,
-//! as far as they were supplied. States share what they have in common, so that no manifest is read
-//! twice. What is lacking is named in the order in which it is worth fetching; nothing is fetched here.
+//! A table at one point in time: its metadata, and those of its manifest lists and manifests that
+//! have been loaded.
+//!
+//! This module fetches nothing. [`TableState::missing`] lists the objects to fetch in order of
+//! priority, and the caller passes their bytes to [`TableState::supply`]. Successive states share
+//! unchanged objects, so that no manifest is read twice.
 
 #[cfg(test)]
 mod tests;
@@ -16,17 +19,17 @@ use crate::metadata::{Snapshot, TableMetadata};
 
 pub use tier::Tier;
 
-/// A table at one moment.
+/// A table at one point in time.
 #[derive(Clone, Debug)]
 pub struct TableState {
     metadata: Arc<TableMetadata>,
     /// By path.
     lists: HashMap<Arc<str>, Piece<ManifestList>>,
-    /// By snapshot, where no list has a path.
+    /// By snapshot ID, for snapshots whose manifests are inline in the metadata.
     inline: HashMap<i64, Arc<ManifestList>>,
     /// By path.
     manifests: HashMap<Arc<str>, Listed>,
-    /// What an older state held, kept until all lists have said what they name.
+    /// The previous state's manifests, retained for reuse until no manifest list is missing.
     reserve: HashMap<Arc<str>, Listed>,
     faults: Faults,
 }
@@ -42,7 +45,7 @@ struct Listed {
 enum Piece<T> {
     Missing,
     Held(Arc<T>),
-    /// It was supplied or asked for in vain; a fault says why.
+    /// The object could not be fetched or parsed. A fault records why.
     Refused,
 }
 
@@ -64,7 +67,7 @@ impl<T> Piece<T> {
         }
     }
 
-    /// Gives up what is missing, and nothing else.
+    /// Marks a missing object as failed. Returns false if it was not missing.
     fn refuse(&mut self) -> bool {
         let missing = matches!(self, Piece::Missing);
         if missing {
@@ -73,41 +76,41 @@ impl<T> Piece<T> {
         missing
     }
 
-    /// What a later state takes over. What was refused is tried again: it may have been mended.
+    /// The value that a later state starts with. A failed object is retried, because it may have
+    /// been fixed.
     fn inherited(&self) -> Piece<T> {
         self.held().map_or(Piece::Missing, |held| Piece::Held(held.clone()))
     }
 }
 
-/// An object that a state lacks.
+/// An object that a state has not loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Missing {
-    /// Where it is.
     pub path: Arc<str>,
-    /// Its bytes; 0 where they are not known.
+    /// In bytes, or 0 if unknown.
     pub length: u64,
-    /// Which snapshots want it.
+    /// The highest tier among the snapshots that reference the object.
     pub tier: Tier,
 }
 
-/// What became of what was supplied.
+/// What [`TableState::supply`] received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Supplied {
-    /// It was a manifest list: more may be missing now.
+    /// A manifest list, whose manifests may now be missing.
     List,
-    /// It was a manifest.
     Manifest,
-    /// Nothing of that path is missing.
+    /// The path was not missing, so the bytes were ignored.
     Unwanted,
 }
 
 impl TableState {
-    /// The state that a metadata.json opens; all the rest is missing.
+    /// Creates a state in which every manifest list and manifest is missing.
     pub fn new(metadata: Arc<TableMetadata>) -> TableState {
         TableState::open(metadata, None)
     }
 
-    /// The same table later, or earlier: what the old state holds and the new one names is taken over.
+    /// Creates another state of the same table, later or earlier. It reuses the objects that `old`
+    /// has loaded.
     pub fn after(old: &TableState, metadata: Arc<TableMetadata>) -> TableState {
         TableState::open(metadata, Some(old))
     }
@@ -144,7 +147,7 @@ impl TableState {
         state
     }
 
-    /// What a later state may take over, whether this one names it or has yet to learn whether it does.
+    /// All loaded manifests that a later state can reuse, including those in `reserve`.
     fn held_manifests(&self) -> HashMap<Arc<str>, Listed> {
         let listed = self.reserve.iter().chain(&self.manifests);
         let held = listed.filter(|(_, listed)| listed.piece.held().is_some());
@@ -157,7 +160,7 @@ impl TableState {
         }
     }
 
-    /// Takes note of the manifests of a list.
+    /// Registers the manifests of a list.
     fn list_manifests(&mut self, list: &ManifestList) {
         for file in &list.manifests {
             if self.manifests.contains_key(&file.path) {
@@ -174,12 +177,11 @@ impl TableState {
         }
     }
 
-    /// The table's metadata.
     pub fn metadata(&self) -> &Arc<TableMetadata> {
         &self.metadata
     }
 
-    /// What is wrong with the table's pieces, the metadata's own faults first.
+    /// The faults found so far, starting with those of the metadata document.
     pub fn faults(&self) -> &Faults {
         &self.faults
     }
@@ -214,8 +216,8 @@ impl TableState {
         missing
     }
 
-    /// Takes the bytes of a missing object. A fault is also kept: the object is missing no more, and
-    /// what it would have listed stays unknown.
+    /// Parses the bytes of a missing object. On failure, the fault is also recorded and the object
+    /// is no longer missing, so its content stays unknown.
     pub fn supply(&mut self, path: &str, bytes: &[u8]) -> Result<Supplied, Fault> {
         if matches!(self.lists.get(path), Some(Piece::Missing)) {
             let parsed = ManifestList::parse(path, bytes);
@@ -229,7 +231,7 @@ impl TableState {
         self.take_manifest(&path, Manifest::parse(&path, bytes)).map(|()| Supplied::Manifest)
     }
 
-    /// Gives up a missing object that cannot be had; the fault is kept.
+    /// Records that a missing object cannot be fetched.
     pub fn refuse(&mut self, fault: Fault) {
         let list = self.lists.get_mut(fault.path());
         let manifest = self.manifests.get_mut(fault.path());
@@ -249,7 +251,7 @@ impl TableState {
                 return Err(fault);
             }
         };
-        // A manifest stands in many lists; one entry serves them all where they say the same.
+        // A manifest appears in many lists, so equal entries share one allocation.
         for file in &mut list.manifests {
             if let Some(known) =
                 self.manifests.get(&file.path).or_else(|| self.reserve.get(&file.path))
@@ -286,8 +288,8 @@ impl TableState {
         Ok(())
     }
 
-    /// What it has on the heap, about: manifests to the byte, the rest by what it is made of. What several
-    /// states share is counted in each.
+    /// Approximate heap usage: exact for manifests, and estimated for the rest. Shared objects are
+    /// counted in each state.
     pub fn memory_bytes(&self) -> usize {
         let manifest = |(path, listed): (&Arc<str>, &Listed)| {
             let own = path.len() + size_of::<(Arc<str>, Listed)>() + size_of::<ManifestFile>();
@@ -301,14 +303,14 @@ impl TableState {
         self.metadata.memory_bytes() + lists.map(|held| list(held)).sum::<usize>() + manifests
     }
 
-    /// Whether every list and manifest of every snapshot is held: only then is it known which files
-    /// the table has no more.
+    /// Whether every manifest list and manifest is loaded. Only then is it known which files the
+    /// table no longer references.
     pub fn is_complete(&self) -> bool {
         self.lists.values().all(|piece| piece.held().is_some())
             && self.manifests.values().all(|listed| listed.piece.held().is_some())
     }
 
-    /// The list of a snapshot, once it is held.
+    /// A snapshot's manifest list, if it is loaded.
     pub fn list(&self, snapshot: &Snapshot) -> Option<&Arc<ManifestList>> {
         match &snapshot.manifest_list {
             Some(path) => self.lists.get(path)?.held(),
@@ -316,23 +318,23 @@ impl TableState {
         }
     }
 
-    /// A manifest, once it is held.
+    /// A manifest, if it is loaded.
     pub fn manifest(&self, path: &str) -> Option<&Arc<Manifest>> {
         self.manifests.get(path)?.piece.held()
     }
 
-    /// A manifest as a list names it.
+    /// A manifest's entry in a manifest list.
     pub fn manifest_file(&self, path: &str) -> Option<&Arc<ManifestFile>> {
         self.manifests.get(path).map(|listed| &listed.file)
     }
 
-    /// All manifests that are held, of all snapshots, each once, in an order that says nothing.
+    /// Each loaded manifest of any snapshot, once, in arbitrary order.
     pub fn manifests(&self) -> impl Iterator<Item = (&Arc<ManifestFile>, &Arc<Manifest>)> {
         let listed = self.manifests.values();
         listed.filter_map(|listed| Some((&listed.file, listed.piece.held()?)))
     }
 
-    /// Every file that any snapshot has, once, and as the current snapshot lists it if that has it.
+    /// Each live file of any snapshot, once. The current snapshot's entry is preferred.
     pub fn live_files(&self) -> impl Iterator<Item = File<'_>> {
         let mut seen: HashSet<FileKey<'_>> = HashSet::default();
         let list = self.metadata.current().and_then(|snapshot| self.list(snapshot));
@@ -344,24 +346,24 @@ impl TableState {
         files.map(|(_, file)| file).filter(move |file| seen.insert(file.key()))
     }
 
-    /// The files of a snapshot, as far as its manifests are held.
+    /// The live files in a snapshot's loaded manifests.
     pub fn files_of<'a>(&'a self, snapshot: &'a Snapshot) -> impl Iterator<Item = File<'a>> {
         let manifests = self.list(snapshot).into_iter().flat_map(|list| &list.manifests);
         let held = manifests.filter_map(|file| self.manifest(&file.path));
         held.flat_map(|manifest| manifest.live_files()).map(|(_, file)| file)
     }
 
-    /// The same of the current snapshot.
+    /// The live files in the current snapshot's loaded manifests.
     pub fn current_files(&self) -> impl Iterator<Item = File<'_>> {
         self.metadata.current().into_iter().flat_map(|snapshot| self.files_of(snapshot))
     }
 
-    /// Whether nothing of the current snapshot is still to be fetched.
+    /// Whether the current snapshot has no objects left to fetch.
     pub fn has_current(&self) -> bool {
         self.missing(1).iter().all(|missing| missing.tier != Tier::Current)
     }
 
-    /// Snapshots by what they are worth: see [`Tier`].
+    /// All snapshots in order of priority. See [`Tier`].
     pub fn tiers(&self) -> Vec<(Tier, &Snapshot)> {
         tier::tiers(&self.metadata)
     }
@@ -381,7 +383,7 @@ impl TableState {
     }
 }
 
-/// What the list says of a manifest that the manifest itself does not bear out.
+/// Describes how a manifest differs from its entry in the manifest list, if it does.
 fn odds(file: &ManifestFile, manifest: &Manifest) -> Option<String> {
     if file.length != 0 && file.length != manifest.length {
         return Some(format!(

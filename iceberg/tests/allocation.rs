@@ -1,5 +1,6 @@
-//! What is promised of memory, by counting: a lookup allocates nothing, an index and a cache have on the
-//! heap what they say, and a hostile footer takes no more than its size allows.
+//! Checks memory guarantees with a counting allocator: a lookup allocates nothing, an index and a
+//! cache report their heap usage exactly, and a malicious footer uses memory in proportion to its
+//! size.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ fn key(file: u32) -> String {
     format!("warehouse/db/table/data/day={}/{file:08}.parquet", file % 7)
 }
 
-/// A footer of as many columns as files of a few schemas have.
+/// A footer with one of a few schemas.
 fn footer(file: u32) -> Footer {
     let columns = 5 + file % 3;
     let groups = 1 + file % 4;
@@ -61,7 +62,7 @@ fn build(hash: Arc<PathHash>, footers: &mut FooterCache) -> Mapper {
     builder.build(footers)
 }
 
-/// What `make` leaves on the heap.
+/// Runs `make`, and returns its result and the heap bytes that remain allocated.
 fn left_by<T>(make: impl FnOnce() -> T) -> (T, i64) {
     let mut made = None;
     let counted = measure(|| made = Some(make()));
@@ -79,7 +80,7 @@ fn an_index_and_a_cache_have_on_the_heap_what_they_say() {
     let ((), freed) = left_by(|| drop(footers));
     let alone = left + freed;
     assert_eq!(mapper.memory_bytes() as i64, alone, "the index, once the cache is gone");
-    // What the two shared is counted by each.
+    // Both count the memory that they shared.
     assert!(footers_bytes > -freed && left < mapper.memory_bytes() as i64 + footers_bytes);
 
     let (cache, left) = left_by(|| {

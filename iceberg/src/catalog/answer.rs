@@ -1,4 +1,4 @@
-//! An answer as it came over whatever carried it, and its way to JSON.
+//! A catalog response, independent of the transport, and the parsing of its JSON body.
 
 use std::time::Duration;
 
@@ -7,28 +7,23 @@ use serde::Deserialize;
 
 use super::CatalogError;
 
-/// The parts of an answer that matter here.
+/// The parts of an HTTP response that the catalog protocol uses.
 #[derive(Clone, Debug, Default)]
 pub struct Answer {
-    /// Its status.
     pub status: u16,
-    /// Its `ETag`.
     pub etag: Option<String>,
-    /// Its `Retry-After`.
     pub retry_after: Option<Duration>,
-    /// Its `Content-Type`.
     pub content_type: Option<String>,
-    /// Its body, whole.
     pub body: Bytes,
 }
 
 impl Answer {
-    /// The error that it is, if its status says that it is one.
+    /// The error, if the status is 400 or above.
     pub fn error(&self) -> Option<CatalogError> {
         (self.status >= 400).then(|| CatalogError::of(self))
     }
 
-    /// The body of an answer that is a good one.
+    /// The body if the status is 200, and an error otherwise.
     pub(super) fn good(&self) -> Result<&Bytes, CatalogError> {
         if self.status == 200 {
             return Ok(&self.body);
@@ -43,12 +38,13 @@ impl Answer {
         }
     }
 
-    /// What the body of a good answer says.
+    /// Parses the body of a 200 response.
     pub(super) fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T, CatalogError> {
         serde_json::from_slice(self.good()?).map_err(|error| self.malformed(&error))
     }
 
-    /// The same for a response whose members are all optional, where 204, an empty body and `null` mean `{}`.
+    /// Like [`Self::json`], for a response whose members are all optional: 204, an empty body and
+    /// `null` mean `{}`.
     pub(super) fn json_or_default<'a, T>(&'a self) -> Result<T, CatalogError>
     where
         T: Deserialize<'a> + Default,
@@ -61,7 +57,7 @@ impl Answer {
 
     fn malformed(&self, error: &serde_json::Error) -> CatalogError {
         let kind = self.content_type.as_deref().unwrap_or("unknown content type");
-        // Only where and why: what stands there may be a secret.
+        // Report only the position and the cause, because the body may contain secrets.
         let text = error.to_string();
         let cause = match error.classify() {
             serde_json::error::Category::Data if text.starts_with("missing field") => text,

@@ -1,5 +1,5 @@
-//! Credentials that a catalog lends for a table's files: each for the locations that begin with its prefix.
-//! Never printed: `Debug` names prefix and expiry alone.
+//! Credentials that a catalog vends for a table's files. Each applies to the locations that begin
+//! with its prefix. `Debug` prints only the prefix and the expiry, never a secret.
 
 use std::fmt;
 
@@ -8,30 +8,31 @@ use serde::{Deserialize, Serialize};
 
 use super::{Answer, CatalogError, Properties, lenient};
 
-/// Credentials of one answer.
+/// Limit on the credentials in one response.
 const CREDENTIALS_MAX: usize = 256;
-/// The properties that tell when credentials end, in milliseconds since 1970; of Azure's, one an account follows.
+/// The properties that hold an expiry time, in milliseconds since 1970. Azure's key is followed by
+/// an account name.
 const EXPIRY_KEYS: [&str; 3] =
     ["s3.session-token-expires-at-ms", "gcs.oauth2.token-expires-at", "expiration-time"];
 const EXPIRY_KEY_AZURE: &str = "adls.sas-token-expires-at-ms.";
-/// A smaller number than this is one of seconds, which some servers write; in milliseconds it lies in 1973.
+/// A smaller expiry time is read as seconds, which some servers send. In milliseconds, this value
+/// is in 1973.
 const MILLIS_MIN: u64 = 100_000_000_000;
-/// What a table's own configuration holds where it lends credentials the older way.
+/// Keys which show that a table's `config` holds credentials, the older way of vending them.
 const SECRET_KEYS: [&str; 3] = ["s3.access-key-id", "gcs.oauth2.token", "adls.sas-token"];
 
 /// Credentials for the locations that begin with a prefix.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct StorageCredential {
-    /// As the catalog wrote it.
+    /// Verbatim from the catalog.
     #[serde(default, deserialize_with = "lenient::or_default")]
     pub prefix: String,
-    /// The properties that make them.
     #[serde(default, deserialize_with = "lenient::properties")]
     pub config: Properties,
 }
 
 impl StorageCredential {
-    /// When the first of them ends, if they say that.
+    /// The earliest expiry time in `config`, if there is one.
     pub fn expires_at(&self) -> Option<UnixMillis> {
         let is_expiry = |key: &str| EXPIRY_KEYS.contains(&key) || key.starts_with(EXPIRY_KEY_AZURE);
         let times = self.config.iter().filter(|(key, _)| is_expiry(key));
@@ -54,7 +55,7 @@ impl fmt::Debug for StorageCredential {
 pub struct StorageCredentials(Vec<StorageCredential>);
 
 impl StorageCredentials {
-    /// These, and those that a table's configuration holds itself, which are for every location.
+    /// Combines `credentials` with those in the table's `config`, which apply to every location.
     pub(super) fn new(
         mut credentials: Vec<StorageCredential>,
         config: &Properties,
@@ -70,28 +71,26 @@ impl StorageCredentials {
         Ok(StorageCredentials(credentials))
     }
 
-    /// Those for a location: of the longest prefix that it begins with.
+    /// The credential with the longest prefix of `location`.
     pub fn of(&self, location: &str) -> Option<&StorageCredential> {
         let fitting = self.0.iter().filter(|it| location.starts_with(&it.prefix));
         fitting.max_by_key(|credential| credential.prefix.len())
     }
 
-    /// Each of them.
     pub fn iter(&self) -> impl Iterator<Item = &StorageCredential> {
         self.0.iter()
     }
 
-    /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// When the first of them ends, as far as they say that.
+    /// The earliest known expiry time.
     pub fn expires_at(&self) -> Option<UnixMillis> {
         self.0.iter().filter_map(StorageCredential::expires_at).min()
     }
 
-    /// Whether one does not say when it ends.
+    /// Whether any credential has no expiry time.
     pub fn has_unknown_end(&self) -> bool {
         self.0.iter().any(|credential| credential.expires_at().is_none())
     }
@@ -103,7 +102,7 @@ struct CredentialsBody {
     storage_credentials: Vec<StorageCredential>,
 }
 
-/// The credentials in the answer of the endpoint that gives them alone.
+/// Parses a response of the credentials endpoint.
 pub fn credentials_answer(answer: &Answer) -> Result<StorageCredentials, CatalogError> {
     let body: CredentialsBody = answer.json_or_default()?;
     StorageCredentials::new(body.storage_credentials, &Properties::new())

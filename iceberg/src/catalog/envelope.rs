@@ -27,7 +27,7 @@ impl<'a> Envelope<'a> {
         Ok(Envelope(fields.into_iter().map(|(name, raw)| (name, Cow::Borrowed(raw))).collect()))
     }
 
-    /// A field; the type's default if it is absent or null.
+    /// Parses a field. Returns the type's default if the field is absent or null.
     pub fn get<T: DeserializeOwned + Default>(&self, name: &str) -> Result<T, CatalogError> {
         let text = self.0.get(name).map_or("null", |raw| raw.get());
         serde_json::from_str::<Option<T>>(text)
@@ -46,7 +46,6 @@ impl<'a> Envelope<'a> {
         self.0.insert(name.to_owned(), Cow::Owned(raw));
     }
 
-    /// Removes a field.
     pub fn remove(&mut self, name: &str) {
         self.0.remove(name);
     }
@@ -62,7 +61,8 @@ impl<'a> Envelope<'a> {
         TableFolders::read(self.0.get("metadata")?.get().as_bytes(), metadata_location.as_deref())
     }
 
-    /// What identifies this version of a table. Some catalogs reuse metadata locations when a table is created again.
+    /// Identifies this version of the table. The metadata location is not enough, because some
+    /// catalogs reuse it when a table is recreated.
     pub fn table_version(&self) -> Option<String> {
         let metadata_location = self.get::<Option<String>>("metadata-location").ok()??;
         Some(crate::change::table_version(

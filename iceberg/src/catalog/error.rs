@@ -1,5 +1,5 @@
-//! Why a catalog's answer is of no use, named by what to do about it. What a catalog says is repeated in
-//! part, on one line.
+//! Catalog errors, classified by what the caller should do next. The catalog's own message is
+//! included, truncated and on one line.
 
 use std::time::Duration;
 
@@ -7,73 +7,49 @@ use serde::Deserialize;
 
 use super::Answer;
 
-/// Characters of a catalog's message that are repeated.
+/// A catalog's message is truncated to this many characters.
 const SAID_CHARACTERS_MAX: usize = 300;
-/// Bytes of an error's body that are looked at.
+/// Only this many bytes of an error response are parsed.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
-/// What a catalog answered instead of what was asked for.
+/// Why a catalog request failed. `said` holds the catalog's message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CatalogError {
-    /// Ask again with a new proof.
+    /// Authentication failed. Retry with a new token or signature.
     #[error("authentication failed ({status}): {said}")]
-    Unauthorised {
-        /// The answer's status.
-        status: u16,
-        /// What it says.
-        said: String,
-    },
-    /// Forget what was asked for.
+    Unauthorised { status: u16, said: String },
+    /// The resource does not exist.
     #[error("not found (404): {said}")]
-    Missing {
-        /// What it says.
-        said: String,
-    },
-    /// Leave the catalog alone for a while.
+    Missing { said: String },
+    /// The catalog is throttling or unavailable. Back off.
     #[error("the server is throttling requests or unavailable ({status}): {said}")]
     Busy {
-        /// The answer's status.
         status: u16,
-        /// For how long, if it says that.
+        /// The delay from `Retry-After`, if the catalog sent one.
         retry_after: Option<Duration>,
-        /// What it says.
         said: String,
     },
-    /// Ask a person: it will be refused again.
+    /// The request was rejected. A retry will not help until an operator intervenes.
     #[error("the request was rejected ({status}): {said}")]
-    Refused {
-        /// The answer's status.
-        status: u16,
-        /// What it says.
-        said: String,
-    },
-    /// Ask again later.
+    Refused { status: u16, said: String },
+    /// A server error. Retry later.
     #[error("server error ({status}): {said}")]
-    Failed {
-        /// The answer's status.
-        status: u16,
-        /// What it says.
-        said: String,
-    },
-    /// Ask again later; likely something else than a catalog answers there.
+    Failed { status: u16, said: String },
+    /// The response is malformed, probably because the server is not a catalog. Retry later.
     #[error("the response does not follow the Iceberg REST specification: {cause}")]
-    Unusable {
-        /// What is wrong with it.
-        cause: String,
-    },
+    Unusable { cause: String },
 }
 
 impl CatalogError {
-    /// What is wrong with an answer's form.
     pub(super) fn unusable(cause: impl std::fmt::Display) -> CatalogError {
         CatalogError::Unusable { cause: one_line(&cause.to_string()) }
     }
 
-    /// The error that an answer of this status is.
+    /// Classifies an error response by its status.
     pub(super) fn of(answer: &Answer) -> CatalogError {
         let (status, said) = (answer.status, said(answer));
         match status {
-            // 419 is the spec's own: the proof was good, and has expired.
+            // The Iceberg specification uses 419 for an expired token.
             401 | 419 => CatalogError::Unauthorised { status, said },
             404 => CatalogError::Missing { said },
             429 | 503 => CatalogError::Busy { status, retry_after: answer.retry_after, said },
@@ -100,7 +76,7 @@ struct ErrorModel {
     kind: Option<String>,
 }
 
-/// An error as OAuth2 has it (RFC 6749, 5.2).
+/// An OAuth2 error response (RFC 6749, 5.2).
 #[derive(Deserialize)]
 struct TokenErrorBody {
     error: String,
@@ -108,7 +84,7 @@ struct TokenErrorBody {
     error_description: Option<String>,
 }
 
-/// What an error's body says.
+/// Extracts the message from an error response.
 fn said(answer: &Answer) -> String {
     let body = &answer.body[..answer.body.len().min(BODY_BYTES_MAX)];
     if let Ok(ErrorBody { error: ErrorModel { message, kind } }) = serde_json::from_slice(body) {
@@ -126,7 +102,7 @@ fn said(answer: &Answer) -> String {
     }
 }
 
-/// The beginning of a text, on one line and without control characters.
+/// Truncates `text` and replaces control characters with spaces.
 pub(super) fn one_line(text: &str) -> String {
     let plain: String = text
         .chars()

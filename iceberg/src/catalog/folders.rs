@@ -35,7 +35,7 @@ struct Metadata {
 }
 
 impl TableFolders {
-    /// Reads them from the table metadata, given as JSON. `None` if it has no location.
+    /// Parses the folders from table metadata in JSON. Returns `None` if it has no location.
     pub fn read(metadata: &[u8], metadata_location: Option<&str>) -> Option<TableFolders> {
         let Metadata { location, properties } = serde_json::from_slice(metadata).ok()?;
         let folder = |text: &str| format!("{}/", text.trim_end_matches('/'));
@@ -51,8 +51,8 @@ impl TableFolders {
         Some(TableFolders { location, metadata, outside, has_key_property })
     }
 
-    /// The table's `data/` and `metadata/`, as far as the catalog has vended `credential` for all that is in them.
-    /// `vended` are the credentials that have a prefix.
+    /// Those of the table's `data/` and `metadata/` folders for whose entire content the catalog
+    /// has vended `credential`. `vended` holds the credentials that have a prefix.
     pub fn vended_whole(
         &self,
         credential: &StorageCredential,
@@ -95,8 +95,8 @@ impl TableFolders {
         self.metadata.iter().chain([&self.location]).find_map(|it| longest_match(vended, it))
     }
 
-    /// Each folder that no prefix names, with the credential to use there: one for a whole scheme or without a prefix,
-    /// or else the main one.
+    /// Each folder that no bucket prefix covers, with the credential to use there: a credential for
+    /// a whole scheme or without a prefix, or else the main credential.
     pub fn undeclared<'a>(
         &'a self,
         vended: &'a [StorageCredential],

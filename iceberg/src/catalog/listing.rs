@@ -1,5 +1,7 @@
-//! All tables of a catalog: namespaces within namespaces, each list page by page. What cannot be listed is
-//! told apart from what is empty, so that a table is never taken for gone because its list was not to be had.
+//! Lists all tables of a catalog by walking its nested namespaces, page by page.
+//!
+//! A failed list is distinguished from an empty one, so that a table is never considered dropped
+//! because its namespace could not be listed.
 
 use std::collections::BTreeSet;
 
@@ -10,37 +12,37 @@ use serde::de::IgnoredAny;
 use super::page::Pages;
 use super::{Answer, CatalogError, Namespace, Question, Routes, TableName, lenient};
 
-/// How deep namespaces lie within one another.
+/// Limit on the nesting of namespaces.
 const LEVELS_MAX: usize = 64;
-/// Things that went wrong with one listing and are told of.
+/// Limit on the error messages that one listing reports.
 const TROUBLES_MAX: usize = 16;
 
-/// What bounds a listing.
 #[derive(Clone, Copy, Debug)]
 pub struct ListingLimits {
-    /// Tables that are wanted; the rest is left out, and said to be.
+    /// Limit on matching tables. Reaching it ends the listing, which reports that it is incomplete.
     pub tables_max: usize,
-    /// Namespaces that are looked into.
+    /// Limit on visited namespaces.
     pub namespaces_max: usize,
 }
 
-/// What a listing found.
 #[derive(Debug, Default)]
 pub struct Listed {
-    /// The tables that are wanted, views not among them.
+    /// The tables that match the filter. Views are not included.
     pub tables: BTreeSet<TableName>,
-    /// Namespaces in which there may be more tables, at any depth; the root says so of everything.
+    /// Namespaces that may hold more tables, at any depth. The root makes the whole listing
+    /// incomplete.
     pub unsure: Vec<Namespace>,
-    /// Why, for people.
+    /// Error messages for the operator.
     pub troubles: Vec<String>,
-    /// Namespaces looked into.
+    /// Number of namespaces visited.
     pub namespaces: usize,
-    /// Views that were listed.
+    /// Number of views seen.
     pub views: usize,
 }
 
 impl Listed {
-    /// Whether a table that is not among those found is gone.
+    /// Whether the table is known not to exist: it was not found, and its namespace was listed
+    /// completely.
     pub fn is_gone(&self, name: &TableName) -> bool {
         let is_unsure = self.unsure.iter().any(|namespace| namespace.holds(&name.namespace));
         !is_unsure && !self.tables.contains(name)
@@ -61,18 +63,19 @@ struct Step {
     pages: Pages,
 }
 
-/// A listing under way: [`Listing::question`] says what to ask, [`Listing::take`] takes what came of it.
+/// A listing in progress. [`Listing::question`] returns the next request, and [`Listing::take`]
+/// processes its response.
 pub struct Listing {
     routes: Routes,
     limits: ListingLimits,
     wants: Box<dyn Fn(&TableName) -> bool + Send>,
-    /// The last is under way.
+    /// A stack, whose last step is in progress.
     steps: Vec<Step>,
     known: HashSet<Namespace>,
     listed: Listed,
     /// The namespaces that can hold wanted tables.
     scopes: BTreeSet<Namespace>,
-    /// Namespaces that are visited, with those above them, although they lie in no scope.
+    /// Namespaces that are visited, with their ancestors, although they are in no scope.
     visited: BTreeSet<Namespace>,
     /// Scopes that are listed directly, because listing a namespace above them failed.
     direct: HashSet<Namespace>,
@@ -88,7 +91,7 @@ struct Page {
     identifiers: Vec<Identifier>,
     #[serde(rename = "next-page-token")]
     next_page_token: Option<String>,
-    /// The spelling of S3 Tables. As an alias, a page with both would be refused.
+    /// The spelling of S3 Tables. A serde alias would reject a page that has both spellings.
     #[serde(rename = "nextPageToken")]
     aws_page_token: Option<String>,
     error: Option<IgnoredAny>,
@@ -99,7 +102,7 @@ impl Page {
         let mut page: Page = answer.json_or_default()?;
         page.next_page_token = page.next_page_token.or(page.aws_page_token.take());
         match page.error {
-            // Taken for an empty list, it would drop every table.
+            // Treating this as an empty list would drop every table.
             Some(_) => Err(CatalogError::of(answer)),
             None => Ok(page),
         }
@@ -115,7 +118,7 @@ struct Identifier {
 }
 
 impl Listing {
-    /// A listing of the tables that `wants` lets in.
+    /// Starts a listing of the tables for which `wants` returns true.
     pub fn new(
         routes: Routes,
         limits: ListingLimits,
@@ -148,7 +151,7 @@ impl Listing {
         Listing { visited, ..self }
     }
 
-    /// What to ask next; `None` at the end.
+    /// The next request, or `None` when the listing is complete.
     pub fn question(&self) -> Option<Question> {
         let Step { what, within, pages } = self.steps.last()?;
         Some(match what {
@@ -158,7 +161,7 @@ impl Listing {
         })
     }
 
-    /// Takes the answer to [`Listing::question`].
+    /// Processes the response to [`Listing::question`].
     pub fn take(&mut self, answer: &Answer) {
         let Some(mut step) = self.steps.pop() else { return };
         let next = match step.what {
@@ -174,16 +177,15 @@ impl Listing {
         }
     }
 
-    /// Says that [`Listing::question`] found no answer.
+    /// Records that the request from [`Listing::question`] got no response.
     pub fn fail(&mut self, cause: &str) {
         if let Some(step) = self.steps.pop() {
             self.doubt(&step, cause);
         }
     }
 
-    /// What was found.
     pub fn finish(mut self) -> Listed {
-        // A listing that is left in the middle is sure of nothing.
+        // An unfinished listing cannot show that any table is gone.
         if !self.steps.is_empty() {
             self.listed.unsure.push(Namespace::default());
         }
@@ -201,7 +203,7 @@ impl Listing {
     ) -> Result<Option<String>, CatalogError> {
         let body = Page::read(answer)?;
         for namespace in body.namespaces.into_iter().map(Namespace) {
-            // A server that does not know `parent` gives the outermost ones again.
+            // A server that ignores `parent` returns the top-level namespaces again.
             let is_within =
                 namespace.0.len() > step.within.0.len() && step.within.holds(&namespace);
             if !is_within || self.known.contains(&namespace) || !self.leads_to_scope(&namespace) {
@@ -287,7 +289,7 @@ impl Listing {
         step.what == What::Tables && self.direct.contains(&step.within)
     }
 
-    /// Nothing more is asked.
+    /// Ends the listing and marks all of it as incomplete.
     fn doubt_all(&mut self, cause: &str) {
         self.tell(cause.to_owned());
         self.steps.clear();
@@ -306,8 +308,8 @@ fn holds_by_text(outer: &Namespace, inner: &Namespace) -> bool {
     outer.0.is_empty() || format!("{inner}.").starts_with(&format!("{outer}."))
 }
 
-/// Whether an error of a list says only that there is none: a server without namespaces in namespaces, a namespace that
-/// was dropped a moment ago.
+/// Whether an error only means that the list is empty: the server has no nested namespaces, or the
+/// namespace was just dropped.
 fn is_quiet(step: &Step, error: &CatalogError) -> bool {
     let is_nested = step.what == What::Namespaces && !step.within.0.is_empty();
     match error {

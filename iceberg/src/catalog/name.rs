@@ -1,14 +1,14 @@
-//! What tables are called. Levels and names are texts of any characters; only for people and for patterns
-//! they are written with dots.
+//! Names of namespaces and tables. Levels and names may contain any character. They are joined with
+//! dots only for display and for matching patterns.
 
 use std::fmt;
 
-/// A namespace: its levels, the outermost first. None of them: the root.
+/// A namespace's levels, outermost first. The root has no levels.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Namespace(pub Vec<String>);
 
 impl Namespace {
-    /// Whether `other` is this one or lies in it.
+    /// Whether `other` is this namespace or is nested in it.
     pub fn holds(&self, other: &Namespace) -> bool {
         other.0.starts_with(&self.0)
     }
@@ -23,15 +23,13 @@ impl fmt::Display for Namespace {
 /// A table's full name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TableName {
-    /// Where it is.
     pub namespace: Namespace,
-    /// What it is called there.
     pub name: String,
 }
 
 impl TableName {
-    /// The table that a text with dots means, where no level and no name has a dot of its own. `None` of one without a
-    /// namespace.
+    /// Parses `namespace.table`, treating every dot as a separator. Returns `None` if there is no
+    /// namespace or a part is empty.
     pub fn from_dotted(text: &str) -> Option<TableName> {
         let (namespace, name) = text.rsplit_once('.')?;
         let levels: Vec<String> = namespace.split('.').map(str::to_owned).collect();

@@ -1,14 +1,12 @@
-//! Pages of a list: where the next one is, and when to stop. A server that gives the same token twice, or
-//! never ends, is named instead of being followed.
+//! Pagination of lists. A repeated page token or an endless list is reported as an error.
 
 use nilas_base::HashSet;
 
-/// Pages of one list.
+/// Limit on the pages of one list.
 pub const PAGES_MAX: usize = 10_000;
-/// Bytes of a token: it has to fit into a request's head.
+/// A token must fit into a request head.
 const TOKEN_BYTES_MAX: usize = 8 << 10;
 
-/// How far a list was read.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pages {
     token: String,
@@ -16,12 +14,13 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    /// The token of the page to ask for; that of the first is empty, which says that pages are understood.
+    /// The token of the next page. The first page has an empty token, which tells the server that
+    /// the client supports pagination.
     pub(super) fn token(&self) -> &str {
         &self.token
     }
 
-    /// Takes the token that came with a page. False at the end of the list; the error says what is wrong.
+    /// Advances to the token that came with a page. Returns false at the end of the list.
     pub(super) fn turn(&mut self, next: Option<String>) -> Result<bool, String> {
         let Some(next) = next.filter(|token| !token.is_empty()) else { return Ok(false) };
         if next.len() > TOKEN_BYTES_MAX {

@@ -5,21 +5,22 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// `text` as a segment of a path.
+/// Encodes `text` as a path segment.
 pub(super) fn segment(text: &str) -> String {
-    // A segment of dots alone is a step within the path to whoever normalises it.
+    // A server or proxy that normalises paths would resolve a segment of only dots.
     if !text.is_empty() && text.bytes().all(|byte| byte == b'.') {
         return "%2E".repeat(text.len());
     }
     encode(text)
 }
 
-/// `text` as a value of a query or a form.
+/// Encodes `text` as a query or form value.
 pub(super) fn encode(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
-/// A part of a path that its server wrote: what is legal there stays, escapes too; the rest is escaped.
+/// Encodes a part of a path that the server supplied. Legal characters and existing escapes are
+/// preserved.
 pub(super) fn keep_legal(text: &str) -> String {
     let mut kept = String::with_capacity(text.len());
     for (at, character) in text.char_indices() {
@@ -35,7 +36,7 @@ pub(super) fn keep_legal(text: &str) -> String {
     kept
 }
 
-/// The text that `text` encodes; itself where it encodes none.
+/// Decodes `text`, or returns it unchanged if the result is not UTF-8.
 pub(super) fn decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), String::from)
 }

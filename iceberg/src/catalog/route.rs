@@ -1,26 +1,26 @@
-//! Where things are asked for. Names are percent-encoded level by level; the prefix and the separator of
-//! namespaces are the server's own and stay as it wrote them.
+//! Builds catalog requests. Names are percent-encoded level by level. The prefix and the namespace
+//! separator come from the server, and keep its encoding.
 
 use super::percent::{decode, encode, keep_legal, segment};
 use super::{Namespace, ServerConfig, TableName};
 
-/// Between the levels of a namespace where the server names nothing else: the unit separator.
+/// The unit separator, which joins namespace levels unless the server configures another.
 pub(super) const SEPARATOR_DEFAULT: &str = "%1F";
 const CREDENTIALS_ENDPOINT: &str =
     "GET /v1/{prefix}/namespaces/{namespace}/tables/{table}/credentials";
 const VIEWS_ENDPOINT: &str = "GET /v1/{prefix}/namespaces/{namespace}/views";
 
-/// A GET of something below the catalog's root.
+/// A GET request to the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Question {
-    /// From the root, with its first slash.
+    /// Relative to the catalog's root, with a leading slash.
     pub path: String,
     /// Without `?`; may be empty.
     pub query: String,
     /// Sent as `If-None-Match`.
     pub known_etag: Option<String>,
-    /// Whether this is where credentials are lent, for who wants some:
-    /// `X-Iceberg-Access-Delegation: vended-credentials` is sent then.
+    /// Whether the response can carry vended credentials. A caller that wants them sends
+    /// `X-Iceberg-Access-Delegation: vended-credentials`.
     pub lends_credentials: bool,
 }
 
@@ -30,7 +30,7 @@ impl Question {
     }
 }
 
-/// The places of one catalog.
+/// The endpoints of one catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Routes {
     /// `/v1`, and the prefix.
@@ -42,13 +42,14 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// Asks what the server says of itself.
+    /// Requests the server's configuration.
     pub fn config(warehouse: Option<&str>) -> Question {
         let query = warehouse.map(|name| format!("warehouse={}", encode(name))).unwrap_or_default();
         Question::new("/v1/config".to_owned(), query)
     }
 
-    /// The places of a server that says this of itself; `prefix` is ours, which the server may override.
+    /// The routes of a server with this configuration. `prefix` is the client's setting, which the
+    /// server may override.
     pub fn of(config: &ServerConfig, prefix: Option<&str>) -> Routes {
         let prefix = config.property("prefix", prefix).unwrap_or_default();
         let separator = config.property("namespace-separator", None).unwrap_or_default();
@@ -79,17 +80,16 @@ impl Routes {
         self.listed(namespace, "tables", page)
     }
 
-    /// One page of its views, where the server says that it has such a list.
+    /// One page of the views in a namespace, if the server advertises that endpoint.
     pub fn views(&self, namespace: &Namespace, page: &str) -> Option<Question> {
         self.has_views.then(|| self.listed(namespace, "views", page))
     }
 
-    /// Whether the server says that it lists views.
     pub(super) fn has_views(&self) -> bool {
         self.has_views
     }
 
-    /// A table with all its snapshots, unless it still has the ETag that is known.
+    /// Loads a table with all its snapshots, unless its ETag is still `known_etag`.
     pub fn table(&self, name: &TableName, known_etag: Option<&str>) -> Question {
         Question {
             known_etag: known_etag.map(str::to_owned),
@@ -98,7 +98,7 @@ impl Routes {
         }
     }
 
-    /// New credentials for a table, where the server says that it gives them alone.
+    /// Requests new credentials for a table, if the server advertises that endpoint.
     pub fn credentials(&self, name: &TableName) -> Option<Question> {
         let path = format!("{}/credentials", self.table_path(name));
         self.has_credentials.then(|| Question::new(path, String::new()))

@@ -1,10 +1,10 @@
-//! What a catalog says of itself: its defaults, its overrides, and which of the spec's endpoints it has.
+//! A catalog's configuration: its defaults, its overrides and the endpoints that it supports.
 
 use serde::Deserialize;
 
 use super::{Answer, CatalogError, Properties, lenient};
 
-/// The answer to `GET /v1/config`.
+/// The response to `GET /v1/config`.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct ServerConfig {
     #[serde(default, deserialize_with = "lenient::properties")]
@@ -16,7 +16,6 @@ pub struct ServerConfig {
 }
 
 impl ServerConfig {
-    /// Reads the answer.
     pub fn read(answer: &Answer) -> Result<ServerConfig, CatalogError> {
         answer.json_or_default()
     }
@@ -37,13 +36,14 @@ impl ServerConfig {
         headers(&self.overrides)
     }
 
-    /// Whether it says that it has this endpoint, such as `GET /v1/{prefix}/namespaces`. One that names none has what
-    /// the first version of the spec had.
-    pub(super) fn has(&self, endpoint: &str, is_of_old: bool) -> bool {
+    /// Whether the server advertises an endpoint such as `GET /v1/{prefix}/namespaces`. A server
+    /// that lists none has the endpoints of the first version of the specification, and
+    /// `is_default` says whether this is one of them.
+    pub(super) fn has(&self, endpoint: &str, is_default: bool) -> bool {
         self.endpoints
             .as_ref()
             .filter(|endpoints| !endpoints.is_empty())
-            .map_or(is_of_old, |endpoints| endpoints.iter().any(|known| known == endpoint))
+            .map_or(is_default, |endpoints| endpoints.iter().any(|known| known == endpoint))
     }
 }
 

@@ -1,5 +1,5 @@
-//! The answer of `loadTable`: where the metadata is, the metadata itself byte for byte, and what is lent
-//! with it. The metadata is not read here.
+//! The `loadTable` response: the metadata's location, the unparsed metadata, and vended
+//! credentials.
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -8,27 +8,25 @@ use serde_json::value::RawValue;
 use super::credential::StorageCredential;
 use super::{Answer, CatalogError, Properties, StorageCredentials, lenient};
 
-/// What a catalog says of a table.
 #[derive(Clone, Debug)]
 pub struct LoadedTable {
-    /// The ETag of this answer, to ask with the next time.
+    /// Sent as `If-None-Match` in the next request.
     pub etag: Option<String>,
-    /// Where the metadata lies, as it was written; a table that is not committed yet has none.
+    /// Verbatim from the catalog. A table that is not committed yet has none.
     pub metadata_location: Option<String>,
-    /// The metadata's JSON, byte for byte as it stood in the answer.
+    /// The metadata's JSON, byte for byte as in the response.
     pub metadata: Bytes,
-    /// Configuration of the table that is no credential of a prefix.
+    /// The response's `config`, which does not include `storage-credentials`.
     pub config: Properties,
-    /// What its files may be read with.
+    /// Vended credentials for the table's files.
     pub credentials: StorageCredentials,
 }
 
-/// What came of asking for a table.
+/// The result of loading a table.
 #[derive(Clone, Debug)]
 pub enum TableAnswer {
-    /// It is still what the known ETag stands for.
+    /// The table still has the ETag that the request sent.
     Unchanged,
-    /// What it is now.
     Loaded(Box<LoadedTable>),
 }
 
@@ -45,7 +43,7 @@ struct TableBody<'a> {
 }
 
 impl TableAnswer {
-    /// Reads the answer. `has_known_etag` is whether an ETag was sent along, without which 304 says nothing.
+    /// Parses the response. A 304 is valid only if the request sent an ETag (`has_known_etag`).
     pub fn read(answer: &Answer, has_known_etag: bool) -> Result<TableAnswer, CatalogError> {
         if answer.status == 304 && has_known_etag {
             return Ok(TableAnswer::Unchanged);

@@ -1,4 +1,4 @@
-//! OAuth2's client credentials as catalogs take them (RFC 6749, 4.4): a form out, a token in.
+//! The OAuth2 client credentials grant (RFC 6749, 4.4): the request form and the token response.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,9 +11,8 @@ use super::{Answer, CatalogError};
 /// A bearer token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
-    /// What is sent.
     pub text: String,
-    /// How long it is good for from now on, if the server says that.
+    /// The remaining lifetime, if the server sent one.
     pub expires_in: Option<Duration>,
 }
 
@@ -23,7 +22,7 @@ impl fmt::Debug for Token {
     }
 }
 
-/// The form that asks for a token.
+/// The form body of a token request.
 pub fn token_form(client_id: Option<&str>, client_secret: &str, scope: &str) -> String {
     let mut form = "grant_type=client_credentials".to_owned();
     let fields =
@@ -45,7 +44,7 @@ struct TokenBody {
     expires_in: serde_json::Value,
 }
 
-/// The token in an answer.
+/// Parses a token response.
 pub fn token_answer(answer: &Answer) -> Result<Token, CatalogError> {
     let body: TokenBody = answer.json()?;
     if body.access_token.is_empty()

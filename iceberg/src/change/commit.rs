@@ -1,5 +1,6 @@
-//! One commit: what its snapshot has that its parent had not, held against what its summary claims.
-//! Where the parent has expired unseen, the entries' own statuses tell.
+//! Finds what one commit changed by comparing its snapshot with the parent, and checks the result
+//! against the snapshot's summary. If the parent expired before it was seen, the statuses of the
+//! manifest entries are used instead.
 
 use std::sync::Arc;
 
@@ -14,25 +15,21 @@ use crate::state::TableState;
 /// A snapshot that is new, and what its commit did.
 #[derive(Clone, Debug)]
 pub struct Commit {
-    /// The snapshot.
     pub snapshot_id: i64,
-    /// The one that it was made from.
     pub parent_id: Option<i64>,
-    /// When, in milliseconds since 1970.
+    /// Commit time, in milliseconds since 1970.
     pub timestamp_ms: i64,
-    /// Branches and tags in whose history it is; none for a staged one.
+    /// Branches and tags whose history contains the snapshot. Empty for a staged snapshot.
     pub branches: Vec<Box<str>>,
-    /// What its writer says that it is.
+    /// The operation in the snapshot's summary.
     pub claimed: Option<Operation>,
-    /// What its manifests show; `None` as long as some of them are lacking.
+    /// The counts from the manifests, or `None` while some are missing.
     pub shown: Option<Shown>,
-    /// What to act on: the claim, unless the manifests contradict it.
+    /// The operation to act on: `claimed`, unless the manifests contradict it.
     pub operation: Operation,
     /// Each claim that the manifests contradict.
     pub lies: Vec<Fault>,
-    /// Files that it added.
     pub added: Vec<FileRef>,
-    /// Files that it removed.
     pub removed: Vec<FileRef>,
 }
 
@@ -46,17 +43,15 @@ impl Commit {
 /// What the manifests of a commit show, in files and rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Shown {
-    /// Data files that came.
     pub data_added: u64,
-    /// Data files that went.
     pub data_removed: u64,
-    /// Delete files and deletion vectors that came.
+    /// Includes deletion vectors.
     pub deletes_added: u64,
-    /// Delete files and deletion vectors that went.
+    /// Includes deletion vectors.
     pub deletes_removed: u64,
-    /// Rows of the data files that came.
+    /// Rows of the added data files.
     pub rows_added: u64,
-    /// Rows of the data files that went, deleted ones included.
+    /// Rows of the removed data files, including rows that were already deleted.
     pub rows_removed: u64,
 }
 
@@ -75,8 +70,8 @@ impl Shown {
         Shown { data_added, data_removed, deletes_added, deletes_removed, rows_added, rows_removed }
     }
 
-    /// The operation that the files look like. A commit that changes none looks like one that
-    /// rewrites manifests.
+    /// Infers the operation from the counts. A commit that changes no file is treated as a rewrite
+    /// of manifests.
     pub fn operation(&self) -> Operation {
         let takes_rows = self.data_removed + self.deletes_added > 0;
         match (self.data_added > 0, takes_rows) {
@@ -87,8 +82,8 @@ impl Shown {
         }
     }
 
-    /// Why the files cannot be of that operation, as the format describes it ("Snapshots"). An
-    /// overwrite may do anything: one of empty partitions only adds.
+    /// Why the counts do not fit `operation`, as the specification defines it ("Snapshots"). An
+    /// overwrite fits any counts: an overwrite of empty partitions only adds files.
     fn contradicts(&self, operation: &Operation) -> Option<&'static str> {
         let removed = self.data_removed + self.deletes_removed;
         match operation {
@@ -107,7 +102,7 @@ impl Shown {
     }
 }
 
-/// Every snapshot of the new state that the old one has not, the oldest first.
+/// A commit for each snapshot that is in `new` and not in `old`, oldest first.
 pub fn commits(old: &TableState, new: &TableState) -> Vec<Commit> {
     let known: HashSet<i64> = old.metadata().snapshots.iter().map(|snapshot| snapshot.id).collect();
     let snapshots = &new.metadata().snapshots;
@@ -127,7 +122,7 @@ pub fn commits(old: &TableState, new: &TableState) -> Vec<Commit> {
     fresh.iter().map(commit).collect()
 }
 
-/// For each new snapshot, the branches and tags in whose history it is.
+/// For each new snapshot, the branches and tags whose history contains it.
 fn branches(new: &TableState, fresh: &[&Snapshot]) -> HashMap<i64, Vec<Box<str>>> {
     let parents: HashMap<i64, Option<i64>> =
         fresh.iter().map(|snapshot| (snapshot.id, snapshot.parent_id)).collect();
@@ -139,7 +134,7 @@ fn branches(new: &TableState, fresh: &[&Snapshot]) -> HashMap<i64, Vec<Box<str>>
         {
             let names = branches.entry(id).or_default();
             if names.last() == Some(&reference.name) {
-                break; // A ring of parents.
+                break; // The parents form a cycle.
             }
             names.push(reference.name.clone());
             next = *parent;
@@ -179,7 +174,7 @@ impl Lists<'_> {
         }
     }
 
-    /// Files that a snapshot's commit added and removed, if all of the manifests that tell are held.
+    /// The files that a commit added and removed, or `None` if a required manifest is not loaded.
     fn files(&self, snapshot: &Snapshot) -> Option<(Vec<FileRef>, Vec<FileRef>)> {
         let list = self.new_lists.get(&snapshot.id)?;
         let Some(parent_id) = snapshot.parent_id else {
@@ -242,7 +237,7 @@ impl Lists<'_> {
     }
 }
 
-/// The claims of a summary that the manifests do not bear out.
+/// The claims in a snapshot's summary that the manifests contradict.
 fn lies(snapshot: &Snapshot, shown: &Shown) -> Vec<Fault> {
     let path = snapshot.manifest_list.as_deref().unwrap_or("");
     let id = snapshot.id;

@@ -1,23 +1,22 @@
-//! Where `main` went: from one snapshot to another along their parents.
+//! Classifies how `main` moved between two states, by following parent snapshots.
 
 use nilas_base::{HashMap, HashSet};
 
 use crate::metadata::TableMetadata;
 
-/// Where `main` went.
+/// How `main` moved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lineage {
-    /// It stayed.
     Same,
-    /// To a descendant, or to the first snapshot: commits.
+    /// To a descendant, or to the table's first snapshot.
     Forward,
     /// To an ancestor: a rollback.
     Back,
     /// To a snapshot on another branch, such as after a rollback and a commit between two polls.
     Aside,
-    /// To nothing.
+    /// The table no longer has a current snapshot.
     Emptied,
-    /// Snapshots in between have expired unseen, and nothing tells the way.
+    /// Unknown, because the snapshots in between expired before they were seen.
     Untold,
 }
 
@@ -45,12 +44,12 @@ pub(super) fn lineage(old: &TableMetadata, new: &TableMetadata) -> Lineage {
     }
 }
 
-/// A snapshot and those before it, and whether they reach back to a first one.
+/// A snapshot and its ancestors, and whether they reach a snapshot without a parent.
 fn ancestors(parents: &HashMap<i64, Option<i64>>, from: i64) -> (HashSet<i64>, bool) {
     let mut seen = HashSet::default();
     let mut next = Some(from);
     while let Some(id) = next {
-        // A ring of parents is nonsense, and has no first one.
+        // A cycle of parents is invalid, and has no root.
         if !seen.insert(id) {
             return (seen, false);
         }

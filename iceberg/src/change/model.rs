@@ -1,5 +1,6 @@
-//! A naive table for tests: each snapshot is a set of files, and history is never forgotten. Every step
-//! also writes the bytes that a real writer would, from which `Change` has to find the same again.
+//! A reference model of a table: each snapshot is a set of files, and history is never forgotten.
+//! Every step also writes the bytes that a real writer would, from which `Change` must derive the
+//! same result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use crate::manifest::sample::{SampleFile, SampleListed, SampleManifest, write_li
 use crate::metadata::{Operation, TableMetadata};
 use crate::state::TableState;
 
-/// A file by its path and, for a vector, its place.
+/// A file's path and, for a deletion vector, its offset.
 pub(super) type Key = (String, Option<i64>);
 
 pub(super) fn key(file: &SampleFile) -> Key {
@@ -26,7 +27,7 @@ pub(super) struct ModelSnapshot {
     pub(super) removed: BTreeSet<Key>,
     pub(super) operation: Operation,
     pub(super) list: String,
-    /// Paths, in the list's order.
+    /// Paths, in the order of the manifest list.
     pub(super) manifests: Vec<String>,
     sequence_number: i64,
 }
@@ -35,9 +36,9 @@ pub(super) struct ModelSnapshot {
 #[derive(Clone, Debug)]
 pub(super) struct Model {
     pub(super) version: u8,
-    /// All snapshots there ever were.
+    /// All snapshots, including expired ones.
     pub(super) history: BTreeMap<i64, ModelSnapshot>,
-    /// Those that the metadata lists.
+    /// The snapshots that the metadata lists.
     pub(super) listed: BTreeSet<i64>,
     pub(super) current: Option<i64>,
     pub(super) references: BTreeMap<String, i64>,
@@ -52,7 +53,7 @@ pub(super) struct Model {
 struct Edit {
     add: Vec<SampleFile>,
     remove: BTreeSet<Key>,
-    /// Manifests that are written anew though nothing is removed from them.
+    /// Manifests that are rewritten although nothing is removed from them.
     merge: BTreeSet<String>,
 }
 
@@ -76,7 +77,7 @@ impl Model {
         self.counter
     }
 
-    /// One step, chosen and filled by the seed.
+    /// Performs one random step.
     pub(super) fn step(&mut self, seed: u64) {
         let mut rng = Rng::from_seed(seed);
         match rng.below(16) {
@@ -105,7 +106,7 @@ impl Model {
         self.commit(&branch, parent, edit, Operation::Append);
     }
 
-    /// Removes data files, with the deletes that speak of them.
+    /// Removes data files and the deletes that refer to them.
     fn delete(&mut self, rng: &mut Rng, operation: Operation) {
         let (branch, parent) = self.branch(rng);
         let live = self.live_entries(parent);
@@ -133,8 +134,8 @@ impl Model {
         self.commit(&branch, parent, edit, operation);
     }
 
-    /// Adds deletes: one Puffin file of vectors, each in place of what its data file had, or
-    /// position deletes in Parquet. Format 1 has neither.
+    /// Adds deletes: a Puffin file of deletion vectors, each replacing its data file's previous
+    /// vector, or position deletes in Parquet. Format 1 has neither.
     fn delete_rows(&mut self, rng: &mut Rng) {
         let (branch, parent) = self.branch(rng);
         let live = self.live_entries(parent);
@@ -169,14 +170,14 @@ impl Model {
         }
     }
 
-    /// A branch or a tag; two of the names are committed to as well.
+    /// Creates a branch or tag. Two of the names also receive commits.
     fn name(&mut self, rng: &mut Rng) {
         if let Some(id) = self.any_listed(rng) {
             self.references.insert(format!("name-{}", rng.below(4)), id);
         }
     }
 
-    /// Drops a name, or moves `main` to where it was.
+    /// Drops a reference, or rolls `main` back.
     fn unname(&mut self, rng: &mut Rng) {
         let name = format!("name-{}", rng.below(4));
         if let Some(id) = self.references.remove(&name)
@@ -209,7 +210,7 @@ impl Model {
         self.listed.iter().nth(index as usize).copied()
     }
 
-    /// Where to commit: `main` as a rule.
+    /// Chooses the branch for a commit, usually `main`.
     fn branch(&self, rng: &mut Rng) -> (String, Option<i64>) {
         let name = format!("name-{}", rng.below(2));
         match self.references.get(&name) {
@@ -254,7 +255,7 @@ impl Model {
             }
             for entry in entries.iter().filter(|entry| entry.status != 2) {
                 let mut entry = entry.clone();
-                // What was inherited is written down when an entry moves.
+                // Inherited values become explicit when an entry moves to another manifest.
                 entry.snapshot_id = entry.snapshot_id.or(Some(listed.snapshot_id));
                 entry.sequence_number = entry.sequence_number.or(Some(listed.sequence_number));
                 entry.status = 0;
@@ -270,7 +271,7 @@ impl Model {
             rewritten.entry(file.content != 0).or_default().push(file);
         }
         for (deletes, entries) in rewritten {
-            // Two manifests now and then, so that the files of one spread over several.
+            // Split larger commits over two manifests.
             let half = if entries.len() > 2 { entries.len() / 2 } else { entries.len() };
             for part in entries.chunks(half.max(1)) {
                 manifests.push(self.write_manifest(id, sequence_number, deletes, part));
@@ -344,7 +345,7 @@ impl Model {
         self.listed.iter().flat_map(|id| self.history[id].files.iter().cloned()).collect()
     }
 
-    /// All metadata files that the table names.
+    /// All metadata files that the table references.
     pub(super) fn named_objects(&self, document: &str) -> BTreeSet<String> {
         let snapshots = self.listed.iter().map(|id| &self.history[id]);
         let below = snapshots.flat_map(|snapshot| {
@@ -353,7 +354,7 @@ impl Model {
         below.chain(self.log.iter().cloned()).chain([document.into()]).collect()
     }
 
-    /// Writes a metadata.json, and gives its path and bytes.
+    /// Writes a metadata.json, and returns its path and bytes.
     pub(super) fn write_metadata(&mut self) -> (String, Vec<u8>) {
         let path = format!("s3://b/t/metadata/{}.metadata.json", self.next());
         let snapshots: Vec<Value> = self.listed.iter().map(|id| self.snapshot_json(*id)).collect();
@@ -389,7 +390,7 @@ impl Model {
     }
 }
 
-/// The state that a metadata.json opens, supplied with all that it asks for.
+/// Opens a state from a metadata.json and supplies every object that is missing.
 pub(crate) fn supplied(
     path: &str,
     bytes: &[u8],

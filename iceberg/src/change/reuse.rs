@@ -13,7 +13,8 @@ use crate::manifest::{FilePath, FileStatus, Manifest, ManifestFile};
 use crate::metadata::{Snapshot, StatisticsFile, TableMetadata};
 use crate::state::TableState;
 
-/// Whether a path names a `vN.metadata.json`, compressed or not. Every table at a location uses the same such names.
+/// Whether a path names a `vN.metadata.json`, compressed or not. A table that is recreated at the
+/// same location reuses these names.
 pub fn is_numbered_metadata(path: &str) -> bool {
     let Some((stem, rest)) = FilePath::new(path).name.split_once('.') else { return false };
     let number = stem.strip_prefix('v').unwrap_or_default();
@@ -22,8 +23,8 @@ pub fn is_numbered_metadata(path: &str) -> bool {
         && rest.contains("metadata.json")
 }
 
-/// What identifies a version of a table, given the location and JSON of its metadata. The location alone is not enough,
-/// because it can be used again. The text is only meant to be compared or hashed.
+/// Identifies a version of a table, given the location and JSON of its metadata. The location alone
+/// is not enough, because it can be reused. The result is only for comparing or hashing.
 pub fn table_version(location: &str, metadata: &[u8]) -> String {
     #[derive(Default, Deserialize)]
     #[serde(default, rename_all = "kebab-case")]
@@ -53,8 +54,8 @@ pub fn contradicts(old: &TableMetadata, new: &TableMetadata) -> bool {
     new.snapshots.iter().filter_map(|it| it.manifest_list.as_ref()).any(|it| dropped.contains(it))
 }
 
-/// Whether a new manifest list gives another length to a manifest that `old` holds. As with [`contradicts`], nothing of
-/// `old` can be relied on then.
+/// Whether a new manifest list gives a different length for a manifest that `old` has loaded. As
+/// with [`contradicts`], nothing of `old` can be relied on then.
 pub fn has_resized_manifest(old: &TableState, new: &TableState) -> bool {
     let is_resized = |file: &Arc<ManifestFile>| {
         let held = old.manifest_file(&file.path).zip(old.manifest(&file.path));

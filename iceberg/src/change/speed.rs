@@ -1,5 +1,5 @@
-//! A table of a million files over a thousand manifests: what its states and changes cost. Figures
-//! belong to an optimised build: `cargo test --release -p nilas-iceberg million -- --ignored --nocapture`.
+//! Measures states and changes of a table with a million files in a thousand manifests. Run it
+//! optimised: `cargo test --release -p nilas-iceberg million -- --ignored --nocapture`.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

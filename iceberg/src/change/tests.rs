@@ -1,4 +1,5 @@
-//! Random histories against the naive model, also over missed polls; and the cases that have names.
+//! Compares `Change` with the reference model over random histories, including missed polls, and
+//! tests specific cases.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ use crate::fault::Fault;
 use crate::manifest::sample::{SampleFile, SampleListed, SampleManifest, write_list};
 use crate::metadata::Operation;
 
-/// A poll of the model: its state, and what the model held then.
+/// One poll: the table's state, and a copy of the model at that time.
 struct Poll {
     state: TableState,
     model: Model,
@@ -45,7 +46,7 @@ fn minus<T: Ord + Clone>(one: &BTreeSet<T>, other: &BTreeSet<T>) -> BTreeSet<T> 
     one.difference(other).cloned().collect()
 }
 
-/// Compares what is found from bytes with what the model did.
+/// Compares the change derived from the bytes with what the model did.
 fn check(old: &Poll, new: &Poll) {
     let change = Change::between(&old.state, &new.state);
     let (before, after) = (old.model.live(), new.model.live());
@@ -79,7 +80,7 @@ fn check_commits(change: &Change, old: &Poll, new: &Poll) {
         assert!(commit.lies.is_empty(), "{:?}", commit.lies);
         let on_main = commit.branches.iter().any(|name| &**name == "main");
         let reached = ancestors(&new.model, new.model.current);
-        // A way that leads over expired snapshots cannot be followed.
+        // Ancestry cannot be followed across expired snapshots.
         assert!(!on_main || reached.contains(&commit.snapshot_id));
     }
 }
@@ -139,7 +140,7 @@ proptest! {
     }
 }
 
-/// Plays steps of the naive model by hand; each is one snapshot on `main`.
+/// Builds a table from explicit commits, each one snapshot on `main`.
 struct Hand {
     objects: std::collections::BTreeMap<String, Vec<u8>>,
     snapshots: Vec<serde_json::Value>,
@@ -151,7 +152,7 @@ impl Hand {
         Hand { objects: Default::default(), snapshots: Vec::new(), manifests: Vec::new() }
     }
 
-    /// A commit that adds one manifest of these entries to those that are there.
+    /// Commits one more manifest, with these entries.
     fn commit(&mut self, operation: &str, files: &[SampleFile]) {
         let id = self.snapshots.len() as i64 + 1;
         let deletes = files.iter().any(|file| file.content != 0);

@@ -1,6 +1,7 @@
-//! A footer's Thrift into a [`Footer`]. Only what tells whose bytes a range holds is read; statistics,
-//! encodings and key-values are stepped over. So is a field of an unexpected type, as in Thrift's generated
-//! readers: some writers have used field numbers that the format assigned later.
+//! Decodes a footer's Thrift into a [`Footer`]. Only the fields that locate column chunks are read;
+//! statistics, encodings and key-value metadata are skipped. A field of an unexpected type is also
+//! skipped, as in Thrift's generated readers, because some writers have used field numbers that the
+//! format assigned later.
 
 use super::error::{FooterError, Result};
 use super::layout::{Chunk, Layout};
@@ -9,8 +10,8 @@ use super::schema::{leaves, read_nodes};
 use super::thrift::{Field, Kind, Thrift};
 use super::{Footer, RowGroup, TRAILER_BYTES};
 
-/// Column chunks of a file: a thousand columns by a thousand row groups. Bounds what a footer of many
-/// small lies can make of its 64 MiB.
+/// A thousand columns by a thousand row groups. Limits the memory that a malicious 64 MiB footer of
+/// tiny chunks can consume.
 pub const CHUNKS_MAX: usize = 1 << 20;
 
 /// Decodes the metadata of a file whose footer begins at `footer_start`.

@@ -1,28 +1,25 @@
-//! What can be wrong with a Parquet footer, named for what the caller does: leave the file without a
-//! map of its ranges and say why. A request for the file is served all the same.
+//! Errors in a Parquet footer. The caller reports the error and leaves the file without a column
+//! map. Requests for the file are still served.
 
 use crate::fault::Fault;
 
-/// Why a file has no footer that can be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FooterError {
-    /// The file does not end as Parquet does.
+    /// The file does not end with the Parquet magic.
     #[error("the file has no Parquet footer; it is truncated, encrypted or of another format")]
     NotParquet,
     /// The footer is encrypted (`PARE`), or the position of a column chunk is.
     #[error("the footer is encrypted; the file is cached, but not by column")]
     Encrypted,
-    /// It passes a bound; both are in the unit that is named.
+    /// The footer exceeds a limit. `found` and `most` are in the unit that `what` names.
     #[error("the footer has {found} {what}; the limit is {most}")]
     TooLarge {
-        /// What there is too much of.
         what: &'static str,
-        /// How much there is, as far as it was counted.
+        /// A lower bound if counting stopped at the limit.
         found: u64,
-        /// The bound.
         most: u64,
     },
-    /// It contradicts itself, the format or the file's size.
+    /// The footer contradicts itself, the format or the file's size.
     #[error("the footer is damaged: {0}")]
     Damaged(&'static str),
     /// `schema.name-mapping.default` cannot be read.
@@ -31,7 +28,7 @@ pub enum FooterError {
 }
 
 impl FooterError {
-    /// The fault of the file at `path`.
+    /// Converts the error to a fault of the file at `path`.
     pub fn at(&self, path: &str) -> Fault {
         match self {
             FooterError::NotParquet | FooterError::NameMapping(_) => {

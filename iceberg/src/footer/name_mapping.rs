@@ -1,5 +1,6 @@
-//! A table's name mapping (`schema.name-mapping.default`): field ids for files that were written
-//! without them and taken into the table later. Iceberg's specification, "Name Mapping Serialization".
+//! A table's name mapping (`schema.name-mapping.default`), which supplies field IDs for imported
+//! files that were written without them. See "Name Mapping Serialization" in Iceberg's
+//! specification.
 
 use nilas_base::HashMap;
 use serde::Deserialize;
@@ -14,14 +15,13 @@ pub struct NameMapping {
     by_name: HashMap<String, usize>,
 }
 
-/// What a name stands for.
 #[derive(Clone, Debug)]
 pub(super) struct MappedField {
     pub(super) id: Option<i32>,
     pub(super) inner: NameMapping,
 }
 
-/// As the property writes it.
+/// A field as the property serialises it.
 #[derive(Deserialize)]
 struct Written {
     #[serde(rename = "field-id")]
@@ -31,10 +31,10 @@ struct Written {
 }
 
 impl NameMapping {
-    /// Reads the property's text.
+    /// Parses the property's value.
     ///
     /// # Errors
-    /// [`FooterError::NameMapping`] where it is not what the specification says.
+    /// [`FooterError::NameMapping`] if the value does not follow the specification.
     pub fn parse(text: &str) -> Result<NameMapping> {
         // Some tables wrap the list in an object, as in a schema.
         let written = match text.trim_start().starts_with('{') {

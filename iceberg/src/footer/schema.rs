@@ -1,5 +1,5 @@
-//! The schema of a footer: its leaves in order, each with its dotted path and its field id, from the
-//! file or, where no field of the file has one, from the table's name mapping.
+//! Extracts the leaf columns of a footer's schema, each with its dotted path and field ID. The IDs
+//! come from the table's name mapping if no field of the file has one.
 
 use super::Column;
 use super::error::{FooterError, Result};
@@ -8,12 +8,12 @@ use super::thrift::{Field, Kind, Thrift};
 
 /// Nodes of a schema. The widest tables known have tens of thousands of columns.
 const NODES_MAX: usize = 1 << 17;
-/// Groups within groups.
+/// Limit on the nesting of groups.
 const DEPTH_MAX: usize = 1024;
-/// Text of all paths together: a long name over many leaves would stand in each of them.
+/// Limit on all paths together. A long group name is repeated in the path of each of its leaves.
 const PATHS_BYTES_MAX: usize = 16 << 20;
 
-/// One node, as it is written: depth first.
+/// One schema element. The footer lists them depth first.
 #[derive(Default)]
 pub(super) struct Node<'a> {
     name: &'a [u8],
@@ -37,14 +37,14 @@ struct Open<'m> {
     children_left: i64,
     children_read: u32,
     path_bytes: usize,
-    /// For the leaves below that have none of their own.
+    /// Inherited by leaves that have no ID of their own.
     field_id: Option<i32>,
     mapping: Option<&'m NameMapping>,
     naming: Naming,
 }
 
-/// By what name the mapping knows a group's children: it has `element`, `key` and `value` where files
-/// have a repeated group between, under names that differ from writer to writer.
+/// How the name mapping names a group's children. The mapping uses `element`, `key` and `value`,
+/// whereas files insert a repeated group and use names that differ between writers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Naming {
     Own,
@@ -54,7 +54,6 @@ enum Naming {
     KeyValue,
 }
 
-/// Reads the list of nodes.
 pub(super) fn read_nodes<'a>(thrift: &mut Thrift<'a>, field: Field) -> Result<Vec<Node<'a>>> {
     let mut nodes = Vec::new();
     thrift.structures(field, |thrift| {
@@ -142,7 +141,7 @@ struct Walk {
 }
 
 impl Walk {
-    /// Takes one node under `group`; what is returned is the group that it opens.
+    /// Visits a child of `group`. Returns the child's own group if it is not a leaf.
     fn visit<'m>(&mut self, node: &Node<'_>, group: &mut Open<'m>) -> Result<Option<Open<'m>>> {
         let name = &*String::from_utf8_lossy(node.name);
         self.path.truncate(group.path_bytes);
@@ -191,9 +190,10 @@ fn too_much_text(bytes: usize) -> FooterError {
     FooterError::TooLarge { what: "bytes of column paths", found, most }
 }
 
-/// How a node stands in the mapping.
+/// How to look up a node in the name mapping.
 struct Step<'n> {
-    /// Its name there; `None` for the repeated group of a list or map, which the mapping leaves out.
+    /// The node's name in the mapping. `None` for the repeated group of a list or map, which the
+    /// mapping omits.
     known_as: Option<&'n str>,
     /// How its children are named.
     naming: Naming,
@@ -202,7 +202,7 @@ struct Step<'n> {
 fn step<'n>(node: &Node<'_>, name: &'n str, group: &Open<'_>) -> Step<'n> {
     let known_as = match group.naming {
         Naming::Own => name,
-        // Parquet's rules for lists that were written before there was a rule.
+        // Parquet's backward-compatibility rules for legacy lists.
         Naming::ListBody if node.children == 1 && name != "array" && !name.ends_with("_tuple") => {
             return Step { known_as: None, naming: Naming::Element };
         }

@@ -1,4 +1,5 @@
-//! Files written by the `parquet` crate and read back by it are the oracle; then come the hostile ones.
+//! Compares parsed footers with what the `parquet` crate reads from its own files, and tests
+//! malformed footers.
 
 mod writers;
 
@@ -48,7 +49,7 @@ fn columns(schema: &str, names: Option<&NameMapping>) -> Vec<(Option<i32>, Strin
     footer.columns.into_iter().map(|column| (column.field_id, column.path.into())).collect()
 }
 
-/// What the `parquet` crate says of the same footer.
+/// The same footer as the `parquet` crate reads it.
 fn oracle(metadata: &ParquetMetaData) -> (Vec<Column>, Vec<Span>) {
     let schema = metadata.file_metadata().schema_descr();
     let columns = schema.columns().iter().map(|column| {
@@ -204,13 +205,13 @@ fn a_name_mapping_gives_field_ids_whatever_a_writer_calls_its_repeated_groups() 
     let ids: Vec<Option<i32>> =
         columns(MIGRATED, Some(&mapping)).into_iter().map(|(field_id, _)| field_id).collect();
     assert_eq!(ids, [Some(1), Some(3), Some(5), Some(7), Some(9), Some(10), None]);
-    // One id in the file, and the mapping is not asked.
+    // One field ID in the file disables the mapping.
     let mixed = columns("message m { required int64 a; required int64 b = 2; }", Some(&mapping));
     assert_eq!(mixed.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [None, Some(2)]);
     assert!(matches!(NameMapping::parse("{"), Err(FooterError::NameMapping(_))));
 }
 
-/// A file that is nothing but the metadata `thrift`.
+/// A file that contains only the metadata `thrift`.
 fn bare(thrift: &[u8]) -> Vec<u8> {
     [b"PAR1", thrift, &(thrift.len() as u32).to_le_bytes(), b"PAR1"].concat()
 }
@@ -246,7 +247,7 @@ fn nesting_without_end_is_refused_before_the_stack_is() {
 fn long_names_over_many_leaves_are_bounded() {
     let name = vec![b'n'; 1 << 20];
     let mut thrift = vec![0x29, 0xfc, 0x66, 0x48, 1, b'r', 0x15, 2, 0];
-    // A group of a mebibyte's name, and a hundred leaves in it.
+    // A group with a 1 MiB name and a hundred leaves.
     thrift.extend([&[0x48, 0x80, 0x80, 0x40][..], &name, &[0x15, 0xc8, 0x01, 0]].concat());
     (0..100).for_each(|_| thrift.extend([0x48, 1, b'c', 0]));
     thrift.push(0);
@@ -257,7 +258,7 @@ fn long_names_over_many_leaves_are_bounded() {
     );
 }
 
-/// The promises that a footer keeps whatever it was made of.
+/// Asserts the invariants of every parsed footer.
 fn holds(footer: &Footer) {
     let mut end = 0;
     for span in &footer.spans {
@@ -269,7 +270,7 @@ fn holds(footer: &Footer) {
     assert!(end <= footer.start);
 }
 
-/// Written once: the properties change copies of it.
+/// Written once. The property tests mutate copies.
 static SAMPLE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let properties = WriterProperties::builder().set_bloom_filter_enabled(true).build();
     let schema =

@@ -1,18 +1,18 @@
-//! Thrift's compact protocol, as much of it as a footer needs: fields are read or stepped over.
-//! It allocates nothing, and no length is believed that the bytes left could not hold.
-//! Format: the Thrift project's `thrift-compact-protocol.md`.
+//! The subset of Thrift's compact protocol that a footer needs (`thrift-compact-protocol.md` in the
+//! Thrift project). The reader allocates nothing, and rejects any length that exceeds the remaining
+//! bytes.
 
 use super::error::{FooterError, Result};
 
-/// Structures within structures; Parquet's own are seven deep.
+/// Limit on nesting. Parquet's own structures are seven deep.
 const DEPTH_MAX: u32 = 32;
 /// Bytes of a varint of 64 bits.
 const VARINT_BYTES_MAX: u32 = 10;
 
-/// How a value is written. Others than these end the reading.
+/// A wire type. Any other type is an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// A field's truth is in its kind; an element of a list takes a byte.
+    /// A boolean field's value is in its type. A boolean in a list takes one byte.
     True,
     False,
     Byte,
@@ -52,7 +52,7 @@ pub(super) struct Field {
     pub(super) kind: Kind,
 }
 
-/// What is left to read.
+/// A reader over the remaining bytes.
 pub(super) struct Thrift<'a> {
     rest: &'a [u8],
 }
@@ -72,7 +72,8 @@ impl<'a> Thrift<'a> {
         self.fields(read)
     }
 
-    /// The same for a structure that is no field: the outermost, or an element of a list.
+    /// Like [`Self::structure`], for a structure without a field header: the outermost one, or a
+    /// list element.
     pub(super) fn fields(
         &mut self,
         mut read: impl FnMut(&mut Thrift<'a>, Field) -> Result<()>,
@@ -112,7 +113,6 @@ impl<'a> Thrift<'a> {
         self.take(length)
     }
 
-    /// Steps over a field's value.
     pub(super) fn skip(&mut self, field: Field) -> Result<()> {
         self.skip_value(field.kind, DEPTH_MAX)
     }
@@ -196,7 +196,7 @@ impl<'a> Thrift<'a> {
         Ok((kind, length))
     }
 
-    /// Every element takes a byte at least.
+    /// Checks a collection's length: every element takes at least one byte.
     fn bounded(&self, length: u64) -> Result<u64> {
         if length > self.rest.len() as u64 {
             return Err(FooterError::Damaged("a list is longer than the footer"));

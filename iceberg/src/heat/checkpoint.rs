@@ -1,7 +1,10 @@
-//! The ledger as bytes, for a file and for a Puffin blob. JSON lines, so that any tool reads them and neither side
-//! holds more than a line: the format's name; a line a partition,
-//! `[table, partition, time_ms, bytes, requests, [[field_id, bytes, requests], …]]`;
-//! last the XXH3-64 of all before it, in hex, which tells a torn or damaged checkpoint.
+//! Serialises the ledger for a file or a Puffin blob. The format is JSON lines, so that any tool
+//! can read it and only one line is in memory at a time:
+//!
+//! 1. The name of the format.
+//! 2. One line per partition: `[table, partition, time_ms, bytes, requests, [[field_id, bytes,
+//!    requests], …]]`.
+//! 3. The XXH3-64 of all previous lines, in hex, which detects a torn or damaged checkpoint.
 
 use std::borrow::Cow;
 use std::io::{self, BufRead, Read, Seek, Write};
@@ -13,10 +16,10 @@ use super::{FieldHeat, Heat, Ledger};
 
 /// The format and its version; also the type of the Puffin blob.
 pub const FORMAT: &str = "nilas-heat-v1";
-/// The longest line, far above a partition with all the fields that it may have.
+/// Far above the line of a partition with the maximum number of fields.
 const LINE_BYTES_MAX: u64 = 16 << 20;
 
-/// The largest count, so that no sum of them becomes infinite.
+/// Limits each count, so that sums stay finite.
 const COUNT_MAX: f32 = u64::MAX as f32;
 
 type Row<'a> = (Cow<'a, str>, Cow<'a, str>, u64, f32, f32, Vec<(i32, f32, f32)>);
@@ -47,10 +50,12 @@ pub fn write(ledger: &Ledger, only: Option<&str>, out: &mut impl Write) -> io::R
     out.write_all(last_line(&hash).as_bytes())
 }
 
-/// Adds a checkpoint's heat to a ledger, of all tables or of `only` one. A time after `now` counts as `now`.
+/// Adds a checkpoint's heat to a ledger, for all tables or for `only` one. A time after `now`
+/// counts as `now`.
 ///
 /// # Errors
-/// `InvalidData` where it is of another format, torn or damaged; nothing is added then.
+/// `InvalidData` if the checkpoint is torn, damaged or in another format. The ledger is then
+/// unchanged.
 pub fn read(
     ledger: &mut Ledger,
     only: Option<&str>,

@@ -1,5 +1,6 @@
-//! From reads of byte ranges to heat: the mapper says whose the bytes are. A batch of reads is summed by partition
-//! number first, so that the ledger and its names are looked at once a partition, not once a read.
+//! Converts reads of byte ranges to heat, using the mapper to attribute bytes to columns. A batch
+//! of reads is first summed by partition number, so that names and ledger entries are looked up
+//! once per partition rather than once per read.
 
 use nilas_base::{ByteRange, HashMap};
 
@@ -10,14 +11,14 @@ use crate::mapper::{FileFact, FileFormat, FileKind, Mapper, PartitionNumber, Tab
 /// The most that an engine reads of a file's end in search of its footer.
 const FOOTER_GUESS_BYTES_MAX: u64 = 1 << 20;
 
-/// What became of a read.
+/// The outcome of counting a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Counted {
-    /// It is heat now.
     Yes,
-    /// It is no read of rows: metadata, a footer, or an object that no table lists.
+    /// The read is not of rows: it is of metadata, a footer, or an object that no table lists.
     NoData,
-    /// Not yet: the index has no footer of this Parquet file. See [`Tally::count_whole`].
+    /// Not counted, because the index has no footer for this Parquet file. See
+    /// [`Tally::count_whole`].
     LacksFooter(FileFact),
 }
 
@@ -28,7 +29,6 @@ pub struct Tally<'a> {
 }
 
 impl<'a> Tally<'a> {
-    /// An empty one.
     pub fn new(index: &'a Mapper) -> Tally<'a> {
         Tally { index, sums: HashMap::default() }
     }
@@ -43,8 +43,9 @@ impl<'a> Tally<'a> {
         }
     }
 
-    /// Drops the last chunk of a read that covers several, if it ends in that chunk's first half. Where a reader has hung
-    /// up is known only roughly, and a reader that does want the chunk reads its rest next.
+    /// Drops the last chunk of a read that covers several, if the read ends in that chunk's first
+    /// half. The offset at which a client disconnected is known only roughly, and a client that
+    /// does want the chunk reads the rest next.
     fn without_overshoot(&self, (bucket, key): (&str, &str), range: ByteRange) -> ByteRange {
         let overlaps = |range| self.index.range(bucket.as_bytes(), key.as_bytes(), range);
         let trimmed = || {
@@ -59,8 +60,9 @@ impl<'a> Tally<'a> {
         trimmed().unwrap_or(range)
     }
 
-    /// Whether a read is a guess at a Parquet footer, which does not want the columns that it overlaps. Iceberg's Java
-    /// reader also reads data up to the file's end, but from where a column chunk begins.
+    /// Whether a read is a speculative read of a Parquet footer, whose client does not want the
+    /// columns that it overlaps. Iceberg's Java reader also reads data up to the end of the file,
+    /// but starts at a column chunk.
     fn seeks_footer(&self, (bucket, key): (&str, &str), fact: FileFact, range: ByteRange) -> bool {
         let chunk_at = |at: u64| {
             let mut found =
@@ -74,7 +76,7 @@ impl<'a> Tally<'a> {
             && chunk_at(range.start - 1) == chunk_at(range.start)
     }
 
-    /// Counts a range of a listed file, whatever it was read for.
+    /// Counts a range of a listed file, whatever the purpose of the read.
     pub fn count_bytes(&mut self, name: (&str, &str), fact: FileFact, range: ByteRange) -> Counted {
         match (fact.file.kind, fact.file.format) {
             (FileKind::Data, FileFormat::Parquet) => {
@@ -94,12 +96,12 @@ impl<'a> Tally<'a> {
         Counted::Yes
     }
 
-    /// Counts a read without telling columns apart.
+    /// Counts a read without attributing it to columns.
     pub fn count_whole(&mut self, fact: FileFact, range: ByteRange) {
         self.sum(fact).count([(WHOLE_FILE, range.len())]);
     }
 
-    /// The sums, each with the names that the index has for its table and its partition.
+    /// The sums, each with the names of its table and partition.
     pub fn sums(&self) -> impl Iterator<Item = (&'a str, &'a str, &FieldHeat)> {
         self.sums.iter().filter_map(|((table, partition), heat)| {
             Some((self.index.table(*table)?.0, self.index.partition(*partition)?.0, heat))

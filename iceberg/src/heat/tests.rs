@@ -1,4 +1,5 @@
-//! The ledger against a diary of every read; checkpoints against damage; what counts as hot.
+//! Tests the ledger against a log of every read, damaged checkpoints, and the choice of hot
+//! columns.
 
 use std::io::Cursor;
 

@@ -1,6 +1,11 @@
-//! What commits to `main` mean for heat: which new files inherit it, and which bytes of them are worth fetching
-//! before anybody asks. A compaction's files inherit their partition's, an append's only on request; the rows of an
-//! overwrite are other rows. The measure is *passes*: a column's heat divided by its size, how often it was read through.
+//! Decides which files that a commit adds to `main` inherit heat, and which of their bytes are
+//! worth prefetching.
+//!
+//! A compaction's files inherit their partition's heat. An append's files do so only if the caller
+//! opts in, and an overwrite's never, because they hold different rows.
+//!
+//! Demand is measured in *passes*: a column's heat divided by its size, or the number of times that
+//! it was read in full.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,15 +19,14 @@ use crate::manifest::{Content, File, FilePath};
 use crate::metadata::Operation;
 use crate::state::TableState;
 
-/// Pairs of an old and a new partition that one commit's change of partition spec is followed for.
+/// Limit on the pairs of old and new partitions that [`transfer`] examines for one commit.
 const PAIRS_MAX: usize = 4 << 20;
 
-/// What readers want of a partition.
+/// The read demand for a partition.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Demand {
-    /// Its heat.
     pub heat: FieldHeat,
-    /// Bytes of its data files in the current snapshot.
+    /// Size of the partition's data files in the current snapshot.
     pub partition_bytes: u64,
 }
 
@@ -33,8 +37,8 @@ impl Demand {
             / self.partition_bytes.max(1) as f64
     }
 
-    /// The ranges of a file of the partition whose columns have at least `passes_min`, in the file's order, each with
-    /// its passes. A column is taken to have the same share of the partition as of this file.
+    /// The ranges of the columns that have at least `passes_min` passes, in file order, each with
+    /// its passes. A column is assumed to have the same share of the partition as of this file.
     pub fn hot_chunks(&self, footer: &Footer, passes_min: f64) -> Vec<(ByteRange, f64)> {
         let mut column_bytes = vec![0; footer.columns.len()];
         for span in footer.spans.iter().filter(|span| span.part == Part::Data) {
@@ -57,13 +61,13 @@ impl Demand {
 /// A file of the current snapshot that inherits heat.
 #[derive(Clone, Debug)]
 pub struct Heir {
-    /// The file.
     pub file: FileRef,
-    /// What is wanted of its partition.
+    /// The demand for the file's partition.
     pub demand: Arc<Demand>,
 }
 
-/// The files that commits to `main` brought in the place of others, and with `appends` those beside others.
+/// The files that compactions added to `main`, and also those that appends added if `appends` is
+/// set.
 pub fn successors(commits: &[Commit], appends: bool) -> impl Iterator<Item = &FileRef> {
     let inherits = move |commit: &&Commit| match commit.operation {
         Operation::Replace => true,
@@ -103,9 +107,10 @@ pub fn current_among<'a>(state: &TableState, files: &'a [FileRef]) -> Vec<&'a Fi
     files.iter().filter(|it| found.remove(&it.file().path)).collect()
 }
 
-/// Moves heat along with rows that a compaction has rewritten under another partition spec. Within one spec nothing
-/// moves: the key is the same. Manifests do not say where rows went, so an old partition's heat is spread, by size,
-/// over the new ones that agree with it in the partition fields that both have.
+/// Moves heat with the rows that a compaction rewrote under another partition spec. Within one spec
+/// the key is unchanged, so nothing moves. Manifests do not record where rows went, so an old
+/// partition's heat is divided by size among the new partitions that match it in their common
+/// fields.
 pub fn transfer(ledger: &mut Ledger, state: &TableState, commit: &Commit, now: UnixMillis) {
     if commit.operation != Operation::Replace || !commit.is_on_main() {
         return;
@@ -132,7 +137,7 @@ pub fn transfer(ledger: &mut Ledger, state: &TableState, commit: &Commit, now: U
     }
 }
 
-/// Whether no partition field has one value here and another there.
+/// Whether two partitions have equal values in all their common fields.
 fn agree(one: &str, other: &str) -> bool {
     fn fields(text: &str) -> impl Iterator<Item = (&str, &str)> {
         text.split('/').filter_map(|field| field.split_once('='))
@@ -140,7 +145,7 @@ fn agree(one: &str, other: &str) -> bool {
     fields(one).all(|(name, value)| fields(other).all(|it| it.0 != name || it.1 == value))
 }
 
-/// Bytes of data files by partition, at least one a file.
+/// Bytes of data files by partition. Each file counts at least one byte.
 fn data_bytes<'a>(files: impl Iterator<Item = File<'a>>) -> BTreeMap<&'a str, u64> {
     let mut sizes = BTreeMap::new();
     for file in files.filter(|file| file.content == Content::Data) {

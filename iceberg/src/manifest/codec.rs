@@ -1,5 +1,5 @@
-//! Compressed blocks, inflated up to a limit into one buffer that all blocks of a file share.
-//! Nothing is allocated on the word of a compressed block alone.
+//! Decompresses Avro blocks, up to a limit, into one buffer that all blocks of a file share. A size
+//! that a block declares is never trusted for an allocation without a check.
 
 use std::io::Read;
 
@@ -18,7 +18,7 @@ pub(super) enum Codec {
 }
 
 impl Codec {
-    /// By the name in a file's header.
+    /// Looks up the codec that a file's header names.
     pub(super) fn named(name: &[u8]) -> Result<Codec, Flaw> {
         match name {
             b"" | b"null" => Ok(Codec::Null),
@@ -35,7 +35,7 @@ impl Codec {
         }
     }
 
-    /// The block's bytes: themselves, or in `buffer`.
+    /// Returns `block` itself if it is not compressed, and otherwise decompresses it into `buffer`.
     pub(super) fn inflate<'a>(
         &mut self,
         block: &'a [u8],
@@ -85,7 +85,8 @@ fn deflate(inflater: &mut Decompress, block: &[u8], buffer: &mut Vec<u8>) -> Res
     }
 }
 
-/// Avro's snappy block: the compressed bytes, then the CRC-32 of what they were, big-endian.
+/// An Avro snappy block is the compressed bytes, then the big-endian CRC-32 of the uncompressed
+/// bytes.
 fn snappy(
     decoder: &mut snap::raw::Decoder,
     block: &[u8],
@@ -96,7 +97,7 @@ fn snappy(
         return Err(Flaw::damaged("snappy: a block without its checksum"));
     };
     let length = snap::raw::decompress_len(block).map_err(damaged)?;
-    // A copy of two bytes gives at most 64: more is claimed, not compressed.
+    // One snappy element yields at most 64 bytes, so a larger declared length is false.
     if length > BLOCK_BYTES_MAX || length > block.len().saturating_mul(64) {
         return Err(too_large());
     }
@@ -111,7 +112,7 @@ fn snappy(
     Ok(())
 }
 
-/// A context of some hundred KiB serves all blocks: writers close one after some KiB.
+/// All blocks share one context, because it takes a few hundred KiB and a block only a few KiB.
 fn zstandard(
     decoder: &mut zstd::stream::raw::Decoder<'static>,
     block: &[u8],

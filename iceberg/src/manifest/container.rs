@@ -8,11 +8,11 @@ use super::walk::Walker;
 use super::{HEADER_BYTES_MAX, INFLATED_BYTES_MAX};
 
 pub(super) const MAGIC: &[u8] = b"Obj\x01";
-/// What Iceberg's encrypted files begin with.
+/// The magic of Iceberg's encrypted files.
 const ENCRYPTED_MAGIC: &[u8] = b"AGS1";
 const MARKER_BYTES: usize = 16;
 
-/// Members of a header; more than this is not one.
+/// Limit on the entries of a header.
 const MEMBERS_MAX: usize = 1024;
 
 /// A name and its value.
@@ -48,7 +48,7 @@ impl<'a> Container<'a> {
         find(&self.members, name)
     }
 
-    /// Calls `read` for each value of the file. It has to read the value, and nothing else.
+    /// Calls `read` for each value of the file. `read` must consume exactly that value.
     pub(super) fn each<R>(&self, mut read: R) -> Result<(), Flaw>
     where
         R: FnMut(&mut Walker<'_, '_>) -> Result<(), Flaw>,
@@ -79,7 +79,7 @@ fn read_block<R>(schema: &Schema, block: &[u8], count: i64, read: &mut R) -> Res
 where
     R: FnMut(&mut Walker<'_, '_>) -> Result<(), Flaw>,
 {
-    // A value takes a byte at least, so that the count bounds nothing but honest work.
+    // A value takes at least one byte, so a false count cannot cause unbounded work.
     if count < 0 || count as u64 > block.len() as u64 {
         return Err(Flaw::damaged(format!(
             "invalid record count {count} for a block of length {}",
@@ -102,7 +102,7 @@ fn read_members<'a>(header: &mut Cursor<'a>) -> Result<Vec<HeaderMember<'a>>, Fl
         }
         if count < 0 {
             count = count.saturating_neg();
-            header.long()?; // The size of what follows, for those who skip it.
+            header.long()?; // The size of the block, which is not needed.
         }
         for _ in 0..count {
             if members.len() == MEMBERS_MAX {

@@ -1,8 +1,8 @@
-//! A place in bytes that are read as Avro's primitive values. What the bytes do not hold is a flaw.
+//! A cursor that reads Avro's primitive values from a slice. Truncated input is an error.
 
 use crate::fault::Fault;
 
-/// A fault whose object is not known yet.
+/// A [`Fault`] without its path.
 #[derive(Debug)]
 pub(super) enum Flaw {
     Damaged(Box<str>),
@@ -15,7 +15,7 @@ impl Flaw {
         Flaw::Damaged(what.into())
     }
 
-    /// The fault of the object at `path`.
+    /// Converts the error to a fault of the object at `path`.
     pub(super) fn at(self, path: &str) -> Fault {
         match self {
             Flaw::Damaged(what) => Fault::damaged(path, what),
@@ -38,12 +38,10 @@ impl<'a> Cursor<'a> {
         self.bytes.is_empty()
     }
 
-    /// Bytes that are left.
     pub(super) fn left(&self) -> usize {
         self.bytes.len()
     }
 
-    /// What is left, unread.
     pub(super) fn rest(&self) -> &'a [u8] {
         self.bytes
     }
@@ -73,14 +71,14 @@ impl<'a> Cursor<'a> {
         Err(if self.bytes.len() < 10 { torn() } else { Flaw::damaged("a varint is too long") })
     }
 
-    /// The length of something that follows.
+    /// Reads a length, and checks it against the remaining bytes.
     pub(super) fn length(&mut self) -> Result<usize, Flaw> {
         let length =
             usize::try_from(self.long()?).map_err(|_| Flaw::damaged("a length is negative"))?;
         if length > self.left() { Err(torn()) } else { Ok(length) }
     }
 
-    /// Avro's `bytes`, and `string` before it is checked.
+    /// Reads Avro `bytes`, or a `string` without validating its UTF-8.
     pub(super) fn bytes(&mut self) -> Result<&'a [u8], Flaw> {
         let length = self.length()?;
         self.take(length)

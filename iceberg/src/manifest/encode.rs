@@ -108,7 +108,6 @@ impl AvroWriter {
         result
     }
 
-    /// The whole file.
     pub fn finish(mut self) -> Vec<u8> {
         if self.block_records > 0 {
             self.end_block();

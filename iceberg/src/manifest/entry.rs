@@ -1,5 +1,5 @@
-//! A manifest's entries: which members they have is learnt once from the writer's schema, then each
-//! entry is walked once, and what is wanted of it packed.
+//! Parses a manifest's entries. The role of each field is resolved once from the writer's schema.
+//! Each entry is then decoded in one pass, and the needed fields are packed.
 
 use std::sync::Arc;
 
@@ -279,7 +279,8 @@ impl Packing {
         {
             return *number;
         }
-        // Two folders of one hash are kept as often as they alternate: they cost memory, not truth.
+        // Folders whose hashes collide are stored again each time they alternate. That costs
+        // memory, but is correct.
         let number = self.folders.len() as u32;
         let span = self.push_text(folder);
         self.folders.push(span);
@@ -287,7 +288,7 @@ impl Packing {
         number
     }
 
-    /// Text is bounded by the inflated bytes, so that 32 bits count it.
+    /// Offsets fit in 32 bits, because the text is bounded by `INFLATED_BYTES_MAX`.
     fn push_text(&mut self, text: &str) -> Span {
         let span = Span { start: self.text.len() as u32, length: text.len() as u32 };
         self.text.push_str(text);

@@ -1,6 +1,6 @@
-//! The files that one manifest lists, kept compactly: a table may have a million of them, and each
-//! state of it holds them all. Folders, tuples and commits are kept once a manifest; what few files
-//! have lies beside.
+//! Compact storage for the entries of one manifest. A table may have a million files, and each
+//! table state holds them all. Folders, partition tuples and commits are stored once per manifest,
+//! and rarely used fields are in a side table.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -9,17 +9,16 @@ use std::sync::Arc;
 use super::list::ManifestContent;
 use super::partition::Partition;
 
-/// What a manifest says.
+/// A parsed manifest.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// Where it is.
     pub path: Arc<str>,
-    /// Its own bytes.
+    /// Size of the manifest file in bytes.
     pub length: u64,
-    /// Data or deletes, as its header says; data where it does not say.
+    /// From the header. Defaults to data.
     pub content: ManifestContent,
     pub(super) files: Box<[Packed]>,
-    /// Names of files, one after another, and the folders among them.
+    /// File names and folders, concatenated.
     pub(super) text: Box<str>,
     pub(super) folders: Box<[Span]>,
     pub(super) partitions: Box<[Partition]>,
@@ -28,14 +27,14 @@ pub struct Manifest {
     pub(super) vectors: Box<[PackedVector]>,
 }
 
-/// A run of `Manifest::text`.
+/// A range of `Manifest::text`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Span {
     pub(super) start: u32,
     pub(super) length: u32,
 }
 
-/// A path: its folder's number, and its name.
+/// A path as a folder index and a file name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PackedPath {
     pub(super) folder: u32,
@@ -74,14 +73,12 @@ pub(super) struct PackedVector {
     pub(super) size: Option<u64>,
 }
 
-/// What an entry says of its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FileStatus {
-    /// It was there before.
     Existing,
-    /// The commit added it.
+    /// The commit added the file.
     Added,
-    /// The commit removed it: the entry alone remembers it, the snapshot has it no more.
+    /// The commit removed the file, so the snapshot no longer contains it.
     Deleted,
 }
 
@@ -95,44 +92,36 @@ impl FileStatus {
 /// What a file holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Content {
-    /// Rows.
     Data,
-    /// Places of rows that are deleted.
+    /// Positions of deleted rows.
     PositionDeletes,
-    /// Values of rows that are deleted.
+    /// Column values of deleted rows.
     EqualityDeletes,
-    /// Places of deleted rows of one data file, as a blob within a Puffin file.
+    /// Positions of deleted rows of one data file, as a blob in a Puffin file.
     DeletionVector,
-    /// A later kind.
+    /// A content type that this build does not know.
     Other,
 }
 
-/// How a file is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Format {
-    /// Parquet.
     Parquet,
-    /// Avro.
     Avro,
-    /// ORC.
     Orc,
-    /// Puffin.
     Puffin,
-    /// A later kind.
+    /// A format that this build does not know.
     Other,
 }
 
-/// A path in two parts, which is the same as another exactly when both parts are.
+/// A path split into folder and name. Two paths are equal exactly when both parts are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FilePath<'a> {
-    /// Up to the last `/`, which belongs to it.
+    /// Up to and including the last `/`.
     pub folder: &'a str,
-    /// What follows.
     pub name: &'a str,
 }
 
 impl<'a> FilePath<'a> {
-    /// Parts a path.
     pub fn new(path: &'a str) -> FilePath<'a> {
         let (folder, name) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
         FilePath { folder, name }
@@ -148,64 +137,60 @@ impl fmt::Display for FilePath<'_> {
 
 impl Hash for FilePath<'_> {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        // The name first: it alone tells most files apart.
+        // The name comes first, because it distinguishes most files.
         state.write(self.name.as_bytes());
         state.write(self.folder.as_bytes());
     }
 }
 
-/// One entry of a manifest. Numbers that are null there are inherited from the manifest's own entry
-/// in the list: see `ManifestFile`.
+/// One entry of a manifest. Null IDs and sequence numbers are inherited from the manifest's entry
+/// in the manifest list (`ManifestFile`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct File<'a> {
-    /// Where it is, verbatim.
+    /// Verbatim from the manifest.
     pub path: FilePath<'a>,
-    /// Its size; 0 where the entry does not say.
+    /// In bytes, or 0 if the entry has no size.
     pub size: u64,
-    /// Its rows, or deletes.
+    /// Number of rows or deletes.
     pub records: u64,
-    /// What the entry says of it.
     pub status: FileStatus,
-    /// What it holds.
     pub content: Content,
-    /// How it is written.
     pub format: Format,
-    /// It is encrypted with a key of its own, so that its footer cannot be read.
+    /// The file is encrypted with its own key, so its footer cannot be read.
     pub encrypted: bool,
-    /// Its partition.
     pub partition: &'a Partition,
-    /// The snapshot that added or removed it; null is the one that added the manifest.
+    /// The snapshot that added or removed the file. `None` means the snapshot that added the
+    /// manifest.
     pub snapshot_id: Option<i64>,
-    /// The age of its rows; null is the manifest's.
+    /// The data sequence number. `None` means the manifest's.
     pub sequence_number: Option<i64>,
-    /// The age of the file; null is the manifest's.
+    /// `None` means the manifest's sequence number.
     pub file_sequence_number: Option<i64>,
-    /// Of a deletion vector, and of position deletes of one data file.
+    /// Set for a deletion vector, and for position deletes that refer to one data file.
     pub vector: Option<Vector<'a>>,
 }
 
-/// Where in a Puffin file a deletion vector lies, and whose rows it deletes.
+/// A deletion vector's position in its Puffin file, and the data file that it applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Vector<'a> {
-    /// The blob's first byte.
+    /// Offset of the blob in bytes.
     pub offset: Option<u64>,
-    /// The blob's bytes.
+    /// Size of the blob in bytes.
     pub size: Option<u64>,
     /// The data file.
     pub referenced: Option<FilePath<'a>>,
 }
 
-/// What makes a file the same in two manifests: several deletion vectors share a path.
+/// Identifies a file across manifests. The path is not enough, because deletion vectors share
+/// Puffin files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct FileKey<'a> {
-    /// Where it is.
     pub path: FilePath<'a>,
-    /// Where in it, for a deletion vector.
+    /// Set only for a deletion vector.
     pub offset: Option<u64>,
 }
 
 impl<'a> File<'a> {
-    /// What it is known by.
     pub fn key(&self) -> FileKey<'a> {
         let is_vector = self.content == Content::DeletionVector;
         let offset = self.vector.filter(|_| is_vector).and_then(|vector| vector.offset);
@@ -214,12 +199,10 @@ impl<'a> File<'a> {
 }
 
 impl Manifest {
-    /// How many entries there are.
     pub fn len(&self) -> usize {
         self.files.len()
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.files.is_empty()
     }
@@ -229,13 +212,13 @@ impl Manifest {
         (0..self.files.len()).map(|index| self.file(index))
     }
 
-    /// The entries whose files the snapshot has, with their numbers.
+    /// The entries that are not deleted, with their indexes.
     pub fn live_files(&self) -> impl Iterator<Item = (usize, File<'_>)> {
         let live = self.files.iter().enumerate().filter(|(_, packed)| packed.status.is_live());
         live.map(|(index, _)| (index, self.file(index)))
     }
 
-    /// The entry of that number, below [`Manifest::len`].
+    /// The entry at `index`, which must be below [`Manifest::len`].
     pub fn file(&self, index: usize) -> File<'_> {
         let packed = &self.files[index];
         let commit = &self.commits[packed.commit as usize];
@@ -265,7 +248,7 @@ impl Manifest {
         counts
     }
 
-    /// Bytes of memory, the parts of it included, as far as they grow with the number of files.
+    /// Approximate memory use, counting everything that grows with the number of files.
     pub fn memory_bytes(&self) -> usize {
         let partitions: usize = self
             .partitions

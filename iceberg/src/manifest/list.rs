@@ -1,5 +1,5 @@
-//! Manifest lists: the manifests of one snapshot, as their entries in the list tell of them. What is
-//! in a manifest, the list does not know but for counts: see `entry`.
+//! Parses manifest lists, which name the manifests of one snapshot. A list has only counts of each
+//! manifest's entries; `entry` parses the entries themselves.
 
 use std::sync::Arc;
 
@@ -14,26 +14,26 @@ use crate::fault::Fault;
 /// The manifests of one snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManifestList {
-    /// In the list's order. States share them: a manifest stands in the lists of many snapshots.
+    /// In the list's order. Shared between states, because a manifest appears in the lists of many
+    /// snapshots.
     pub manifests: Vec<Arc<ManifestFile>>,
-    /// The list's own bytes; 0 where the manifests stand in the table's metadata.
+    /// Size of the list file in bytes, or 0 if the manifests are inline in the table metadata.
     pub length: u64,
 }
 
-/// A manifest as a list names it.
+/// An entry of a manifest list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManifestFile {
-    /// Where it is.
     pub path: Arc<str>,
-    /// Its bytes; 0 where the list does not say.
+    /// In bytes, or 0 if the list has no length.
     pub length: u64,
-    /// The spec of its files' partitions.
+    /// The partition spec of the manifest's files.
     pub spec_id: i32,
-    /// Data or deletes.
     pub content: ManifestContent,
-    /// The number of the commit that added it, which entries without one inherit; 0 in format 1.
+    /// The sequence number of the commit that added the manifest, which entries without one
+    /// inherit. 0 in format 1.
     pub sequence_number: i64,
-    /// The snapshot that added it, which entries without one inherit.
+    /// The snapshot that added the manifest, which entries without one inherit.
     pub added_snapshot_id: Option<i64>,
     /// Entries with the status "added".
     pub added_files: Option<u64>,
@@ -41,16 +41,15 @@ pub struct ManifestFile {
     pub existing_files: Option<u64>,
     /// Entries with the status "deleted".
     pub deleted_files: Option<u64>,
-    /// It is encrypted, so that it cannot be read here.
+    /// The manifest is encrypted, so it cannot be read here.
     pub encrypted: bool,
 }
 
 /// What the files of a manifest hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ManifestContent {
-    /// Rows.
     Data,
-    /// Deletes of rows, of each kind.
+    /// Delete files of any kind.
     Deletes,
 }
 
@@ -87,7 +86,8 @@ enum Role {
     Skipped,
 }
 
-/// Iceberg's field ids, and the names for lists that lack them. Counts were named otherwise once.
+/// Iceberg's field IDs, and the names for lists that lack them. Older writers used other names for
+/// the counts.
 const ROLES: &[(i64, &str, Role)] = &[
     (500, "manifest_path", Role::Path),
     (501, "manifest_length", Role::Length),
@@ -109,7 +109,7 @@ impl ManifestList {
         Ok(ManifestList { manifests, length: bytes.len() as u64 })
     }
 
-    /// The list of a snapshot whose manifests stand in the table's metadata.
+    /// The list of a snapshot whose manifests are inline in the table metadata.
     pub fn inline(paths: &[Arc<str>]) -> ManifestList {
         let manifests = paths.iter().map(|path| Arc::new(ManifestFile::named(path))).collect();
         ManifestList { manifests, length: 0 }

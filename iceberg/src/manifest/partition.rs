@@ -1,5 +1,5 @@
-//! Partition tuples: typed, and as a text that a person reads (`day=2024-01-01/region=eu`). Each
-//! tuple of a manifest is read and kept once, however many files have it.
+//! Partition tuples, as typed values and as readable text (`day=2024-01-01/region=eu`). Each
+//! distinct tuple of a manifest is parsed and stored once.
 
 use std::fmt::{self, Write};
 
@@ -14,21 +14,18 @@ use crate::metadata::PartitionField;
 /// The partition of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Partition {
-    /// The spec whose fields the values are.
     pub spec_id: i32,
     /// One for each field of the spec, in its order.
     pub values: Box<[PartitionValue]>,
-    /// Names and values as Iceberg writes them into paths; what would part or end one is escaped
-    /// with `%`. Empty for a table without partitions.
+    /// Names and values as Iceberg writes them in paths, with separators and control characters
+    /// percent-encoded. Empty for an unpartitioned table.
     pub text: Box<str>,
 }
 
 /// A value of a partition tuple.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum PartitionValue {
-    /// No value.
     Null,
-    /// A boolean.
     Boolean(bool),
     /// A number, a bucket, or days, months and so on since 1970.
     Integer(i64),
@@ -36,13 +33,12 @@ pub enum PartitionValue {
     Float(u32),
     /// The bits of a double.
     Double(u64),
-    /// A text.
     Text(Box<str>),
-    /// Bytes; a decimal's unscaled value, a uuid.
+    /// Binary data, a decimal's unscaled value, or a UUID.
     Bytes(Box<[u8]>),
 }
 
-/// How a number of a partition is shown.
+/// How a partition value is formatted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shown {
     Year,
@@ -95,10 +91,10 @@ impl Partitions {
         Ok(Partitions { spec_id, columns, known, last, read })
     }
 
-    /// The number of the tuple that the walker has before it.
+    /// Reads the tuple at the walker's position, and returns its index.
     pub(super) fn take(&mut self, walker: &mut Walker<'_, '_>, tuple: NodeId) -> Result<u32, Flaw> {
         let raw = walker.raw(tuple)?;
-        // Files of one partition stand together as a rule.
+        // Files of one partition are usually adjacent.
         if let Some((bytes, number)) = &self.last
             && **bytes == *raw
         {
@@ -112,7 +108,7 @@ impl Partitions {
         Ok(number)
     }
 
-    /// The number of the tuple of a manifest that has none.
+    /// The index of the empty tuple, for a manifest without a partition field.
     pub(super) fn take_none(&mut self) -> u32 {
         if self.read.is_empty() {
             self.read.push(Partition { spec_id: self.spec_id, values: [].into(), text: "".into() });
@@ -147,7 +143,7 @@ impl Partitions {
     }
 }
 
-/// The header's spec: its fields, or the spec around them.
+/// Parses the header's spec, which is either a list of fields or an object that contains one.
 fn spec_fields(text: &[u8]) -> Vec<PartitionField> {
     let json: Value = serde_json::from_slice(text).unwrap_or_default();
     let fields = if json.is_object() { &json["fields"] } else { &json };
@@ -170,7 +166,7 @@ fn shown(transform: &str, logical: Logical) -> Shown {
         "year" => Shown::Year,
         "month" => Shown::Month,
         "hour" => Shown::Hour,
-        // Some writers leave the type of days out.
+        // Some writers omit the logical type of days.
         "day" => Shown::As(Logical::Date),
         _ => Shown::As(logical),
     }
@@ -193,7 +189,7 @@ fn read_value(walker: &mut Walker<'_, '_>, node: NodeId) -> Result<PartitionValu
     })
 }
 
-/// Escapes what parts a path, and what cannot be shown.
+/// Percent-encodes separators and control characters.
 fn escape(text: &str, into: &mut String) {
     for character in text.chars() {
         if matches!(character, '%' | '/' | '=') || character.is_control() {
@@ -223,7 +219,7 @@ impl fmt::Display for Showing<'_> {
     }
 }
 
-/// Numbers beyond this are no time: they are shown as they are.
+/// Larger values are not plausible times, and are formatted as plain numbers.
 const TIME_MAX: i64 = 1 << 40;
 
 fn show_integer(value: i64, how: Shown, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -263,8 +259,9 @@ fn show_time(value: i64, per_second: i64, out: &mut fmt::Formatter<'_>) -> fmt::
     write!(out, ".{fraction:0digits$}")
 }
 
-/// The date of a day since 1970-01-01, in the Gregorian calendar without end (the algorithm of
-/// Hinnant's "chrono-compatible low-level date algorithms": years begin in March, eras are 400 years).
+/// Formats days since 1970-01-01 in the proleptic Gregorian calendar. The algorithm is from
+/// Hinnant's "chrono-compatible low-level date algorithms": years begin in March, and eras are 400
+/// years.
 fn show_date(day: i64, out: &mut fmt::Formatter<'_>) -> fmt::Result {
     let day = day + 719_468;
     let (era, of_era) = (day.div_euclid(146_097), day.rem_euclid(146_097));
@@ -293,7 +290,7 @@ fn show_bytes(bytes: &[u8], how: Shown, out: &mut fmt::Formatter<'_>) -> fmt::Re
     }
 }
 
-/// The unscaled value is a big-endian number of any length, the highest bit its sign.
+/// The unscaled value is a big-endian two's complement integer of any length.
 fn show_decimal(bytes: &[u8], scale: u32, out: &mut fmt::Formatter<'_>) -> fmt::Result {
     let sign = if bytes.first().is_some_and(|first| first & 0x80 != 0) { -1_i128 } else { 0 };
     let unscaled = bytes.iter().fold(sign, |value, byte| value << 8 | i128::from(*byte));

@@ -15,17 +15,12 @@ const VALUES_MAX: usize = 1 << 21;
 /// An Avro value. A union is replaced by the branch that it holds.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value<'a> {
-    /// A `null`.
     Null,
-    /// A `boolean`.
     Boolean(bool),
-    /// An `int`.
     Int(i32),
     /// A `long`. Timestamps in milliseconds are converted to microseconds.
     Long(i64),
-    /// A `float`.
     Float(f32),
-    /// A `double`.
     Double(f64),
     /// A `bytes` or `fixed` value.
     Bytes(&'a [u8]),
@@ -46,7 +41,6 @@ pub struct Field<'a> {
     pub id: Option<i64>,
     /// The name in the writer's schema, in which characters that Avro forbids are escaped.
     pub name: &'a str,
-    /// The value.
     pub value: Value<'a>,
 }
 

@@ -1,11 +1,11 @@
-//! Manifests and manifest lists for tests, written with apache-avro by the schemas of the format's
-//! specification. Statistics of columns are among them, as in those of engines.
+//! Builds manifests and manifest lists for tests, using apache-avro and the schemas of the
+//! specification. They include column statistics, as engines' manifests do.
 
 use apache_avro::types::Value;
 use apache_avro::{Codec, Schema, Writer};
 use serde_json::json;
 
-/// A file as an entry is to tell of it.
+/// The content of a manifest entry.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SampleFile {
     pub(crate) path: String,
@@ -62,9 +62,9 @@ pub(crate) struct SampleManifest {
     pub(crate) version: u8,
     pub(crate) deletes: bool,
     pub(crate) codec: Codec,
-    /// Columns that statistics are written of.
+    /// Number of columns with statistics.
     pub(crate) columns: i32,
-    /// Without any, the partition is an empty record.
+    /// If false, the partition is an empty record.
     pub(crate) partitioned: bool,
     /// Whether the schema has Iceberg's ids.
     pub(crate) ids: bool,
@@ -145,7 +145,7 @@ impl SampleManifest {
         let day = json!({"type": "int", "logicalType": "date"});
         let fields = [
             field(1000, "day", optional(day)),
-            // Avro's names take no spaces, and writers escape them.
+            // Avro names cannot contain spaces, so writers escape them.
             field(1001, "the_x20region", optional(json!("string"))),
         ];
         let fields = if self.partitioned { &fields[..] } else { &[] };
@@ -217,7 +217,7 @@ const STATISTICS: &[(i64, &str, i64, i64, &str)] = &[
     (128, "upper_bounds", 129, 130, "bytes"),
 ];
 
-/// A manifest as a list is to name it.
+/// The content of a manifest list entry.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SampleListed {
     pub(crate) path: String,

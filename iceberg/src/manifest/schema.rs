@@ -1,12 +1,12 @@
-//! The schema that a file was written with, as a table of nodes, each with the ids that Iceberg wrote
-//! beside the names. Names are used only to find a type again, and where no id stands.
+//! A writer's Avro schema as a table of nodes, with Iceberg's field IDs. Names are used only to
+//! resolve named types, and for fields that have no ID.
 
 use nilas_base::HashMap;
 use serde_json::Value;
 
 use super::cursor::Flaw;
 
-/// Nodes of one schema. Iceberg's own have some sixty.
+/// Iceberg's own schemas have about sixty nodes.
 const NODES_MAX: usize = 1 << 14;
 
 pub(super) type NodeId = usize;
@@ -36,7 +36,7 @@ pub(super) struct Member {
     pub(super) node: NodeId,
 }
 
-/// What a number or some bytes stand for.
+/// An Avro logical type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Logical {
     None,
@@ -157,7 +157,7 @@ impl Building {
             }
             other => self.by_name(other, space)?,
         };
-        // A type that is named here keeps what it was given where it was drawn.
+        // A reference to a named type keeps the logical type of its definition.
         if logical(json) != Logical::None {
             self.nodes[id].1 = logical(json);
         }
@@ -165,7 +165,7 @@ impl Building {
     }
 
     fn record(&mut self, json: &Value, space: &str) -> Result<NodeId, Flaw> {
-        // Known before its members are read: they may speak of it.
+        // Register the record before parsing its fields, which may refer to it.
         let id = self.push(Node::Record(Vec::new()))?;
         let space = self.name(json, space, id);
         let fields = json["fields"].as_array().ok_or_else(|| unknown(json))?;
@@ -181,7 +181,7 @@ impl Building {
         Ok(id)
     }
 
-    /// Remembers a named type, and gives the namespace of what is inside it.
+    /// Registers a named type, and returns the namespace for the types inside it.
     fn name(&mut self, json: &Value, space: &str, id: NodeId) -> String {
         let name = json["name"].as_str().unwrap_or("");
         let full = full_name(name, json["namespace"].as_str().unwrap_or(space));

@@ -1,4 +1,5 @@
-//! Manifests of each format and codec, hostile ones, and random damage with apache-avro as the oracle.
+//! Tests manifests of each format version and codec. The submodules test malicious input, and
+//! random damage with apache-avro as the oracle.
 
 mod hostile;
 mod oracle;
@@ -31,7 +32,7 @@ fn codecs() -> [Codec; 4] {
     ]
 }
 
-/// Paths whose every byte counts, in two folders.
+/// Files in two folders, whose paths must be preserved byte for byte.
 fn odd_files() -> Vec<SampleFile> {
     let names = ["a#b", "a%2Fb", "a?b=c", "a b", "é/日本", "/a//b/", "", "s3://x/y"];
     let status = [1, 0, 2];
@@ -176,7 +177,7 @@ fn a_manifest_without_entries_is_one() {
     assert!(manifest.is_empty());
 }
 
-/// What a file costs beyond its own name: paths of a folder share it, and so do commits and tuples.
+/// Memory per file in addition to its name. Folders, commits and tuples are shared.
 const FILE_BYTES_MAX: usize = 44;
 
 #[test]

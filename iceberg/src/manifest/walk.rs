@@ -1,16 +1,16 @@
-//! Walks over values by the writer's schema: reads what is asked for, and skips the rest unread.
-//! Work is bounded by the bytes, whatever the schema says: a schema can make nothing out of nothing
-//! a billion times.
+//! Decodes Avro values according to the writer's schema, reading the requested values and skipping
+//! the rest. Work is bounded by the size of the input, because a malicious schema can describe
+//! billions of zero-byte values.
 
 use super::cursor::{Cursor, Flaw};
 use super::schema::{Node, NodeId, Schema};
 
-/// Values within values that are skipped.
+/// Limit on the nesting of skipped values.
 const DEPTH_MAX: usize = 64;
-/// Nodes that are visited for each byte. A value of no bytes is an index of a union at most, and what
-/// it chooses.
+/// Limit on node visits per input byte. Valid data needs few: a zero-byte value is normally a
+/// union's branch, whose index takes a byte.
 const VISITS_PER_BYTE_MAX: usize = 16;
-/// Nodes that are visited in a block of no bytes.
+/// Node visits that are allowed regardless of the block's size.
 const VISITS_MIN: usize = 4096;
 
 pub(super) struct Walker<'s, 'a> {
@@ -33,7 +33,7 @@ impl<'s, 'a> Walker<'s, 'a> {
         self.schema
     }
 
-    /// What is chosen in a union; `None` for a null.
+    /// Resolves a union to its branch. Returns `None` for a null.
     pub(super) fn present(&mut self, node: NodeId) -> Result<Option<NodeId>, Flaw> {
         let chosen = match self.schema.node(node) {
             Node::Union(branches) => self.branch(branches)?,
@@ -98,7 +98,7 @@ impl<'s, 'a> Walker<'s, 'a> {
         }
     }
 
-    /// The raw bytes of a value of no more than primitive kind, which is not null.
+    /// Reads a primitive value that is not null.
     pub(super) fn primitive(&mut self, node: NodeId) -> Result<Primitive<'a>, Flaw> {
         Ok(match self.schema.node(node) {
             Node::Boolean => Primitive::Boolean(self.boolean()?),
@@ -126,7 +126,7 @@ impl<'s, 'a> Walker<'s, 'a> {
         Ok(bytes.try_into().expect("as many were taken"))
     }
 
-    /// Skips a value, and gives its bytes.
+    /// Skips a value, and returns its encoded bytes.
     pub(super) fn raw(&mut self, node: NodeId) -> Result<&'a [u8], Flaw> {
         let from = self.cursor.rest();
         self.skip(node)?;
@@ -174,7 +174,8 @@ impl<'s, 'a> Walker<'s, 'a> {
         }
     }
 
-    /// Items in blocks: a count, or a negative count and the bytes of the block; 0 ends them.
+    /// Calls `read` for each item of an array or map. Each block of items starts with a count, or
+    /// with a negative count and a size in bytes. A count of 0 ends the items.
     pub(super) fn each_item(
         &mut self,
         mut read: impl FnMut(&mut Self) -> Result<(), Flaw>,
@@ -188,7 +189,7 @@ impl<'s, 'a> Walker<'s, 'a> {
                 count = count
                     .checked_neg()
                     .ok_or_else(|| Flaw::damaged("a block count is out of range"))?;
-                // The block is walked all the same: a size that lies would lead astray.
+                // The size is untrusted, so the block is decoded rather than skipped.
                 self.cursor.long()?;
             }
             for _ in 0..count {

@@ -1,5 +1,5 @@
-//! Builds an index, from nothing or from an older one and what has changed. Paths are hashed as they come
-//! and forgotten: of the older index only the hashes are needed.
+//! Builds an index, from scratch or from an older index and a set of changes. Paths are hashed and
+//! then discarded, so only the hashes of the older index are needed.
 
 use std::sync::Arc;
 
@@ -13,12 +13,11 @@ use super::merge::{Addition, Merged, merge};
 use super::names::{NamedPartition, Names, Owner};
 use super::path_hash::{FileId, PathHash};
 
-/// An index in the making.
 pub struct MapperBuilder {
     hash: Arc<PathHash>,
     old: Option<Arc<FileTable>>,
     tables: HashMap<Box<str>, TableNumber>,
-    /// Of every table, also of one without partitions.
+    /// Has an entry for every table, even one without partitions.
     partitions: HashMap<TableNumber, HashMap<Box<str>, PartitionNumber>>,
     table_of: HashMap<PartitionNumber, TableNumber>,
     next: Numbers,
@@ -28,7 +27,6 @@ pub struct MapperBuilder {
 }
 
 impl MapperBuilder {
-    /// From nothing.
     pub fn new(hash: Arc<PathHash>) -> MapperBuilder {
         MapperBuilder {
             hash,
@@ -43,7 +41,8 @@ impl MapperBuilder {
         }
     }
 
-    /// From an older index: its files stay, and its tables and partitions keep their numbers.
+    /// Starts from an older index. Its files remain, and its tables and partitions keep their
+    /// numbers.
     pub fn from_old(old: &Mapper) -> MapperBuilder {
         let mut builder = MapperBuilder::new(Arc::clone(&old.hash));
         builder.old = Some(Arc::clone(&old.files));
@@ -59,7 +58,7 @@ impl MapperBuilder {
         builder
     }
 
-    /// The number of the table that is called `name`.
+    /// Returns the number of the table `name`, assigning one if necessary.
     pub fn table(&mut self, name: &str) -> TableNumber {
         if let Some(number) = self.tables.get(name) {
             return *number;
@@ -71,10 +70,11 @@ impl MapperBuilder {
         number
     }
 
-    /// The number of a table's partition; what lies in none has the one without a name.
+    /// Returns the number of a partition, assigning one if necessary. Files outside any partition
+    /// use the empty name.
     ///
     /// # Panics
-    /// When `table` is not from this builder or the index it started from.
+    /// If `table` is not from this builder or the index it started from.
     pub fn partition(&mut self, table: TableNumber, name: &str) -> PartitionNumber {
         let partitions =
             self.partitions.get_mut(&table).expect("a table is numbered before its partitions");
@@ -88,30 +88,31 @@ impl MapperBuilder {
         number
     }
 
-    /// A file that the partition's table lists. It takes the place of what that table said of it before.
+    /// Adds a file to its partition's table, replacing that table's previous entry for the file.
     ///
     /// # Panics
-    /// When the partition is not from this builder or the index it started from.
+    /// If the partition is not from this builder or the index it started from.
     pub fn add(&mut self, bucket: &[u8], key: &[u8], file: ListedFile) {
         let table = self.table_of.get(&file.partition);
         let table = *table.expect("a partition is numbered before its files");
         self.added.push(Addition { id: self.hash.file_id(bucket, key), table, file });
     }
 
-    /// A file of the older index that the table lists no more; other tables may.
+    /// Removes a table's entry for a file of the older index. Other tables keep theirs.
     pub fn remove(&mut self, bucket: &[u8], key: &[u8], table: TableNumber) {
         self.removed.insert((self.hash.file_id(bucket, key), table));
     }
 
-    /// All files of a table in the older index.
+    /// Removes all files that the table has in the older index.
     pub fn drop_table(&mut self, table: TableNumber) {
         self.dropped.insert(table);
     }
 
-    /// The index, with the footers of `footers` whose files it lists; the others leave the cache.
+    /// Builds the index with the cached footers of the files that it lists. All other footers are
+    /// removed from the cache.
     ///
     /// # Panics
-    /// When `footers` was made with another hash.
+    /// If `footers` was created with another hash.
     pub fn build(self, footers: &mut FooterCache) -> Mapper {
         let MapperBuilder { removed, dropped, added, old, .. } = self;
         let keeps = |id, table| !dropped.contains(&table) && !removed.contains(&(id, table));
@@ -121,7 +122,7 @@ impl MapperBuilder {
     }
 }
 
-/// The first number from `next` on that is free. They come round only after 2³².
+/// The first free number from `next` on. Numbers wrap around after 2³².
 fn fresh(next: &mut u32, taken: impl Fn(u32) -> bool) -> u32 {
     loop {
         let number = *next;
@@ -132,7 +133,8 @@ fn fresh(next: &mut u32, taken: impl Fn(u32) -> bool) -> u32 {
     }
 }
 
-/// Puts the names of what has files beside the files, and each file's owner where they say.
+/// Builds the name tables for the tables and partitions that have files, and replaces each entry's
+/// partition number with its index in them.
 fn name_owners(
     merged: Merged,
     tables: &HashMap<Box<str>, TableNumber>,

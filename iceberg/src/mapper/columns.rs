@@ -1,4 +1,4 @@
-//! The columns of a schema as files have them: field ids and paths, once for all files that agree.
+//! The field IDs and paths of a file's columns, shared by all files with the same schema.
 
 use crate::footer::Column;
 
@@ -18,7 +18,7 @@ impl ColumnSet {
         let mut paths = String::with_capacity(columns.iter().map(|column| column.path.len()).sum());
         let ends = columns.iter().map(|column| {
             paths.push_str(&column.path);
-            // `footer` bounds the text of all paths to less than that.
+            // `footer` limits all paths together to 16 MiB, so the length fits.
             paths.len() as u32
         });
         let path_ends = ends.collect();

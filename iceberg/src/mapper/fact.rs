@@ -1,83 +1,67 @@
-//! What is known of a file, in the words that `engine` is answered with.
+//! The types that the index returns to `engine`.
 
-/// A table's number: given by the builder, never another's while the process lives.
+/// Assigned by the builder, and never reused for another table while the process runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TableNumber(pub u32);
 
-/// A partition's number, of whichever table: given by the builder, not reused before all were.
+/// Assigned by the builder, and unique across tables. Reused only after the counter wraps around.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PartitionNumber(pub u32);
 
-/// What a file is to its table.
+/// A file's role in its table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FileKind {
-    /// Rows.
     Data,
-    /// Rows taken away, by their positions.
     PositionDeletes,
-    /// Rows taken away, by their values.
     EqualityDeletes,
-    /// Rows taken away, by a bitmap in a Puffin file.
     DeletionVector,
-    /// A list of files.
     Manifest,
-    /// A list of manifests: a snapshot.
     ManifestList,
     /// The table's `metadata.json`.
     Metadata,
     /// Statistics of a snapshot or of its partitions.
     Statistics,
-    /// Of a later kind.
+    /// A kind that this build does not know.
     Other,
 }
 
-/// How a file is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FileFormat {
-    /// Apache Parquet.
     Parquet,
-    /// Apache Avro.
     Avro,
-    /// Apache ORC.
     Orc,
-    /// Iceberg's Puffin.
     Puffin,
     /// JSON, compressed or not.
     Json,
-    /// None that is known.
     Other,
 }
 
 /// A file as its table lists it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListedFile {
-    /// Its partition; a file that lies in no partition has the table's unnamed one.
+    /// A file outside any partition has the table's unnamed partition.
     pub partition: PartitionNumber,
-    /// What it is.
     pub kind: FileKind,
-    /// How it is written.
     pub format: FileFormat,
-    /// Its size; from 2⁴⁸ bytes on, one less than that is kept.
+    /// The index saturates sizes at 2⁴⁸ − 1.
     pub bytes: u64,
-    /// Its records; from 2³² on, one less than that is kept.
+    /// The index saturates counts at 2³² − 1.
     pub rows: u64,
 }
 
-/// What the index says of a file.
+/// The result of looking up a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileFact {
-    /// The table that lists it. Where several do, the one with the lowest number.
+    /// If several tables list the file, the one with the lowest number.
     pub table: TableNumber,
-    /// As listed.
     pub file: ListedFile,
 }
 
-/// What the files of a table or partition come to.
+/// Totals over the files of a table or partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sums {
     /// Files of any kind.
     pub files: u64,
-    /// Their bytes.
     pub bytes: u64,
     /// Records of the data files.
     pub rows: u64,

@@ -1,5 +1,6 @@
-//! All files, sorted by hash: 32 bytes each, and room for a third more of them. A file that several tables list
-//! stands once for each, side by side, so that one of them may let go of it.
+//! All files, sorted by hash. Each takes 32 bytes, plus a third for empty slots. A file that
+//! several tables list has one adjacent entry per table, so that each table can remove it
+//! independently.
 
 use super::fact::{FileFact, FileFormat, FileKind, ListedFile};
 use super::names::Names;
@@ -14,7 +15,7 @@ pub(super) struct Entry {
     bytes_high: u16,
     kind: FileKind,
     format: FileFormat,
-    /// Where its partition stands in [`Names`].
+    /// The index of the file's partition in [`Names`].
     pub(super) owner: u32,
     rows: u32,
 }
@@ -54,14 +55,14 @@ impl Entry {
     }
 }
 
-/// The numbers that the next new table and partition are given.
+/// The next table number and partition number to assign.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Numbers {
     pub(super) table: u32,
     pub(super) partition: u32,
 }
 
-/// The files and the names of what they belong to.
+/// The files, and the names of their tables and partitions.
 pub(super) struct FileTable {
     entries: Slots<Entry>,
     pub(super) names: Names,
@@ -69,7 +70,7 @@ pub(super) struct FileTable {
 }
 
 impl FileTable {
-    /// `entries` ascend by hash, then by table.
+    /// `entries` must be sorted by hash, then by table.
     pub(super) fn new(entries: Vec<Entry>, names: Names, next: Numbers) -> FileTable {
         FileTable { entries: Slots::new(entries.into_iter()), names, next }
     }

@@ -1,6 +1,7 @@
-//! The parsed footers that a budget has room for: the one that was not used for the longest time leaves.
-//! Uses are told by the indexes' flags, off the serving path, so their order is as fine as
-//! [`FooterCache::note_uses`] is called often.
+//! An LRU cache of parsed footers with a memory budget.
+//!
+//! Lookups only set a flag in the index. [`FooterCache::note_uses`] collects the flags off the
+//! serving path, so the precision of the LRU order depends on how often it is called.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -14,21 +15,21 @@ use super::packed::PackedFooter;
 use super::path_hash::{FileId, PathHash};
 use crate::footer::Footer;
 
-/// What a footer takes beside its ranges and columns: its places in the map and the queue here, each of
-/// which may be half empty, and in the index. What the budget charges for it.
+/// Memory charged per footer in addition to its ranges and columns: its slots in the map and the
+/// queue, each of which may be half empty, and in the index.
 const PLACE_BYTES: usize = 256;
-/// Outdated entries that the queue may have beside as many as there are footers.
+/// The queue is rebuilt when its stale entries outnumber the footers by more than this.
 const OUTDATED_MAX: usize = 64;
 
-/// Footers under a budget.
 pub struct FooterCache {
     hash: Arc<PathHash>,
     budget_bytes: usize,
     charged_bytes: usize,
     kept: HashMap<FileId, Kept>,
-    /// The next to leave first, by stamps that may be outdated: a footer that was used since is put back.
+    /// Eviction order, oldest stamp first. Stamps may be stale: a footer that was used since is
+    /// queued again when it is popped.
     queue: BinaryHeap<Reverse<(u64, FileId)>>,
-    /// Columns, and how many of the footers have them.
+    /// Each distinct column set, and the number of footers that share it.
     columns: HashMap<Arc<ColumnSet>, usize>,
     now: u64,
     evicted: u64,
@@ -54,8 +55,8 @@ impl FooterCache {
         }
     }
 
-    /// Keeps the footer of a file, as the one used last; others may leave for it. False where the budget
-    /// is too small for this one alone.
+    /// Inserts a footer as the most recently used, evicting others if necessary. Returns false if
+    /// this footer alone exceeds the budget.
     pub fn insert(&mut self, bucket: &[u8], key: &[u8], footer: &Footer) -> bool {
         let id = self.hash.file_id(bucket, key);
         self.remove(id);
@@ -78,13 +79,12 @@ impl FooterCache {
         self.remove(self.hash.file_id(bucket, key));
     }
 
-    /// Whether the footer of a file is kept.
     pub fn contains(&self, bucket: &[u8], key: &[u8]) -> bool {
         self.kept.contains_key(&self.hash.file_id(bucket, key))
     }
 
-    /// Takes from an index which footers were used since it was last asked. To be called before a new index
-    /// takes its place, and now and then between.
+    /// Collects the footers that were used through `mapper` since the last call. Call it
+    /// periodically, and before the index is replaced.
     pub fn note_uses(&mut self, mapper: &Mapper) {
         self.now += 1;
         for id in mapper.footers.take_used() {
@@ -94,27 +94,26 @@ impl FooterCache {
         }
     }
 
-    /// Footers that are kept.
     pub fn len(&self) -> usize {
         self.kept.len()
     }
 
-    /// Whether none is.
     pub fn is_empty(&self) -> bool {
         self.kept.is_empty()
     }
 
-    /// Footers that have left for others.
+    /// Number of footers evicted so far.
     pub fn evicted(&self) -> u64 {
         self.evicted
     }
 
-    /// What the budget is compared with: footers, columns and their places here and in an index.
+    /// The bytes that count against the budget: footers, columns, and their slots here and in an
+    /// index.
     pub fn charged_bytes(&self) -> usize {
         self.charged_bytes
     }
 
-    /// What it has on the heap. Footers that indexes hold, too, are counted here and there.
+    /// Heap usage. Footers that an index shares are counted by both.
     pub fn memory_bytes(&self) -> usize {
         let footers: usize = self.kept.values().map(|kept| kept.footer.memory_bytes()).sum();
         let columns: usize = self.columns.keys().map(|columns| columns.memory_bytes()).sum();
@@ -127,7 +126,7 @@ impl FooterCache {
         &self.hash
     }
 
-    /// Lets go of the footers of files that `listed` does not know.
+    /// Removes the footers of files for which `listed` returns false.
     pub(super) fn retain(&mut self, listed: impl Fn(FileId) -> bool) {
         let gone: Vec<FileId> = self.kept.keys().copied().filter(|id| !listed(*id)).collect();
         gone.into_iter().for_each(|id| self.remove(id));
@@ -142,9 +141,9 @@ impl FooterCache {
         footers
     }
 
-    /// The one that was not used for the longest time leaves. False where there is none.
+    /// Evicts the least recently used footer. Returns false if the cache is empty.
     ///
-    /// Stamps only grow, so one that is not outdated and first in the queue is the least of all.
+    /// Stamps only grow, so a current stamp at the head of the queue is the smallest of all.
     fn evict(&mut self) -> bool {
         while let Some(Reverse((stamp, id))) = self.queue.pop() {
             match self.kept.get(&id) {
@@ -171,7 +170,7 @@ impl FooterCache {
         }
     }
 
-    /// The same columns as other footers have, if they are equal.
+    /// Interns a column set.
     fn share(&mut self, columns: ColumnSet) -> Arc<ColumnSet> {
         let columns = Arc::new(columns);
         if let Some((shared, _)) = self.columns.get_key_value(&columns) {
@@ -184,7 +183,7 @@ impl FooterCache {
         columns
     }
 
-    /// Entries of footers that have been replaced or removed are few.
+    /// Bounds the stale entries that replaced and removed footers leave in the queue.
     fn tidy_queue(&mut self) {
         if self.queue.len() > 2 * self.kept.len() + OUTDATED_MAX {
             let entries = self.kept.iter().map(|(id, kept)| Reverse((kept.stamp, *id)));

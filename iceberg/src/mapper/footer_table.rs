@@ -1,5 +1,5 @@
-//! The footers of an index, sorted by hash, and which of them were used: a flag each, set by lookups and
-//! taken by the cache, so that a lookup keeps no order and takes no lock.
+//! The footers of an index, sorted by hash. Each has a flag that lookups set and the cache clears,
+//! so that a lookup maintains no LRU order and takes no lock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,7 +28,7 @@ impl Known for Placed {
 }
 
 impl FooterTable {
-    /// `footers` ascend by hash.
+    /// `footers` must be sorted by hash.
     pub(super) fn new(footers: Vec<(FileId, PackedFooter)>) -> FooterTable {
         let shared_bytes = shared_bytes(&footers);
         let placed = footers.into_iter().map(|(id, footer)| {
@@ -40,14 +40,15 @@ impl FooterTable {
 
     pub(super) fn find(&self, id: FileId) -> Option<&PackedFooter> {
         let placed = self.footers.find(id)?;
-        // Looked at first: a flag that is set already stays in every core's cache.
+        // Load before storing, so that the cache line stays shared between cores once the flag is
+        // set.
         if !placed.used.load(Ordering::Relaxed) {
             placed.used.store(true, Ordering::Relaxed);
         }
         Some(&placed.footer)
     }
 
-    /// Those that were used since this was last asked.
+    /// Returns the footers that were used since the last call, and clears their flags.
     pub(super) fn take_used(&self) -> impl Iterator<Item = FileId> {
         let used = self.footers.iter().filter(|it| it.used.swap(false, Ordering::Relaxed));
         used.map(|placed| placed.id)
@@ -62,7 +63,7 @@ impl FooterTable {
     }
 }
 
-/// What the footers hold on the heap, columns that several share counted once.
+/// Heap usage of the footers, counting shared column sets once.
 fn shared_bytes(footers: &[(FileId, PackedFooter)]) -> usize {
     let mut seen = HashSet::default();
     let columns = footers.iter().map(|(_, footer)| footer.columns());

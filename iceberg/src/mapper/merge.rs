@@ -1,4 +1,5 @@
-//! The files of an older index and what has changed, into one sorted run, with the sums of each partition.
+//! Merges an older index's files with a set of changes into one sorted run, and totals each
+//! partition.
 
 use nilas_base::HashMap;
 
@@ -20,7 +21,7 @@ impl Addition {
     }
 }
 
-/// The run; an entry's owner is, so far, its partition's number.
+/// The sorted run. At this stage, an entry's `owner` is its partition number.
 #[derive(Default)]
 pub(super) struct Merged {
     pub(super) entries: Vec<Entry>,
@@ -34,8 +35,8 @@ impl Merged {
     }
 }
 
-/// What is added takes the place of what the same table said of the same file before; of several
-/// additions the last counts. `keeps` says which of the older files stay.
+/// An addition replaces the same table's entry for the same file, and the last of several additions
+/// wins. `keeps` selects the older files that remain.
 pub(super) fn merge(
     old: Option<&FileTable>,
     mut added: Vec<Addition>,

@@ -1,5 +1,5 @@
-//! What tables and partitions are called and what their files come to. Names stand here once, beside the
-//! files, which have numbers; nothing here is touched by a lookup but the owner's two numbers.
+//! The names and totals of tables and partitions. File entries refer to them by index, so each name
+//! is stored once. A file lookup reads only the two numbers of an `Owner`.
 
 use super::fact::{PartitionNumber, Sums, TableNumber};
 
@@ -10,7 +10,7 @@ pub(super) struct Owner {
     pub(super) table: TableNumber,
 }
 
-/// A name and its sums; rows ascend by number.
+/// A name and its totals. Rows are sorted by number.
 pub(super) struct Row {
     number: u32,
     name_end: u64,
@@ -22,11 +22,11 @@ pub(super) struct Row {
 pub(super) struct Names {
     tables: Side,
     partitions: Side,
-    /// Of each row of `partitions`.
+    /// One for each row of `partitions`.
     owners: Box<[Owner]>,
 }
 
-/// One side table: rows, and their names one behind the other.
+/// One side table: the rows, and their concatenated names.
 #[derive(Default)]
 struct Side {
     rows: Box<[Row]>,
@@ -34,7 +34,7 @@ struct Side {
 }
 
 impl Side {
-    /// `rows` ascend by number.
+    /// `rows` must be sorted by number.
     fn new<'a>(rows: impl Iterator<Item = (u32, &'a str, Sums)>) -> Side {
         let mut text = String::new();
         let rows = rows.map(|(number, name, sums)| {
@@ -71,7 +71,7 @@ pub(super) struct NamedPartition<'a> {
 }
 
 impl Names {
-    /// `tables` and `partitions` ascend by number.
+    /// `tables` and `partitions` must be sorted by number.
     pub(super) fn new<'a>(
         tables: impl Iterator<Item = (TableNumber, &'a str, Sums)>,
         partitions: &[NamedPartition<'a>],

@@ -1,9 +1,17 @@
-//! A footer as the index keeps it: 4 bytes for each range of a file below 4 GiB, 8 above, and a fifteenth for
-//! finding them, in one piece of memory that is searched in place. Layout, in words of 32 bits:
+//! The compact form of a footer in the index: one allocation that is searched in place.
 //!
-//! head (4), first range of each run, first label of each run, starts. A range ends where the next begins; what
-//! is nobody's is a range too. Before the starts stands every sixteenth of them, before those every sixteenth
-//! of these, down to sixteen: each step of a search reads one cache line.
+//! The file is divided into consecutive ranges, each of which ends where the next begins, so gaps
+//! between column chunks are ranges too. Each range has a *label* that encodes its row group,
+//! column and part. Labels are run-length encoded. The layout, in 32-bit words, is:
+//!
+//! 1. A header of four words.
+//! 2. The index of the first range of each run.
+//! 3. The first label of each run.
+//! 4. A search tree. Its last level has every start offset, and each level above has every
+//!    sixteenth offset of the one below, up to a level of at most sixteen. Each step of a search
+//!    reads one cache line.
+//!
+//! A range takes 4 bytes in a file below 4 GiB and 8 bytes otherwise. The tree adds a fifteenth.
 
 use std::sync::Arc;
 
@@ -12,15 +20,15 @@ use nilas_base::ByteRange;
 use super::columns::ColumnSet;
 use crate::footer::{Footer, Part, Span};
 
-/// Words before the runs: ranges, runs, words of a start, columns.
+/// The header holds the numbers of ranges, runs, words per offset, and columns.
 const HEAD_WORDS: usize = 4;
-/// Starts that one step of a search looks at: 16 words are a cache line.
+/// Fan-out of the search tree: 16 words are one cache line.
 const FAN: usize = 16;
 /// Steps of a search: a footer has fewer than 16⁷ ranges.
 const STEPS_MAX: usize = 7;
-/// The label of what is nobody's.
+/// The label of a gap that belongs to no column.
 const NOBODY: u32 = u32::MAX;
-/// From one column to the next: the label's last two bits are the part.
+/// The difference between the labels of adjacent columns. A label's low two bits are the part.
 const STEP: u32 = Part::ALL.len() as u32;
 
 /// A parsed footer, shared by indexes and the cache that holds it.
@@ -30,8 +38,8 @@ pub(super) struct PackedFooter {
     columns: Arc<ColumnSet>,
 }
 
-/// Ranges and the runs of labels they have: within a run each label is one `STEP` above the one before, as
-/// writers put columns down one after the other, row group by row group.
+/// Ranges and their runs of labels. Within a run, each label is `STEP` above the previous one,
+/// because writers store columns consecutively, row group by row group.
 #[derive(Default)]
 struct Draft {
     starts: Vec<u64>,
@@ -66,7 +74,7 @@ impl PackedFooter {
         PackedFooter { words: draft.pack(column_count), columns }
     }
 
-    /// Whose the bytes of `range` are.
+    /// The column chunks that `range` overlaps.
     pub(super) fn overlaps(&self, range: ByteRange) -> Overlaps<'_> {
         let view = self.view();
         let span = view.find(range.start);
@@ -78,9 +86,9 @@ impl PackedFooter {
         &self.columns
     }
 
-    /// Without the columns, which files of one schema share.
+    /// Excludes the columns, which files of one schema share.
     pub(super) fn memory_bytes(&self) -> usize {
-        // The allocation is as aligned as the counts before the words.
+        // The allocation is padded to the alignment of the reference counts.
         let bytes = super::SHARED_BYTES + size_of_val::<[u32]>(&self.words);
         bytes.next_multiple_of(align_of::<usize>())
     }
@@ -128,7 +136,7 @@ fn level_sizes(spans: usize) -> ([usize; STEPS_MAX], usize) {
     (sizes, steps)
 }
 
-/// The words, cut into their parts.
+/// The words, split into their sections.
 #[derive(Clone, Copy)]
 struct View<'a> {
     /// All levels; `starts` is the last.
@@ -181,13 +189,12 @@ pub struct Overlap {
     pub column: u32,
     /// The column's field id, where it has one.
     pub field_id: Option<i32>,
-    /// What of it.
     pub part: Part,
-    /// How many bytes of the range.
+    /// Size of the overlap.
     pub bytes: u64,
 }
 
-/// Whose the bytes of a range are, in the file's order.
+/// Iterates over the column chunks that a range overlaps, in file order.
 pub struct Overlaps<'a> {
     view: View<'a>,
     span: usize,
@@ -197,12 +204,12 @@ pub struct Overlaps<'a> {
 }
 
 impl<'a> Overlaps<'a> {
-    /// The dotted path of a column; the only name of one that has no field id.
+    /// The dotted path of a column, which is the only name of a column without a field ID.
     pub fn path(&self, column: u32) -> &'a str {
         self.columns.path(column)
     }
 
-    /// The label of the range that is looked at, and on to the next one.
+    /// Returns the label of the current range, and moves to the next range.
     fn advance(&mut self) -> u32 {
         let run_first = self.view.run_firsts[self.run];
         let label = match self.view.run_labels[self.run] {
@@ -220,7 +227,7 @@ impl Iterator for Overlaps<'_> {
     type Item = Overlap;
 
     fn next(&mut self) -> Option<Overlap> {
-        // What the last start begins is nobody's, up to the footer.
+        // The last range is the gap that extends to the footer.
         while self.span + 1 < self.view.spans() {
             let start = self.view.start(self.span).max(self.range.start);
             let end = self.view.start(self.span + 1).min(self.range.end);

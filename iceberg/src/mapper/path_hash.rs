@@ -1,30 +1,32 @@
-//! From bucket and key to the 128 bits that the index knows a file by. No path is kept;
-//! why a hash suffices is said at [`PathHash`].
+//! Hashes a bucket and key to the 128-bit ID of a file. The index stores no paths; [`PathHash`]
+//! explains why that is safe.
 
 use xxhash_rust::xxh3::xxh3_128_with_secret;
 
-/// Random bytes that a [`PathHash`] is made of: XXH3's secret for keys, and another for buckets.
+/// Size of a [`PathHash`]'s random secret: one XXH3 secret for keys and one for buckets.
 pub const SECRET_BYTES: usize = 2 * PART_BYTES;
 const PART_BYTES: usize = 192;
 
-/// The hash of one process.
+/// A keyed hash of paths, with a different secret in each process.
 ///
-/// A hash suffices. Two of a million files meet with a chance of 10¹² / 2¹²⁹, about 10⁻²⁷; a million lookups a
-/// second for thirty years meet a file that is not theirs with one of about 10⁻¹⁸. XXH3 keeps no secrets from
-/// somebody who sees its values, but none ever leave the process, and its secret is random in each: a stranger
-/// who chooses names cannot choose collisions. What a collision would cost is an object that may change and is
-/// not asked about again, and heat told of the wrong column.
+/// Among a million files, the probability of a collision is 10¹² / 2¹²⁹, about 10⁻²⁷. The
+/// probability that a million lookups a second for thirty years ever match the wrong file is about
+/// 10⁻¹⁸. XXH3 does not protect its secret from someone who sees hash values, but no value leaves
+/// the process, so an attacker who chooses names cannot choose collisions.
+///
+/// After a collision, a mutable object would not be revalidated, and heat would be attributed to
+/// the wrong column.
 pub struct PathHash {
     key_secret: [u8; PART_BYTES],
     bucket_secret: [u8; PART_BYTES],
 }
 
-/// What a file is known by; its path cannot be had back from it.
+/// The hash of a file's path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct FileId(pub(super) u128);
 
 impl PathHash {
-    /// The hash of `secret`, which must be random and is to be told to nobody.
+    /// `secret` must be random and must not be disclosed.
     pub fn new(secret: &[u8; SECRET_BYTES]) -> PathHash {
         let mut hash = PathHash { key_secret: [0; PART_BYTES], bucket_secret: [0; PART_BYTES] };
         hash.key_secret.copy_from_slice(&secret[..PART_BYTES]);
@@ -32,8 +34,8 @@ impl PathHash {
         hash
     }
 
-    /// Two hashes of independent secrets, so that no byte need be copied to stand beside another and
-    /// `a` + `bc` is not `ab` + `c`.
+    /// Combines two hashes with independent secrets. This avoids copying bucket and key into one
+    /// buffer, and distinguishes `a` + `bc` from `ab` + `c`.
     pub(super) fn file_id(&self, bucket: &[u8], key: &[u8]) -> FileId {
         FileId(
             xxh3_128_with_secret(key, &self.key_secret)

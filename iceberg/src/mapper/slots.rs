@@ -1,28 +1,27 @@
-//! A sorted array of what is known by hashes, with room between, so that each stands at or soon behind the
-//! place that its hash says: open addressing whose probes never leave the order. A lookup touches one place
-//! in memory; an older table is walked in order, so that a new one is made by merging.
+//! An ordered hash table with linear probing. Entries are sorted by hash, and each is at or shortly
+//! after its home slot. A lookup touches one region of memory, and a new table is built by merging
+//! with an in-order scan of the old one.
 
 use super::path_hash::FileId;
 
-/// Of so many places so many are taken. What is looked for then stands one or two entries behind its own place,
-/// on average; with 17 of 20 taken it is three, another cache line, and lookups took a tenth longer.
+/// The load factor is `OCCUPIED / SLOTS`. At 3/4, an entry is on average one or two slots after its
+/// home slot. At 17/20 it is three, which is another cache line, and lookups took a tenth longer.
 const PLACES: usize = 4;
 const TAKEN: usize = 3;
 
-/// What stands in a place.
 pub(super) trait Known {
     fn id(&self) -> FileId;
 }
 
 pub(super) struct Slots<T> {
-    /// Behind the last place of any hash there are more where the last entries did not find theirs free.
+    /// Extends past the last home slot if the last entries overflow.
     slots: Box<[Option<T>]>,
     places: u64,
     count: usize,
 }
 
 impl<T: Known> Slots<T> {
-    /// `entries` ascend by hash; several may have the same.
+    /// `entries` must be sorted by hash. Duplicate hashes are allowed.
     pub(super) fn new(entries: impl ExactSizeIterator<Item = T>) -> Slots<T> {
         let count = entries.len();
         let places = count * PLACES / TAKEN + 1;
@@ -38,14 +37,15 @@ impl<T: Known> Slots<T> {
         Slots { slots: slots.into_boxed_slice(), places: places as u64, count }
     }
 
-    /// The first with this hash. None is before its own place, and no place between the two is free.
+    /// The first entry with this hash. An entry is never before its home slot, and no slot between
+    /// the two is empty.
     pub(super) fn find(&self, id: FileId) -> Option<&T> {
         let from = &self.slots[place(id, self.places)..];
         let mut until = from.iter().map_while(Option::as_ref).take_while(|entry| entry.id() <= id);
         until.find(|entry| entry.id() == id)
     }
 
-    /// All, in order.
+    /// All entries, in hash order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
         self.slots.iter().flatten()
     }
@@ -59,7 +59,7 @@ impl<T: Known> Slots<T> {
     }
 }
 
-/// The share of all hashes that are below `id`, in places: order stays.
+/// The home slot of `id`. Scaling the hash, rather than taking a remainder, preserves the order.
 fn place(id: FileId, places: u64) -> usize {
     let high = id.0 >> 64;
     ((high * u128::from(places)) >> 64) as usize
@@ -75,7 +75,7 @@ mod tests {
         }
     }
 
-    /// Hashes that crowd at the ends, at one place, and that are equal.
+    /// Covers hashes that cluster at either end or at one slot, and equal hashes.
     #[test]
     fn what_is_in_is_found_and_nothing_else() {
         let crowds = [

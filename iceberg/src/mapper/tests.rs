@@ -1,4 +1,5 @@
-//! The index against a list of strings and a scan; what stays through renames, evictions and rebuilds.
+//! Tests the index against a reference model of strings and linear scans, and across renames,
+//! evictions and rebuilds.
 
 mod model;
 
@@ -318,7 +319,7 @@ fn generation(old: Option<(&Mapper, &mut FooterCache)>, number: u32) -> (Mapper,
     (mapper, fresh)
 }
 
-/// Reads until told to stop, from whatever is current; the last generation that was seen.
+/// Reads the current index until `done` is set. Returns the last generation seen.
 fn read_until(current: &RwLock<Arc<Mapper>>, done: &AtomicBool) -> u32 {
     loop {
         let last = done.load(Ordering::Acquire);

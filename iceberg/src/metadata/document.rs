@@ -1,5 +1,6 @@
-//! The JSON document: its members are found first, as slices of the text, and each element of a list
-//! is read by itself. So one bad snapshot costs that snapshot, and memory is bounded by the text.
+//! Parses the JSON of a metadata document. Top-level members are first located as slices of the
+//! text, and each list element is then parsed separately. An invalid snapshot therefore loses only
+//! that snapshot, and memory is bounded by the size of the text.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -72,7 +73,7 @@ fn not_metadata(path: &str, why: impl fmt::Display) -> Fault {
     Fault::damaged(path, format!("not table metadata: {why}"))
 }
 
-/// The elements of a list, unread.
+/// The unparsed elements of a list.
 #[derive(Default)]
 struct Elements<'a>(Vec<&'a RawValue>);
 
@@ -148,7 +149,7 @@ pub(super) fn read(path: &str, bytes: &[u8]) -> Result<TableMetadata, Fault> {
     Ok(metadata)
 }
 
-/// What is wrong is gathered along the way.
+/// Parser state that collects faults.
 struct Reading<'a> {
     path: &'a str,
     faults: Faults,
@@ -159,12 +160,12 @@ impl Reading<'_> {
         self.faults.push(Fault::damaged(self.path, what));
     }
 
-    /// An inconsistency that leaves nothing unread.
+    /// Records an inconsistency that does not cause anything to be skipped.
     fn contradicted(&mut self, what: String) {
         self.faults.push(Fault::contradicted(self.path, what));
     }
 
-    /// A member by itself. `null` is as good as none.
+    /// Parses an optional member. `null` counts as absent.
     fn one<T: DeserializeOwned>(&mut self, raw: Option<&RawValue>) -> Option<T> {
         let raw = raw.filter(|raw| raw.get() != "null")?;
         self.element(raw).map_err(|fault| self.faults.push(fault)).ok()
@@ -183,7 +184,7 @@ impl Reading<'_> {
             .map_err(|error| Fault::damaged(self.path, format!("{error}, in {}", start(raw))))
     }
 
-    /// The elements of a list that can be read.
+    /// Parses a list, skipping invalid elements.
     fn many<T: DeserializeOwned>(&mut self, list: &str, elements: Elements<'_>) -> Vec<T> {
         let mut read = Vec::new();
         for (index, raw) in elements.0.into_iter().enumerate() {
@@ -212,7 +213,7 @@ impl Reading<'_> {
         current_id: i64,
     ) -> Result<Vec<super::Field>, Fault> {
         let Elements(listed) = document.list("schemas")?;
-        // Format 1 repeats the current schema beside the list, and early writers have it alone.
+        // Format 1 repeats the current schema outside the list, and early writers omit the list.
         let single = document.get("schema").filter(|_| listed.is_empty());
         let mut order: Vec<(i64, &RawValue)> = listed
             .iter()
@@ -233,7 +234,7 @@ impl Reading<'_> {
         Ok(fields.into_sorted())
     }
 
-    /// The id alone, so that only one schema's tree is in memory at a time.
+    /// Parses only the ID, so that only one schema's tree is in memory at a time.
     fn schema_id(&self, raw: &RawValue) -> Option<i64> {
         #[derive(Deserialize)]
         #[serde(rename_all = "kebab-case")]
@@ -297,7 +298,8 @@ impl Reading<'_> {
         used.collect()
     }
 
-    /// What the document says twice, or of snapshots that it does not have.
+    /// Reports an invalid name mapping, and references that are inconsistent or name missing
+    /// snapshots.
     fn check(&mut self, metadata: &TableMetadata) {
         if let Some(Err(error)) =
             metadata.property("schema.name-mapping.default").map(NameMapping::parse)
@@ -323,7 +325,7 @@ impl Reading<'_> {
     }
 }
 
-/// The beginning of an element, to find it by.
+/// The start of an element, to identify it in a message.
 fn start(raw: &RawValue) -> String {
     raw.get().chars().take(60).collect()
 }

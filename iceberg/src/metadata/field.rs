@@ -1,5 +1,6 @@
-//! Columns by field id, and partition specs. Types stay text: a type that nobody knows yet is kept
-//! as it stands, and a column inside it is found as long as it is spelt like those of today.
+//! Columns by field ID, and partition specs. Types are stored as text, so an unknown type is
+//! preserved. Columns nested in an unknown type are found if it is structured like a struct, list
+//! or map.
 
 use nilas_base::HashMap;
 use serde::Deserialize;
@@ -11,11 +12,11 @@ use super::json::integer;
 /// A column, or a field inside one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Field {
-    /// Its id, which no renaming changes.
+    /// The field ID, which survives renames.
     pub id: i32,
-    /// Its names from the root, with dots; `element`, `key` and `value` inside lists and maps.
+    /// The dotted path from the root, with `element`, `key` and `value` inside lists and maps.
     pub path: Box<str>,
-    /// `long`, `decimal(9,2)`, `struct`, `list`, `map`, or whatever stands there.
+    /// For example `long`, `decimal(9,2)`, `struct`, `list` or `map`.
     pub type_text: Box<str>,
     /// Whether the current schema has it.
     pub current: bool,
@@ -24,30 +25,27 @@ pub struct Field {
 /// How files are partitioned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionSpec {
-    /// Its id.
     pub id: i32,
-    /// Its fields, in the order of the partition tuple.
+    /// In the order of the partition tuple.
     pub fields: Vec<PartitionField>,
 }
 
-/// One value of a partition tuple, and what it is made from.
+/// One field of a partition spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionField {
-    /// The id of the value, as manifests name it; format 1 may not say.
+    /// The ID by which manifests refer to the field. Optional in format 1.
     pub field_id: Option<i32>,
-    /// The columns that it is made from: one, but for transforms of several.
+    /// The source columns. Only multi-argument transforms have more than one.
     pub source_ids: Vec<i32>,
-    /// Its name.
     pub name: Box<str>,
-    /// `identity`, `bucket[16]`, `day` or whatever stands there.
+    /// For example `identity`, `bucket[16]` or `day`.
     pub transform: Box<str>,
 }
 
-/// Bytes of one column's path. Longer ones are a document gone wild, and are passed over with what
-/// is inside them.
+/// A column with a longer path is skipped, together with its nested fields.
 const FIELD_PATH_BYTES_MAX: usize = 4096;
 
-/// Gathers fields over schemas; the first that names an id is believed.
+/// Collects the fields of several schemas. The first definition of an ID wins.
 #[derive(Default)]
 pub(super) struct Fields {
     known: HashMap<i32, Field>,
@@ -60,14 +58,14 @@ pub(super) struct Fields {
 pub(super) struct TooMuchText;
 
 impl Fields {
-    /// Takes the fields of one schema; the current one is to come first.
+    /// Adds the fields of one schema. Add the current schema first.
     pub(super) fn take(&mut self, schema: &Value, current: bool) -> Result<(), TooMuchText> {
         self.path.clear();
         self.current = current;
         self.take_fields(schema)
     }
 
-    /// All of them, by id.
+    /// All fields, sorted by ID.
     pub(super) fn into_sorted(self) -> Vec<Field> {
         let mut fields: Vec<Field> = self.known.into_values().collect();
         fields.sort_by_key(|field| field.id);

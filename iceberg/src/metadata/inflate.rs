@@ -1,5 +1,5 @@
-//! Gzip, told by its magic: some catalogs write `*.gz.metadata.json`, some `*.metadata.json.gz`, and
-//! some compress without saying so.
+//! Decompresses metadata. Gzip is detected by its magic, because some catalogs write
+//! `*.gz.metadata.json`, some write `*.metadata.json.gz`, and some compress without any suffix.
 
 use std::borrow::Cow;
 use std::io::Read;

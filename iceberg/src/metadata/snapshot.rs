@@ -1,5 +1,5 @@
-//! Snapshots, the branches and tags that name them, and the files that belong to them.
-//! Each is read from one element of the document, tolerant of every member that it can do without.
+//! Snapshots, references, statistics files and the metadata log. Each is parsed from one element of
+//! the document, and tolerates the absence of any member that is not essential.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,28 +12,26 @@ use super::json::{Integer, integer};
 /// A state of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Its id.
     pub id: i64,
-    /// The snapshot that it was made from; the table may have it no more.
+    /// The parent may have expired.
     pub parent_id: Option<i64>,
     /// 0 in format 1.
     pub sequence_number: i64,
     /// When it was committed, in milliseconds since 1970.
     pub timestamp_ms: i64,
-    /// Its manifest list. Without one, `manifests` are the list.
+    /// If `None`, `manifests` holds the list.
     pub manifest_list: Option<Arc<str>>,
-    /// Manifests that stand in the document itself, as early writers of format 1 did.
+    /// Manifests that are inline in the document, as early format 1 writers stored them.
     pub manifests: Vec<Arc<str>>,
-    /// What its writer says that it did.
     pub summary: Summary,
-    /// Its manifest list is encrypted with a key of the table, so that nothing below can be read.
+    /// The manifest list is encrypted with a table key, so the snapshot's files cannot be listed.
     pub encrypted: bool,
 }
 
-/// A snapshot's summary: claims of its writer, to be held against the manifests.
+/// A snapshot's summary, as its writer reported it. The manifests may contradict it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// What kind of commit it was. Early writers do not say.
+    /// Early writers omit the operation.
     pub operation: Option<Operation>,
     /// Data files that the commit added.
     pub added_data_files: Option<u64>,
@@ -46,18 +44,18 @@ pub struct Summary {
 pub enum Operation {
     /// Data files were added, and nothing removed.
     Append,
-    /// Files were exchanged for others with the same rows.
+    /// Files were replaced by others with the same rows.
     Replace,
-    /// Rows were exchanged for others.
+    /// Rows were replaced.
     Overwrite,
     /// Rows were removed.
     Delete,
-    /// Another word, verbatim.
+    /// An unknown operation, verbatim.
     Other(Box<str>),
 }
 
 impl Operation {
-    /// The word of the summary.
+    /// The operation as the summary spells it.
     pub fn text(&self) -> &str {
         match self {
             Operation::Append => "append",
@@ -82,35 +80,28 @@ impl Operation {
 /// A branch or a tag.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reference {
-    /// Its name.
     pub name: Box<str>,
     /// The snapshot that it names.
     pub snapshot_id: i64,
-    /// Which of the two.
     pub kind: ReferenceKind,
 }
 
-/// What a name of a snapshot is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReferenceKind {
-    /// Commits move it.
     Branch,
-    /// It stays.
     Tag,
-    /// A later kind.
+    /// A type that this build does not know.
     Other,
 }
 
 /// A file with statistics of one snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StatisticsFile {
-    /// The snapshot.
     pub snapshot_id: i64,
-    /// Where it is.
     pub path: Arc<str>,
-    /// Its size; 0 where the document does not say.
+    /// In bytes, or 0 if the document has no size.
     pub size: u64,
-    /// The size of its Puffin footer; 0 where it has none.
+    /// Size of the Puffin footer in bytes, or 0 if there is none.
     pub footer_size: u64,
 }
 
@@ -119,7 +110,6 @@ pub struct StatisticsFile {
 pub struct MetadataLogEntry {
     /// When it was superseded, in milliseconds since 1970.
     pub timestamp_ms: i64,
-    /// Where it is.
     pub path: Arc<str>,
 }
 
@@ -165,7 +155,7 @@ impl<'de> Deserialize<'de> for Snapshot {
 
 impl Summary {
     fn read(summary: &Value) -> Summary {
-        // The format says that counts are texts; some writers give numbers.
+        // The specification requires strings, but some writers use numbers.
         let count = |name: &str| match &summary[name] {
             Value::String(text) => text.parse().ok(),
             other => other.as_u64(),

@@ -1,4 +1,5 @@
-//! Documents of each format as writers make them, with a fault here and there.
+//! Tests documents of each format version as real writers produce them, and documents with invalid
+//! or inconsistent elements.
 
 use std::io::Write;
 

@@ -1,4 +1,5 @@
-//! The order in which metadata is worth keeping.
+//! Tests the order in which a table's metadata is listed for caching, and the byte ranges that are
+//! listed for each object.
 
 use std::collections::BTreeMap;
 

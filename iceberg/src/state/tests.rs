@@ -1,4 +1,5 @@
-//! What a state asks for, takes, shares and gives up.
+//! Tests which objects a table state requests, how it handles supplied and failed objects, and what
+//! successive states share.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,8 @@ fn listed(name: &str, bytes: &[u8], added: i32) -> SampleListed {
     }
 }
 
-/// Two snapshots, and a tag on the older: each with a manifest of its own, and one of both.
+/// Two snapshots, with a tag on the older. Each has one manifest of its own, and they share a
+/// third.
 fn table() -> (Arc<TableMetadata>, BTreeMap<String, Vec<u8>>) {
     let mut objects = BTreeMap::new();
     let mut manifests = BTreeMap::new();
@@ -84,7 +86,7 @@ fn each_live_file_is_listed_once_however_many_manifests_have_it() {
     assert_eq!(state.objects().len(), 6);
 }
 
-/// The document again, for those who read bytes.
+/// Serialises the metadata as JSON again.
 fn metadata_text(metadata: &TableMetadata) -> String {
     let snapshots: Vec<_> = metadata
         .snapshots

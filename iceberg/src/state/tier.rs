@@ -1,21 +1,21 @@
-//! What a snapshot is worth to readers: most ask for the current one.
+//! Ranks snapshots by how likely they are to be read. Most readers use the current snapshot.
 
 use nilas_base::HashSet;
 
 use crate::metadata::{Snapshot, TableMetadata};
 
-/// Groups of snapshots, the most asked for first.
+/// Groups of snapshots, most frequently read first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Tier {
     /// The snapshot of `main`.
     Current,
-    /// Those that other branches and tags name.
+    /// Snapshots of other branches and tags.
     Named,
-    /// The rest: time travel, and readers that began earlier.
+    /// All others, which serve time travel and readers that started earlier.
     History,
 }
 
-/// All snapshots, within a tier the latest first.
+/// All snapshots by tier, newest first within each tier.
 pub(super) fn tiers(metadata: &TableMetadata) -> Vec<(Tier, &Snapshot)> {
     let named: HashSet<i64> = metadata.references.iter().map(|named| named.snapshot_id).collect();
     let mut tiers: Vec<(Tier, &Snapshot)> = metadata

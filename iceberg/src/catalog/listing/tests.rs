@@ -1,4 +1,5 @@
-//! Listings of small catalogs, played by a function from questions to answers.
+//! Tests of listings. Each catalog is a function from requests to responses, and may page, fail or
+//! ignore parameters.
 
 use serde_json::json;
 
@@ -15,7 +16,7 @@ fn routes(config: serde_json::Value) -> Routes {
     Routes::of(&ServerConfig::read(&answer(200, config)).expect("well formed"), None)
 }
 
-/// Runs a listing of a server with one page for each question, `path?query`.
+/// Runs a listing against `server`, which maps `path?query` to a response.
 fn list(limits: ListingLimits, server: impl Fn(&str) -> Answer) -> (Listed, Vec<String>) {
     list_of(routes(json!({})), limits, server)
 }
@@ -114,7 +115,7 @@ fn a_list_that_fails_leaves_the_others_and_takes_nothing_for_gone() {
         "/v1/namespaces/b/tables?pageToken=" => tables(&["b.t"]),
         "/v1/namespaces/c/tables?pageToken=" => answer(404, json!({})),
         "/v1/namespaces?pageToken=&parent=b" => answer(500, json!({})),
-        // It does not know `parent`, and says so.
+        // The server rejects the `parent` parameter.
         _ => answer(400, json!({"error": {"message": "parent"}})),
     });
     assert_eq!(found(&listed), ["b.t"]);

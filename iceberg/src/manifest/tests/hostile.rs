@@ -1,4 +1,5 @@
-//! Manifests that claim much and hold little, and those that are not what they seem.
+//! Malicious manifests: false counts and lengths, decompression bombs, and recursive or invalid
+//! schemas. Each must be rejected with bounded time and memory.
 
 use super::*;
 
@@ -77,7 +78,7 @@ fn lists_of_nothing_do_not_take_forever() {
     put_long(&mut block, i64::MAX);
     put_long(&mut block, 0);
     fault(&file(&entry_schema(nulls), "null", 1, &block));
-    // A record of records of records …, each twice the one before, none of which has a byte.
+    // Nested records, each with twice as many values as the previous one, and all of zero bytes.
     let mut extra =
         String::from(r#", {"name": "f0", "type": {"type": "record", "name": "t0", "fields": []}}"#);
     for level in 1..60 {
@@ -88,7 +89,7 @@ fn lists_of_nothing_do_not_take_forever() {
         ));
     }
     fault(&file(&entry_schema(&extra), "null", 1, b"\x02\x02a"));
-    // A record within itself.
+    // A recursive record.
     let ring = r#", {"name": "n", "type": {"type": "record", "name": "s", "fields": [
         {"name": "again", "type": "s"}]}}"#;
     fault(&file(&entry_schema(ring), "null", 1, b"\x02\x02a"));

@@ -1,6 +1,6 @@
-//! The same bytes, damaged at random, read here and by apache-avro: what is accepted here is what
-//! apache-avro reads, value for value. (It reads more: it takes a torn text for a null, and does not
-//! mind bytes that are left over.)
+//! Reads randomly damaged manifests with this crate and with apache-avro. Whatever this crate
+//! accepts must equal what apache-avro reads. apache-avro accepts more: it reads a truncated string
+//! as null, and ignores trailing bytes.
 
 use std::sync::LazyLock;
 
@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// What both are asked for.
+/// The fields that are compared.
 #[derive(Debug, PartialEq)]
 struct Fact {
     path: String,
@@ -27,7 +27,7 @@ struct Fact {
 
 /// The facts that apache-avro reads, if it reads the file to its end.
 fn by_oracle(bytes: &[u8]) -> Option<Vec<Fact>> {
-    // Else a length that lies reserves half a GiB times the size of a value.
+    // Otherwise a false length reserves half a GiB times the size of a value.
     apache_avro::util::max_allocation_bytes(1 << 20);
     let mut facts = Vec::new();
     for entry in Reader::new(bytes).ok()? {
@@ -108,7 +108,8 @@ fn here(manifest: &Manifest) -> Vec<Fact> {
     facts.collect()
 }
 
-/// Numbers below 0 are none here, and contents beyond those of today are one.
+/// Normalises as this crate does: negative numbers are dropped, and all unknown content types are
+/// equal.
 fn as_here(mut fact: Fact) -> Fact {
     fact.size = fact.size.max(0);
     fact.records = fact.records.max(0);
@@ -152,7 +153,7 @@ proptest! {
         let header = bytes.windows(16).position(|window| window == marker).map_or(0, |at| at + 16);
         for (place, byte) in changes {
             let place = header + place.index(bytes.len() - header);
-            // One bit leaves a file readable more often than one byte does.
+            // A flipped bit leaves a file readable more often than a replaced byte does.
             bytes[place] = if bits { bytes[place] ^ 1 << (byte % 8) } else { byte };
         }
         if let Ok(manifest) = Manifest::parse(&path(), &bytes) {

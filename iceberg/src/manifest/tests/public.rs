@@ -13,7 +13,7 @@ use iceberg::spec::{
 
 use super::*;
 
-/// Files in memory are written without waiting for anything.
+/// Runs a future that never waits, as with in-memory files.
 fn now<F: Future>(future: F) -> F::Output {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => output,

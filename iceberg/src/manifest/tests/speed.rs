@@ -1,5 +1,5 @@
-//! How fast manifests are read, here and as generic values by apache-avro. Figures belong to an
-//! optimised build: `cargo test --release -p nilas-iceberg speed -- --ignored --nocapture`.
+//! Compares the speed of parsing manifests with apache-avro's generic reader. Run it optimised:
+//! `cargo test --release -p nilas-iceberg speed -- --ignored --nocapture`.
 
 use nilas_base::Clock;
 

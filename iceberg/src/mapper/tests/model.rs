@@ -1,11 +1,12 @@
-//! The obvious index: a list of strings, read from its beginning, and footers scanned from theirs.
+//! A reference model of the index: a list of paths and a list of footers, both searched linearly so
+//! that they are obviously correct.
 
 use nilas_base::{ByteRange, HashMap, Rng};
 
 use super::super::*;
 use crate::footer::{Column, Footer, Part, RowGroup, Span};
 
-/// Names that look alike when bucket and key are put behind each other without care.
+/// Names that collide if bucket and key are simply concatenated.
 const BUCKETS: [&str; 3] = ["a", "ab", "b"];
 const KEYS: [&str; 7] = ["", "b", "bc", "c", "data/x=1/f%2F#?.parquet", "ü//", "a"];
 const TABLES: [&str; 3] = ["n.t", "n.u", "m.t"];
@@ -13,7 +14,6 @@ const PARTITIONS: [&str; 3] = ["", "day=1", "day=2/region=eu"];
 
 type Path = (&'static str, &'static str);
 
-/// A file as the test knows it.
 #[derive(Clone)]
 struct Row {
     path: Path,
@@ -46,7 +46,7 @@ fn random_file(rng: &mut Rng, partition: PartitionNumber) -> ListedFile {
 }
 
 impl Model {
-    /// Some files go, some come, and a footer for some.
+    /// Randomly removes files, adds files and caches footers.
     pub(super) fn change(
         &mut self,
         rng: &mut Rng,
@@ -86,7 +86,7 @@ impl Model {
         }
     }
 
-    /// Everything that the index can be asked.
+    /// Compares every kind of lookup with the model.
     pub(super) fn check(&mut self, rng: &mut Rng, mapper: &Mapper) {
         self.numbers_stay(mapper);
         self.footers.retain(|path, _| self.rows.iter().any(|row| row.path == *path));
@@ -147,7 +147,7 @@ fn sum<'a>(rows: impl Iterator<Item = &'a Row>) -> Sums {
     })
 }
 
-/// Every range of the footer, one after the other.
+/// Finds overlaps by a linear scan of the footer.
 pub(super) fn scan(footer: &Footer, range: ByteRange) -> Vec<Overlap> {
     let overlaps = footer.spans.iter().filter_map(|span| {
         let bytes = span.range.intersection(range)?.len();
@@ -158,7 +158,7 @@ pub(super) fn scan(footer: &Footer, range: ByteRange) -> Vec<Overlap> {
     overlaps.collect()
 }
 
-/// Column chunks in any order, with or without room between them, beyond 4 GiB now and then.
+/// Column chunks in random order, with or without gaps, and sometimes beyond 4 GiB.
 pub(super) fn random_footer(rng: &mut Rng) -> Footer {
     let columns_max = pick(rng, &[4, 4, 40]);
     let (columns, groups) = (1 + rng.below(columns_max) as u32, rng.below(4) as u32);
@@ -185,7 +185,7 @@ pub(super) fn random_footer(rng: &mut Rng) -> Footer {
     Footer { rows: 1, row_groups, columns, spans, start: end }
 }
 
-/// A range near the ranges of a footer, empty and endless ones among them.
+/// A range near those of the footer. It may be empty or unbounded.
 pub(super) fn random_range(rng: &mut Rng, footer: &Footer) -> ByteRange {
     let first = footer.spans.first().map_or(0, |span| span.range.start).saturating_sub(10);
     let start = first + rng.below(footer.start + 20 - first);
