@@ -145,8 +145,8 @@ pub fn is_another_table(old: &TableMetadata, new: &TableMetadata) -> bool {
 }
 
 fn files(old: &TableState, new: &TableState) -> (Vec<FileRef>, Vec<FileRef>) {
-    let (came, went) = (only_in(new, old), only_in(old, new));
-    let (mut added, mut removed) = (live_keys(&came), live_keys(&went));
+    let (new_manifests, old_manifests) = (only_in(new, old), only_in(old, new));
+    let (mut added, mut removed) = (live_keys(&new_manifests), live_keys(&old_manifests));
     // A rewritten manifest lists existing files again.
     added.retain(|key, _| removed.remove(key).is_none());
     if !(added.is_empty() && removed.is_empty()) {
@@ -159,7 +159,7 @@ fn files(old: &TableState, new: &TableState) -> (Vec<FileRef>, Vec<FileRef>) {
             }
         }
     }
-    (in_order(&came, added), in_order(&went, removed))
+    (in_order(&new_manifests, added), in_order(&old_manifests, removed))
 }
 
 /// Manifests that are loaded in `one` and not in `other`, oldest first.

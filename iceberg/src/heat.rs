@@ -238,12 +238,13 @@ impl Ledger {
             left -= charge;
             left <= goal
         });
-        let bar = last.map_or(f64::INFINITY, |(rank, _)| *rank);
+        let threshold = last.map_or(f64::INFINITY, |(rank, _)| *rank);
         // Evict everything below the threshold, then as many ties as necessary.
-        for takes_equals in [false, true] {
+        for evicts_ties in [false, true] {
             tables.retain(|table, partitions| {
                 partitions.retain(|name, entry| {
-                    let is_cold = rank(entry) < bar || (takes_equals && rank(entry) == bar);
+                    let is_cold =
+                        rank(entry) < threshold || (evicts_ties && rank(entry) == threshold);
                     let leaves = is_cold && usage.memory_bytes > goal;
                     if leaves {
                         usage.memory_bytes -= entry.charge(name);

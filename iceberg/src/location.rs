@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_names_no_bucket_is_a_fault() {
+    fn a_location_without_a_bucket_is_a_fault() {
         for text in ["", "s3:///k", "s3:/b/k", "abfs://@a/k", "hdfs://n/k", "ftp://b/k"] {
             let fault = Location::parse(text).expect_err(text);
             assert_eq!(fault.path(), text);

@@ -24,7 +24,7 @@ pub use tier::Tier;
 pub struct TableState {
     metadata: Arc<TableMetadata>,
     /// By path.
-    lists: HashMap<Arc<str>, Piece<ManifestList>>,
+    lists: HashMap<Arc<str>, LoadState<ManifestList>>,
     /// By snapshot ID, for snapshots whose manifests are inline in the metadata.
     inline: HashMap<i64, Arc<ManifestList>>,
     /// By path.
@@ -38,48 +38,48 @@ pub struct TableState {
 #[derive(Clone, Debug)]
 struct Listed {
     file: Arc<ManifestFile>,
-    piece: Piece<Manifest>,
+    load_state: LoadState<Manifest>,
 }
 
 #[derive(Debug)]
-enum Piece<T> {
+enum LoadState<T> {
     Missing,
-    Held(Arc<T>),
+    Loaded(Arc<T>),
     /// The object could not be fetched or parsed. A fault records why.
-    Refused,
+    Failed,
 }
 
-impl<T> Clone for Piece<T> {
-    fn clone(&self) -> Piece<T> {
+impl<T> Clone for LoadState<T> {
+    fn clone(&self) -> LoadState<T> {
         match self {
-            Piece::Missing => Piece::Missing,
-            Piece::Held(held) => Piece::Held(held.clone()),
-            Piece::Refused => Piece::Refused,
+            LoadState::Missing => LoadState::Missing,
+            LoadState::Loaded(loaded) => LoadState::Loaded(loaded.clone()),
+            LoadState::Failed => LoadState::Failed,
         }
     }
 }
 
-impl<T> Piece<T> {
-    fn held(&self) -> Option<&Arc<T>> {
+impl<T> LoadState<T> {
+    fn loaded(&self) -> Option<&Arc<T>> {
         match self {
-            Piece::Held(held) => Some(held),
-            Piece::Missing | Piece::Refused => None,
+            LoadState::Loaded(loaded) => Some(loaded),
+            LoadState::Missing | LoadState::Failed => None,
         }
     }
 
     /// Marks a missing object as failed. Returns false if it was not missing.
     fn refuse(&mut self) -> bool {
-        let missing = matches!(self, Piece::Missing);
+        let missing = matches!(self, LoadState::Missing);
         if missing {
-            *self = Piece::Refused;
+            *self = LoadState::Failed;
         }
         missing
     }
 
     /// The value that a later state starts with. A failed object is retried, because it may have
     /// been fixed.
-    fn inherited(&self) -> Piece<T> {
-        self.held().map_or(Piece::Missing, |held| Piece::Held(held.clone()))
+    fn inherited(&self) -> LoadState<T> {
+        self.loaded().map_or(LoadState::Missing, |loaded| LoadState::Loaded(loaded.clone()))
     }
 }
 
@@ -122,7 +122,7 @@ impl TableState {
             lists: HashMap::default(),
             inline: HashMap::default(),
             manifests: HashMap::default(),
-            reserve: old.map_or_else(HashMap::default, TableState::held_manifests),
+            reserve: old.map_or_else(HashMap::default, TableState::loaded_manifests),
         };
         for snapshot in &metadata.snapshots {
             let Some(path) = &snapshot.manifest_list else {
@@ -131,31 +131,31 @@ impl TableState {
                 state.inline.insert(snapshot.id, list);
                 continue;
             };
-            let piece = if snapshot.encrypted {
+            let load_state = if snapshot.encrypted {
                 state.faults.push(Fault::unsupported(path, "an encrypted manifest list"));
-                Piece::Refused
+                LoadState::Failed
             } else {
                 let known = old.and_then(|old| old.lists.get(path));
-                known.map_or(Piece::Missing, Piece::inherited)
+                known.map_or(LoadState::Missing, LoadState::inherited)
             };
-            if let Some(list) = piece.held() {
+            if let Some(list) = load_state.loaded() {
                 state.list_manifests(list);
             }
-            state.lists.insert(path.clone(), piece);
+            state.lists.insert(path.clone(), load_state);
         }
         state.forget_reserve();
         state
     }
 
     /// All loaded manifests that a later state can reuse, including those in `reserve`.
-    fn held_manifests(&self) -> HashMap<Arc<str>, Listed> {
+    fn loaded_manifests(&self) -> HashMap<Arc<str>, Listed> {
         let listed = self.reserve.iter().chain(&self.manifests);
-        let held = listed.filter(|(_, listed)| listed.piece.held().is_some());
-        held.map(|(path, listed)| (path.clone(), listed.clone())).collect()
+        let loaded = listed.filter(|(_, listed)| listed.load_state.loaded().is_some());
+        loaded.map(|(path, listed)| (path.clone(), listed.clone())).collect()
     }
 
     fn forget_reserve(&mut self) {
-        if !self.lists.values().any(|piece| matches!(piece, Piece::Missing)) {
+        if !self.lists.values().any(|load_state| matches!(load_state, LoadState::Missing)) {
             self.reserve = HashMap::default();
         }
     }
@@ -167,13 +167,13 @@ impl TableState {
                 continue;
             }
             let known = self.reserve.get(&file.path);
-            let piece = if file.encrypted {
+            let load_state = if file.encrypted {
                 self.faults.push(Fault::unsupported(&file.path, "an encrypted manifest"));
-                Piece::Refused
+                LoadState::Failed
             } else {
-                known.map_or(Piece::Missing, |known| known.piece.clone())
+                known.map_or(LoadState::Missing, |known| known.load_state.clone())
             };
-            self.manifests.insert(file.path.clone(), Listed { file: file.clone(), piece });
+            self.manifests.insert(file.path.clone(), Listed { file: file.clone(), load_state });
         }
     }
 
@@ -194,7 +194,7 @@ impl TableState {
         let tiers = tier::tiers(&self.metadata);
         for (tier, snapshot) in &tiers {
             if let Some(path) = &snapshot.manifest_list
-                && matches!(self.lists.get(path), Some(Piece::Missing))
+                && matches!(self.lists.get(path), Some(LoadState::Missing))
                 && seen.insert(path)
             {
                 missing.push(Missing { path: path.clone(), length: 0, tier: *tier });
@@ -202,7 +202,8 @@ impl TableState {
             let files = self.list(snapshot).map_or(&[][..], |list| &list.manifests);
             for file in files {
                 let listed = self.manifests.get(&file.path);
-                let lacks = listed.is_some_and(|listed| matches!(listed.piece, Piece::Missing));
+                let lacks =
+                    listed.is_some_and(|listed| matches!(listed.load_state, LoadState::Missing));
                 if lacks && seen.insert(&file.path) {
                     let (path, length) = (file.path.clone(), file.length);
                     missing.push(Missing { path, length, tier: *tier });
@@ -219,11 +220,12 @@ impl TableState {
     /// Parses the bytes of a missing object. On failure, the fault is also recorded and the object
     /// is no longer missing, so its content stays unknown.
     pub fn supply(&mut self, path: &str, bytes: &[u8]) -> Result<Supplied, Fault> {
-        if matches!(self.lists.get(path), Some(Piece::Missing)) {
+        if matches!(self.lists.get(path), Some(LoadState::Missing)) {
             let parsed = ManifestList::parse(path, bytes);
             return self.take_list(path, parsed).map(|()| Supplied::List);
         }
-        let Some((path, Listed { piece: Piece::Missing, .. })) = self.manifests.get_key_value(path)
+        let Some((path, Listed { load_state: LoadState::Missing, .. })) =
+            self.manifests.get_key_value(path)
         else {
             return Ok(Supplied::Unwanted);
         };
@@ -235,8 +237,8 @@ impl TableState {
     pub fn refuse(&mut self, fault: Fault) {
         let list = self.lists.get_mut(fault.path());
         let manifest = self.manifests.get_mut(fault.path());
-        let refused =
-            list.is_some_and(Piece::refuse) || manifest.is_some_and(|listed| listed.piece.refuse());
+        let refused = list.is_some_and(LoadState::refuse)
+            || manifest.is_some_and(|listed| listed.load_state.refuse());
         if refused {
             self.faults.push(fault);
             self.forget_reserve();
@@ -261,8 +263,8 @@ impl TableState {
             }
         }
         self.list_manifests(&list);
-        if let Some(piece) = self.lists.get_mut(path) {
-            *piece = Piece::Held(Arc::new(list));
+        if let Some(load_state) = self.lists.get_mut(path) {
+            *load_state = LoadState::Loaded(Arc::new(list));
         }
         self.forget_reserve();
         Ok(())
@@ -281,10 +283,10 @@ impl TableState {
             }
         };
         let Some(listed) = self.manifests.get_mut(path) else { return Ok(()) };
-        if let Some(what) = odds(&listed.file, &manifest) {
+        if let Some(what) = mismatch(&listed.file, &manifest) {
             self.faults.push(Fault::contradicted(path, what));
         }
-        listed.piece = Piece::Held(Arc::new(manifest));
+        listed.load_state = LoadState::Loaded(Arc::new(manifest));
         Ok(())
     }
 
@@ -293,34 +295,34 @@ impl TableState {
     pub fn memory_bytes(&self) -> usize {
         let manifest = |(path, listed): (&Arc<str>, &Listed)| {
             let own = path.len() + size_of::<(Arc<str>, Listed)>() + size_of::<ManifestFile>();
-            own + listed.piece.held().map_or(0, |manifest| manifest.memory_bytes())
+            own + listed.load_state.loaded().map_or(0, |manifest| manifest.memory_bytes())
         };
         let list = |list: &ManifestList| {
             size_of::<ManifestList>() + list.manifests.len() * size_of::<Arc<ManifestFile>>()
         };
-        let lists = self.lists.values().filter_map(Piece::held).chain(self.inline.values());
+        let lists = self.lists.values().filter_map(LoadState::loaded).chain(self.inline.values());
         let manifests = self.manifests.iter().chain(&self.reserve).map(manifest).sum::<usize>();
-        self.metadata.memory_bytes() + lists.map(|held| list(held)).sum::<usize>() + manifests
+        self.metadata.memory_bytes() + lists.map(|loaded| list(loaded)).sum::<usize>() + manifests
     }
 
     /// Whether every manifest list and manifest is loaded. Only then is it known which files the
     /// table no longer references.
     pub fn is_complete(&self) -> bool {
-        self.lists.values().all(|piece| piece.held().is_some())
-            && self.manifests.values().all(|listed| listed.piece.held().is_some())
+        self.lists.values().all(|load_state| load_state.loaded().is_some())
+            && self.manifests.values().all(|listed| listed.load_state.loaded().is_some())
     }
 
     /// A snapshot's manifest list, if it is loaded.
     pub fn list(&self, snapshot: &Snapshot) -> Option<&Arc<ManifestList>> {
         match &snapshot.manifest_list {
-            Some(path) => self.lists.get(path)?.held(),
+            Some(path) => self.lists.get(path)?.loaded(),
             None => self.inline.get(&snapshot.id),
         }
     }
 
     /// A manifest, if it is loaded.
     pub fn manifest(&self, path: &str) -> Option<&Arc<Manifest>> {
-        self.manifests.get(path)?.piece.held()
+        self.manifests.get(path)?.load_state.loaded()
     }
 
     /// A manifest's entry in a manifest list.
@@ -331,7 +333,7 @@ impl TableState {
     /// Each loaded manifest of any snapshot, once, in arbitrary order.
     pub fn manifests(&self) -> impl Iterator<Item = (&Arc<ManifestFile>, &Arc<Manifest>)> {
         let listed = self.manifests.values();
-        listed.filter_map(|listed| Some((&listed.file, listed.piece.held()?)))
+        listed.filter_map(|listed| Some((&listed.file, listed.load_state.loaded()?)))
     }
 
     /// Each live file of any snapshot, once. The current snapshot's entry is preferred.
@@ -349,8 +351,8 @@ impl TableState {
     /// The live files in a snapshot's loaded manifests.
     pub fn files_of<'a>(&'a self, snapshot: &'a Snapshot) -> impl Iterator<Item = File<'a>> {
         let manifests = self.list(snapshot).into_iter().flat_map(|list| &list.manifests);
-        let held = manifests.filter_map(|file| self.manifest(&file.path));
-        held.flat_map(|manifest| manifest.live_files()).map(|(_, file)| file)
+        let loaded = manifests.filter_map(|file| self.manifest(&file.path));
+        loaded.flat_map(|manifest| manifest.live_files()).map(|(_, file)| file)
     }
 
     /// The live files in the current snapshot's loaded manifests.
@@ -384,7 +386,7 @@ impl TableState {
 }
 
 /// Describes how a manifest differs from its entry in the manifest list, if it does.
-fn odds(file: &ManifestFile, manifest: &Manifest) -> Option<String> {
+fn mismatch(file: &ManifestFile, manifest: &Manifest) -> Option<String> {
     if file.length != 0 && file.length != manifest.length {
         return Some(format!(
             "it has {} bytes, but the manifest list says {}",

@@ -70,7 +70,7 @@ fn left_by<T>(make: impl FnOnce() -> T) -> (T, i64) {
 }
 
 #[test]
-fn an_index_and_a_cache_have_on_the_heap_what_they_say() {
+fn an_index_and_a_cache_report_their_heap_usage() {
     let hash = path_hash();
     let ((mapper, footers), left) = left_by(|| {
         let mut footers = FooterCache::new(Arc::clone(&hash), usize::MAX);
@@ -94,7 +94,7 @@ fn an_index_and_a_cache_have_on_the_heap_what_they_say() {
 }
 
 #[test]
-fn what_an_older_index_had_is_free_once_it_is_gone() {
+fn dropping_an_older_index_frees_its_memory() {
     let hash = path_hash();
     let mut footers = FooterCache::new(Arc::clone(&hash), 100_000);
     let mut mapper = build(Arc::clone(&hash), &mut footers);
@@ -149,11 +149,11 @@ fn a_hostile_footer_takes_no_more_than_its_size_allows() {
 }
 
 #[test]
-fn a_million_keys_of_heat_stay_under_the_ceiling_however_they_are_spread() {
+fn a_million_heat_keys_stay_under_the_limit_in_any_distribution() {
     const KEYS: u64 = 1_000_000;
-    const CEILING_BYTES: usize = 64 << 20;
+    const LIMIT_BYTES: usize = 64 << 20;
     for (fields, all_fit) in [(50, true), (10, true), (1, false)] {
-        let mut ledger = Ledger::new(Duration::from_secs(60), CEILING_BYTES);
+        let mut ledger = Ledger::new(Duration::from_secs(60), LIMIT_BYTES);
         let mut heat = FieldHeat::default();
         heat.count((0..fields).map(|id| (id as i32, 1000)));
         let counted = measure(|| {
@@ -164,7 +164,7 @@ fn a_million_keys_of_heat_stay_under_the_ceiling_however_they_are_spread() {
         });
         let usage = ledger.usage();
         println!("{fields} fields a partition: {usage:?}, at most {} bytes", counted.bytes_max);
-        assert!(counted.bytes_max <= CEILING_BYTES as u64, "{counted:?}");
+        assert!(counted.bytes_max <= LIMIT_BYTES as u64, "{counted:?}");
         assert!(counted.bytes_current <= usage.memory_bytes as i64, "{counted:?}");
         assert_eq!(usage.keys as u64 + usage.evicted_keys, KEYS);
         assert_eq!(usage.evicted_keys == 0, all_fit);

@@ -24,7 +24,7 @@ impl Answer {
     }
 
     /// The body if the status is 200, and an error otherwise.
-    pub(super) fn good(&self) -> Result<&Bytes, CatalogError> {
+    pub(super) fn success_body(&self) -> Result<&Bytes, CatalogError> {
         if self.status == 200 {
             return Ok(&self.body);
         }
@@ -40,7 +40,7 @@ impl Answer {
 
     /// Parses the body of a 200 response.
     pub(super) fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T, CatalogError> {
-        serde_json::from_slice(self.good()?).map_err(|error| self.malformed(&error))
+        serde_json::from_slice(self.success_body()?).map_err(|error| self.malformed(&error))
     }
 
     /// Like [`Self::json`], for a response whose members are all optional: 204, an empty body and
@@ -49,7 +49,7 @@ impl Answer {
     where
         T: Deserialize<'a> + Default,
     {
-        if self.status == 204 || self.good()?.trim_ascii().is_empty() {
+        if self.status == 204 || self.success_body()?.trim_ascii().is_empty() {
             return Ok(T::default());
         }
         self.json().map(Option::unwrap_or_default)

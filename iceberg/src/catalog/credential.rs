@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_end_counts_and_seconds_are_understood() {
+    fn the_earliest_expiry_wins_and_may_be_in_seconds() {
         for (config, expires_at) in [
             (&[("s3.session-token-expires-at-ms", "1700000000123")][..], Some(1_700_000_000_123)),
             (&[("expiration-time", "1700000000")], Some(1_700_000_000_000)),
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_endpoint_of_credentials_gives_them_by_prefix() {
+    fn the_credentials_endpoint_returns_credentials_by_prefix() {
         let body =
             r#"{"storage-credentials":[{"prefix":"s3://a","config":{"s3.access-key-id":"k"}}]}"#;
         let answer = Answer { status: 200, body: body.into(), ..Answer::default() };

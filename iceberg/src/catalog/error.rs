@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::Answer;
 
 /// A catalog's message is truncated to this many characters.
-const SAID_CHARACTERS_MAX: usize = 300;
+const MESSAGE_CHARACTERS_MAX: usize = 300;
 /// Only this many bytes of an error response are parsed.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
@@ -107,9 +107,9 @@ pub(super) fn one_line(text: &str) -> String {
     let plain: String = text
         .chars()
         .map(|character| if character.is_control() { ' ' } else { character })
-        .take(SAID_CHARACTERS_MAX)
+        .take(MESSAGE_CHARACTERS_MAX)
         .collect();
-    if text.chars().nth(SAID_CHARACTERS_MAX).is_some() { format!("{plain}…") } else { plain }
+    if text.chars().nth(MESSAGE_CHARACTERS_MAX).is_some() { format!("{plain}…") } else { plain }
 }
 
 #[cfg(test)]
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_says_what_to_do_and_the_body_why() {
+    fn the_status_selects_the_variant_and_the_body_the_message() {
         let body = r#"{"error":{"message":"no\ntable","type":"NoSuchTableException","code":404}}"#;
         let said = "NoSuchTableException: no table".to_owned();
         assert_eq!(error(404, body), CatalogError::Missing { said: said.clone() });
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_is_no_error_is_not_repeated() {
+    fn an_unrecognised_error_body_is_not_quoted() {
         let (status, body) = (502, "<html>secret</html>".into());
         let content_type = Some("text/html".to_owned());
         let answer = Answer { status, body, content_type, ..Answer::default() };

@@ -50,7 +50,7 @@ impl Listed {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum What {
+enum ListKind {
     Namespaces,
     Tables,
     Views,
@@ -58,7 +58,7 @@ enum What {
 
 #[derive(Debug)]
 struct Step {
-    what: What,
+    what: ListKind,
     within: Namespace,
     pages: Pages,
 }
@@ -135,7 +135,7 @@ impl Listing {
             visited: BTreeSet::new(),
             direct: HashSet::default(),
         };
-        listing.begin(What::Namespaces, Namespace::default());
+        listing.begin(ListKind::Namespaces, Namespace::default());
         listing
     }
 
@@ -155,9 +155,11 @@ impl Listing {
     pub fn question(&self) -> Option<Question> {
         let Step { what, within, pages } = self.steps.last()?;
         Some(match what {
-            What::Namespaces => self.routes.namespaces(within, pages.token()),
-            What::Tables => self.routes.tables(within, pages.token()),
-            What::Views => self.routes.views(within, pages.token()).expect("begun only if listed"),
+            ListKind::Namespaces => self.routes.namespaces(within, pages.token()),
+            ListKind::Tables => self.routes.tables(within, pages.token()),
+            ListKind::Views => {
+                self.routes.views(within, pages.token()).expect("begun only if listed")
+            }
         })
     }
 
@@ -165,22 +167,22 @@ impl Listing {
     pub fn take(&mut self, answer: &Answer) {
         let Some(mut step) = self.steps.pop() else { return };
         let next = match step.what {
-            What::Namespaces => self.take_namespaces(&step, answer),
-            What::Tables | What::Views => self.take_identifiers(&step, answer),
+            ListKind::Namespaces => self.take_namespaces(&step, answer),
+            ListKind::Tables | ListKind::Views => self.take_identifiers(&step, answer),
         };
-        match next.map(|token| step.pages.turn(token)) {
+        match next.map(|token| step.pages.advance(token)) {
             Ok(Ok(true)) => self.steps.push(step),
             Ok(Ok(false)) => {}
-            Ok(Err(cause)) => self.doubt(&step, &format!("the server returned {cause}")),
-            Err(error) if is_quiet(&step, &error) && !self.must_exist(&step) => {}
-            Err(error) => self.doubt(&step, &error.to_string()),
+            Ok(Err(cause)) => self.mark_incomplete(&step, &format!("the server returned {cause}")),
+            Err(error) if means_empty_list(&step, &error) && !self.must_exist(&step) => {}
+            Err(error) => self.mark_incomplete(&step, &error.to_string()),
         }
     }
 
     /// Records that the request from [`Listing::question`] got no response.
     pub fn fail(&mut self, cause: &str) {
         if let Some(step) = self.steps.pop() {
-            self.doubt(&step, cause);
+            self.mark_incomplete(&step, cause);
         }
     }
 
@@ -192,7 +194,7 @@ impl Listing {
         self.listed
     }
 
-    fn begin(&mut self, what: What, within: Namespace) {
+    fn begin(&mut self, what: ListKind, within: Namespace) {
         self.steps.push(Step { what, within, pages: Pages::default() });
     }
 
@@ -211,15 +213,18 @@ impl Listing {
             }
             if self.known.len() >= self.limits.namespaces_max || namespace.0.len() > LEVELS_MAX {
                 let count = counted(self.limits.namespaces_max as u64, "namespace");
-                self.doubt(step, &format!("the limit is {count}, nested {LEVELS_MAX} deep"));
+                self.mark_incomplete(
+                    step,
+                    &format!("the limit is {count}, nested {LEVELS_MAX} deep"),
+                );
                 continue;
             }
             self.known.insert(namespace.clone());
             self.listed.namespaces += 1;
-            self.begin(What::Namespaces, namespace.clone());
-            self.begin(What::Tables, namespace.clone());
+            self.begin(ListKind::Namespaces, namespace.clone());
+            self.begin(ListKind::Tables, namespace.clone());
             if self.routes.has_views() {
-                self.begin(What::Views, namespace);
+                self.begin(ListKind::Views, namespace);
             }
         }
         Ok(body.next_page_token)
@@ -235,7 +240,7 @@ impl Listing {
             let namespace =
                 if namespace.is_empty() { step.within.clone() } else { Namespace(namespace) };
             let name = TableName { namespace, name };
-            if step.what == What::Views {
+            if step.what == ListKind::Views {
                 self.listed.views += 1;
                 continue;
             }
@@ -245,7 +250,7 @@ impl Listing {
             if self.listed.tables.len() == self.limits.tables_max {
                 let limit = counted(self.limits.tables_max as u64, "table");
                 let cause = format!("the catalog has more than {limit}; raise catalog.tables_max");
-                self.doubt_all(&cause);
+                self.abort(&cause);
                 break;
             }
             self.listed.tables.insert(name);
@@ -253,17 +258,17 @@ impl Listing {
         Ok(body.next_page_token)
     }
 
-    fn doubt(&mut self, step: &Step, cause: &str) {
-        if step.what == What::Views {
+    fn mark_incomplete(&mut self, step: &Step, cause: &str) {
+        if step.what == ListKind::Views {
             return;
         }
-        let what = if step.what == What::Tables { "tables" } else { "namespaces" };
+        let what = if step.what == ListKind::Tables { "tables" } else { "namespaces" };
         if self.scopes.iter().any(|scope| holds_by_text(scope, &step.within)) {
             let within = step.within.to_string();
-            self.tell(format!("the {what} in {within:?} cannot be listed: {cause}"));
+            self.report(format!("the {what} in {within:?} cannot be listed: {cause}"));
         }
         self.listed.unsure.push(step.within.clone());
-        if step.what == What::Namespaces {
+        if step.what == ListKind::Namespaces {
             self.list_scopes_below(&step.within);
         }
     }
@@ -279,24 +284,24 @@ impl Listing {
         for scope in below.cloned().collect::<Vec<_>>() {
             self.known.insert(scope.clone());
             self.direct.insert(scope.clone());
-            self.begin(What::Namespaces, scope.clone());
-            self.begin(What::Tables, scope);
+            self.begin(ListKind::Namespaces, scope.clone());
+            self.begin(ListKind::Tables, scope);
         }
     }
 
     /// A scope that no listing has confirmed may be misspelt, so its 404 is reported.
     fn must_exist(&self, step: &Step) -> bool {
-        step.what == What::Tables && self.direct.contains(&step.within)
+        step.what == ListKind::Tables && self.direct.contains(&step.within)
     }
 
     /// Ends the listing and marks all of it as incomplete.
-    fn doubt_all(&mut self, cause: &str) {
-        self.tell(cause.to_owned());
+    fn abort(&mut self, cause: &str) {
+        self.report(cause.to_owned());
         self.steps.clear();
         self.listed.unsure.push(Namespace::default());
     }
 
-    fn tell(&mut self, trouble: String) {
+    fn report(&mut self, trouble: String) {
         if self.listed.troubles.len() < TROUBLES_MAX && !self.listed.troubles.contains(&trouble) {
             self.listed.troubles.push(trouble);
         }
@@ -310,8 +315,8 @@ fn holds_by_text(outer: &Namespace, inner: &Namespace) -> bool {
 
 /// Whether an error only means that the list is empty: the server has no nested namespaces, or the
 /// namespace was just dropped.
-fn is_quiet(step: &Step, error: &CatalogError) -> bool {
-    let is_nested = step.what == What::Namespaces && !step.within.0.is_empty();
+fn means_empty_list(step: &Step, error: &CatalogError) -> bool {
+    let is_nested = step.what == ListKind::Namespaces && !step.within.0.is_empty();
     match error {
         CatalogError::Missing { .. } => !step.within.0.is_empty(),
         CatalogError::Refused { status, .. } => is_nested && matches!(status, 400 | 405 | 406),

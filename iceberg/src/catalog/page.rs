@@ -21,7 +21,7 @@ impl Pages {
     }
 
     /// Advances to the token that came with a page. Returns false at the end of the list.
-    pub(super) fn turn(&mut self, next: Option<String>) -> Result<bool, String> {
+    pub(super) fn advance(&mut self, next: Option<String>) -> Result<bool, String> {
         let Some(next) = next.filter(|token| !token.is_empty()) else { return Ok(false) };
         if next.len() > TOKEN_BYTES_MAX {
             return Err(format!("a page token of {} bytes", next.len()));
@@ -45,21 +45,21 @@ mod tests {
     fn a_list_ends_where_no_token_or_an_empty_one_comes() {
         let mut pages = Pages::default();
         assert_eq!(pages.token(), "");
-        assert_eq!(pages.turn(Some("2".to_owned())), Ok(true));
+        assert_eq!(pages.advance(Some("2".to_owned())), Ok(true));
         assert_eq!(pages.token(), "2");
-        assert_eq!(pages.turn(None), Ok(false));
-        assert_eq!(pages.turn(Some(String::new())), Ok(false));
+        assert_eq!(pages.advance(None), Ok(false));
+        assert_eq!(pages.advance(Some(String::new())), Ok(false));
     }
 
     #[test]
-    fn a_token_that_comes_again_and_a_list_without_end_are_errors() {
+    fn a_repeated_token_and_an_endless_list_are_errors() {
         let mut pages = Pages::default();
         for token in ["1", "2"] {
-            assert_eq!(pages.turn(Some(token.to_owned())), Ok(true));
+            assert_eq!(pages.advance(Some(token.to_owned())), Ok(true));
         }
-        assert!(pages.turn(Some("1".to_owned())).expect_err("seen before").contains("twice"));
+        assert!(pages.advance(Some("1".to_owned())).expect_err("seen before").contains("twice"));
         let mut endless = Pages::default();
-        let turned = (0..).map(|page| endless.turn(Some(format!("{page}")))).take(PAGES_MAX);
+        let turned = (0..).map(|page| endless.advance(Some(format!("{page}")))).take(PAGES_MAX);
         let errors: Vec<String> = turned.filter_map(Result::err).collect();
         assert_eq!(errors, [format!("more than {PAGES_MAX} pages")]);
     }

@@ -21,7 +21,7 @@ pub(super) fn encode(text: &str) -> String {
 
 /// Encodes a part of a path that the server supplied. Legal characters and existing escapes are
 /// preserved.
-pub(super) fn keep_legal(text: &str) -> String {
+pub(super) fn encode_illegal(text: &str) -> String {
     let mut kept = String::with_capacity(text.len());
     for (at, character) in text.char_indices() {
         let is_escape = character == '%' && is_hex_pair(&text.as_bytes()[at + 1..]);
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_server_wrote_is_kept_as_far_as_it_is_legal() {
+    fn legal_characters_from_the_server_are_preserved() {
         for (text, kept) in [
             ("catalogs/1234", "catalogs/1234"),
             ("arn%3Aaws%3As3tables", "arn%3Aaws%3As3tables"),
@@ -77,7 +77,7 @@ mod tests {
             ("50%", "50%25"),
             ("ü", "%C3%BC"),
         ] {
-            assert_eq!(keep_legal(text), kept);
+            assert_eq!(encode_illegal(text), kept);
         }
     }
 
@@ -90,7 +90,7 @@ mod tests {
 
         #[test]
         fn no_text_panics(text: String) {
-            let kept = keep_legal(&text);
+            let kept = encode_illegal(&text);
             prop_assert!(kept.is_ascii());
             decode(&text);
         }

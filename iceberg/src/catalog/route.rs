@@ -1,7 +1,7 @@
 //! Builds catalog requests. Names are percent-encoded level by level. The prefix and the namespace
 //! separator come from the server, and keep its encoding.
 
-use super::percent::{decode, encode, keep_legal, segment};
+use super::percent::{decode, encode, encode_illegal, segment};
 use super::{Namespace, ServerConfig, TableName};
 
 /// The unit separator, which joins namespace levels unless the server configures another.
@@ -57,8 +57,8 @@ impl Routes {
         let prefix = prefix.trim_matches('/');
         let slash = if prefix.is_empty() { "" } else { "/" };
         Routes {
-            root: format!("/v1{slash}{}", keep_legal(prefix)),
-            separator: keep_legal(separator).replace('/', "%2F"),
+            root: format!("/v1{slash}{}", encode_illegal(prefix)),
+            separator: encode_illegal(separator).replace('/', "%2F"),
             separator_decoded: decode(separator),
             has_credentials: config.has(CREDENTIALS_ENDPOINT, false),
             has_views: config.has(VIEWS_ENDPOINT, false),
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn ones_own_prefix_holds_where_the_server_does_not_override_it() {
+    fn the_client_prefix_applies_unless_the_server_overrides_it() {
         for (body, path) in [
             ("{}", "/v1/own/namespaces"),
             (r#"{"defaults":{"prefix":"p"}}"#, "/v1/own/namespaces"),
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_server_that_says_so_is_asked_for_credentials_and_views() {
+    fn credentials_and_views_are_requested_only_if_advertised() {
         let table = name(&["a"], "t");
         assert_eq!(routes("{}").credentials(&table), None);
         assert_eq!(routes("{}").views(&table.namespace, ""), None);

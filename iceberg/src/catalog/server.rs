@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn an_override_wins_over_ones_own_value_which_wins_over_a_default() {
+    fn an_override_wins_over_the_client_value_which_wins_over_a_default() {
         let config = config(r#"{"defaults":{"a":"d","b":"d"},"overrides":{"a":"o"},"more":[1]}"#);
         assert_eq!(config.property("a", Some("own")), Some("o"));
         assert_eq!(config.property("b", Some("own")), Some("own"));
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_are_those_that_are_named_or_those_of_old() {
+    fn endpoints_are_the_advertised_ones_or_the_defaults() {
         let named = config(r#"{"endpoints":["GET /v1/x"]}"#);
         assert!(named.has("GET /v1/x", false) && !named.has("GET /v1/y", true));
         let silent = config(r#"{"defaults":null,"overrides":{}}"#);

@@ -54,12 +54,12 @@ impl TableAnswer {
             return Err(CatalogError::unusable("the table's metadata is not a JSON object"));
         }
         let config = body.config;
-        let lent = body.storage_credentials.unwrap_or_default();
+        let vended = body.storage_credentials.unwrap_or_default();
         Ok(TableAnswer::Loaded(Box::new(LoadedTable {
             etag: answer.etag.clone(),
             metadata_location: body.metadata_location.filter(|location| !location.is_empty()),
             metadata: answer.body.slice_ref(metadata.as_bytes()),
-            credentials: StorageCredentials::new(lent, &config)?,
+            credentials: StorageCredentials::new(vended, &config)?,
             config,
         })))
     }
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_table_is_told_without_what_stands_in_it() {
+    fn a_malformed_response_is_reported_without_its_content() {
         for body in
             ["", "<html>geheim</html>", "{\"metadata\":", r#"{"metadata":null}"#, "{}", "[]"]
         {
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_etag_that_was_sent_makes_304_an_answer() {
+    fn status_304_is_valid_only_if_an_etag_was_sent() {
         let answer = Answer { status: 304, ..Answer::default() };
         assert!(matches!(TableAnswer::read(&answer, true), Ok(TableAnswer::Unchanged)));
         assert!(TableAnswer::read(&answer, false).is_err());

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_may_say_when_it_ends() {
+    fn a_token_may_have_a_lifetime() {
         let found = token(r#"{"access_token":"t","token_type":"Bearer","expires_in":60}"#);
         assert_eq!(found.expect("well formed").expires_in, Some(Duration::from_secs(60)));
         for body in [
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_bearer_token_is_refused() {
+    fn only_bearer_tokens_are_accepted() {
         for body in [
             "{}",
             r#"{"access_token":""}"#,

@@ -156,8 +156,9 @@ impl Lists<'_> {
         let shown = files.as_ref().map(|(added, removed)| Shown::of(added, removed));
         let claimed = snapshot.summary.operation.clone();
         let lies = shown.map_or(Vec::new(), |shown| lies(snapshot, &shown));
-        let lied = shown.zip(claimed.as_ref());
-        let lied = lied.is_some_and(|(shown, claimed)| shown.contradicts(claimed).is_some());
+        let is_contradicted = shown.zip(claimed.as_ref());
+        let is_contradicted =
+            is_contradicted.is_some_and(|(shown, claimed)| shown.contradicts(claimed).is_some());
         let seen = || shown.map_or(Operation::Overwrite, |shown| shown.operation());
         let (added, removed) = files.unwrap_or_default();
         Commit {
@@ -165,7 +166,7 @@ impl Lists<'_> {
             parent_id: snapshot.parent_id,
             timestamp_ms: snapshot.timestamp_ms,
             branches,
-            operation: claimed.clone().filter(|_| !lied).unwrap_or_else(seen),
+            operation: claimed.clone().filter(|_| !is_contradicted).unwrap_or_else(seen),
             claimed,
             shown,
             lies,
@@ -192,11 +193,11 @@ impl Lists<'_> {
         list: &ManifestList,
         parent: &[Arc<ManifestFile>],
     ) -> Option<(Vec<FileRef>, Vec<FileRef>)> {
-        let came = self.only_in(&list.manifests, parent)?;
-        let went = self.only_in(parent, &list.manifests)?;
-        let (mut added, mut removed) = (live_keys(&came), live_keys(&went));
+        let new_manifests = self.only_in(&list.manifests, parent)?;
+        let old_manifests = self.only_in(parent, &list.manifests)?;
+        let (mut added, mut removed) = (live_keys(&new_manifests), live_keys(&old_manifests));
         added.retain(|key, _| removed.remove(key).is_none());
-        Some((in_order(&came, added), in_order(&went, removed)))
+        Some((in_order(&new_manifests, added), in_order(&old_manifests, removed)))
     }
 
     fn only_in(

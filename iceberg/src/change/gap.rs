@@ -32,24 +32,25 @@ pub fn commits_across_gaps(old: &TableState, new: &TableState) -> Vec<Commit> {
 /// The commits from the current snapshot of `old` up to `visible`; `None` if a manifest is missing.
 fn bridge(old: &TableState, new: &TableState, visible: &Commit) -> Option<Vec<Commit>> {
     let (from, to) = (old.metadata().current()?, new.metadata().snapshot(visible.snapshot_id)?);
-    let (came, went) = (only_in((new, to), (old, from))?, only_in((old, from), (new, to))?);
-    let (mut added, mut removed) = (live_keys(&came), live_keys(&went));
+    let (new_manifests, old_manifests) =
+        (only_in((new, to), (old, from))?, only_in((old, from), (new, to))?);
+    let (mut added, mut removed) = (live_keys(&new_manifests), live_keys(&old_manifests));
     added.retain(|key, _| removed.remove(key).is_none());
     let mut by_snapshot: BTreeMap<i64, Vec<FileRef>> = BTreeMap::new();
-    for file in in_order(&came, added) {
+    for file in in_order(&new_manifests, added) {
         let inherited = || new.manifest_file(&file.manifest.path)?.added_snapshot_id;
         let id = file.file().snapshot_id.or_else(inherited).unwrap_or(to.id);
         by_snapshot.entry(id).or_default().push(file);
     }
     let own_added = by_snapshot.remove(&to.id).unwrap_or_default();
-    let entries = came.iter().flat_map(|manifest| manifest.files());
+    let entries = new_manifests.iter().flat_map(|manifest| manifest.files());
     let deleted = entries.filter(|file| file.status == FileStatus::Deleted);
     let deleters: HashMap<FileKey<'_>, Option<i64>> =
         deleted.map(|file| (file.key(), file.snapshot_id)).collect();
     // Without an entry that says otherwise, the visible commit removed a file unless another commit is a better guess.
     let is_alone = by_snapshot.is_empty() && visible.claimed != Some(Operation::Append);
     let (own_removed, removed): (Vec<FileRef>, Vec<FileRef>) =
-        in_order(&went, removed).into_iter().partition(|file| {
+        in_order(&old_manifests, removed).into_iter().partition(|file| {
             deleters.get(&file.file().key()).map_or(is_alone, |id| id.is_none_or(|id| id == to.id))
         });
     let commit = |snapshot_id, operation: Option<Operation>, added: Vec<_>, removed: Vec<_>| {

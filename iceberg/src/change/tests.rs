@@ -141,15 +141,15 @@ proptest! {
 }
 
 /// Builds a table from explicit commits, each one snapshot on `main`.
-struct Hand {
+struct TableBuilder {
     objects: std::collections::BTreeMap<String, Vec<u8>>,
     snapshots: Vec<serde_json::Value>,
     manifests: Vec<SampleListed>,
 }
 
-impl Hand {
-    fn new() -> Hand {
-        Hand { objects: Default::default(), snapshots: Vec::new(), manifests: Vec::new() }
+impl TableBuilder {
+    fn new() -> TableBuilder {
+        TableBuilder { objects: Default::default(), snapshots: Vec::new(), manifests: Vec::new() }
     }
 
     /// Commits one more manifest, with these entries.
@@ -188,7 +188,7 @@ impl Hand {
     }
 }
 
-impl Hand {
+impl TableBuilder {
     /// The state as Nessie shows it: only the current snapshot, without its parent.
     fn nessie_state(&self) -> TableState {
         let mut snapshot = self.snapshots[self.snapshots.len() - 1].clone();
@@ -205,17 +205,17 @@ fn commits_are_inferred_when_only_the_last_snapshot_is_shown() {
     use Operation::{Append, Overwrite, Replace};
     // A commit is its operation, the name and rows of the file that it adds, and whether it removes all others.
     let check = |steps: &[(Operation, &str, i64, bool)]| {
-        let mut hand = Hand::new();
-        hand.commit("append", &[SampleFile { records: 10, ..SampleFile::data("/t/data/old") }]);
-        let old = hand.nessie_state();
+        let mut builder = TableBuilder::new();
+        builder.commit("append", &[SampleFile { records: 10, ..SampleFile::data("/t/data/old") }]);
+        let old = builder.nessie_state();
         for (operation, name, records, removes) in steps {
             if *removes {
-                hand.manifests.clear();
+                builder.manifests.clear();
             }
             let file = SampleFile { records: *records, ..SampleFile::data(name) };
-            hand.commit(operation.text(), &[file]);
+            builder.commit(operation.text(), &[file]);
         }
-        let commits = commits_across_gaps(&old, &hand.nessie_state());
+        let commits = commits_across_gaps(&old, &builder.nessie_state());
         assert!(commits.iter().all(Commit::is_on_main));
         let added =
             |commit: &Commit| commit.added.iter().map(|it| it.file().path.name).collect::<String>();
@@ -241,13 +241,13 @@ fn commits_are_inferred_when_only_the_last_snapshot_is_shown() {
 #[test]
 fn a_file_that_is_registered_again_is_found_in_either_direction() {
     for size in [100, 200] {
-        let mut hand = Hand::new();
-        hand.commit("append", &[SampleFile::data("/t/data/kept")]);
-        hand.commit("append", &[SampleFile { size: 100, ..SampleFile::data("/t/data/a") }]);
-        let old = hand.state("u");
-        hand.manifests.pop();
-        hand.commit("overwrite", &[SampleFile { size, ..SampleFile::data("/t/data/a") }]);
-        let new = hand.state("u");
+        let mut builder = TableBuilder::new();
+        builder.commit("append", &[SampleFile::data("/t/data/kept")]);
+        builder.commit("append", &[SampleFile { size: 100, ..SampleFile::data("/t/data/a") }]);
+        let old = builder.state("u");
+        builder.manifests.pop();
+        builder.commit("overwrite", &[SampleFile { size, ..SampleFile::data("/t/data/a") }]);
+        let new = builder.state("u");
         for (from, to, size) in [(&old, &new, size as u64), (&new, &old, 100)] {
             let found = rewritten_files(from, to);
             let found: Vec<_> =
@@ -277,13 +277,13 @@ fn a_version_is_its_location_uuid_and_snapshot() {
 }
 
 #[test]
-fn a_lying_summary_is_named_and_not_acted_on() {
+fn a_false_summary_is_reported_and_ignored() {
     let check = |claimed: &str, file: SampleFile, acted_on: Operation, lies: &[&str]| {
-        let mut hand = Hand::new();
-        hand.commit("append", &[SampleFile::data("/t/data/a")]);
-        let old = hand.state("u");
-        hand.commit(claimed, &[file]);
-        let change = Change::between(&old, &hand.state("u"));
+        let mut builder = TableBuilder::new();
+        builder.commit("append", &[SampleFile::data("/t/data/a")]);
+        let old = builder.state("u");
+        builder.commit(claimed, &[file]);
+        let change = Change::between(&old, &builder.state("u"));
         let [commit] = &change.commits[..] else { panic!("one commit: {change:?}") };
         assert_eq!(commit.operation, acted_on, "{commit:?}");
         let texts: Vec<String> = commit.lies.iter().map(Fault::to_string).collect();
@@ -305,24 +305,25 @@ fn a_lying_summary_is_named_and_not_acted_on() {
 }
 
 #[test]
-fn a_vector_that_takes_anothers_place_in_a_shared_puffin_file_is_told_apart() {
-    let mut hand = Hand::new();
-    hand.commit("append", &[SampleFile::data("/t/data/a"), SampleFile::data("/t/data/b")]);
+fn a_replaced_vector_in_a_shared_puffin_file_is_distinguished() {
+    let mut builder = TableBuilder::new();
+    builder.commit("append", &[SampleFile::data("/t/data/a"), SampleFile::data("/t/data/b")]);
     let shared = |offset, of: &str| SampleFile::vector("/t/data/1.puffin", offset, of);
-    hand.commit("delete", &[shared(4, "/t/data/a"), shared(44, "/t/data/b")]);
-    let old = hand.state("u");
-    hand.manifests.pop();
+    builder.commit("delete", &[shared(4, "/t/data/a"), shared(44, "/t/data/b")]);
+    let old = builder.state("u");
+    builder.manifests.pop();
     let gone = SampleFile { status: 2, ..shared(4, "/t/data/a") };
     let stays = SampleFile { status: 0, ..shared(44, "/t/data/b") };
-    hand.commit("delete", &[gone, stays, SampleFile::vector("/t/data/2.puffin", 4, "/t/data/a")]);
+    builder
+        .commit("delete", &[gone, stays, SampleFile::vector("/t/data/2.puffin", 4, "/t/data/a")]);
     // The snapshot that had the old vector expires.
-    hand.snapshots.remove(1);
-    hand.snapshots.iter_mut().for_each(|snapshot| snapshot["parent-snapshot-id"] = 2.into());
+    builder.snapshots.remove(1);
+    builder.snapshots.iter_mut().for_each(|snapshot| snapshot["parent-snapshot-id"] = 2.into());
     let mut document = serde_json::json!({"format-version": 3, "location": "/t", "table-uuid": "U",
-        "current-snapshot-id": 3, "snapshots": hand.snapshots});
+        "current-snapshot-id": 3, "snapshots": builder.snapshots});
     document["snapshots"][0]["parent-snapshot-id"] = serde_json::Value::Null;
     let text = document.to_string();
-    let new = supplied("/t/metadata/9.json", text.as_bytes(), Some(&old), &hand.objects);
+    let new = supplied("/t/metadata/9.json", text.as_bytes(), Some(&old), &builder.objects);
     let change = Change::between(&old, &new);
     assert_eq!(keys(&change.added), [("/t/data/2.puffin".into(), Some(4))].into());
     assert_eq!(keys(&change.removed), [("/t/data/1.puffin".into(), Some(4))].into());
@@ -338,22 +339,22 @@ fn a_vector_that_takes_anothers_place_in_a_shared_puffin_file_is_told_apart() {
 }
 
 #[test]
-fn a_file_is_never_called_removed_while_a_manifest_is_lacking() {
-    let mut hand = Hand::new();
-    hand.commit("append", &[SampleFile::data("/t/data/a")]);
-    hand.commit("append", &[SampleFile::data("/t/data/b")]);
-    let old = hand.state("u");
-    hand.objects.insert("/t/metadata/m1.avro".into(), b"Obj\x01 no more".to_vec());
+fn no_file_is_reported_removed_while_a_manifest_is_missing() {
+    let mut builder = TableBuilder::new();
+    builder.commit("append", &[SampleFile::data("/t/data/a")]);
+    builder.commit("append", &[SampleFile::data("/t/data/b")]);
+    let old = builder.state("u");
+    builder.objects.insert("/t/metadata/m1.avro".into(), b"Obj\x01 no more".to_vec());
     let document = serde_json::json!({"format-version": 3, "location": "/t", "table-uuid": "u",
-        "current-snapshot-id": 1, "snapshots": [&hand.snapshots[0]]});
+        "current-snapshot-id": 1, "snapshots": [&builder.snapshots[0]]});
     let text = document.to_string();
     let metadata = TableMetadata::parse("/t/metadata/8.json", text.as_bytes());
     let mut new = TableState::new(Arc::new(metadata.expect("a sound document")));
     let lacking = Change::between(&old, &new);
     assert!(!lacking.is_complete && lacking.removed.is_empty());
-    new.supply("/t/metadata/snap-1.avro", &hand.objects["/t/metadata/snap-1.avro"])
+    new.supply("/t/metadata/snap-1.avro", &builder.objects["/t/metadata/snap-1.avro"])
         .expect("a sound list");
-    let fault = new.supply("/t/metadata/m1.avro", &hand.objects["/t/metadata/m1.avro"]);
+    let fault = new.supply("/t/metadata/m1.avro", &builder.objects["/t/metadata/m1.avro"]);
     assert_eq!(fault.expect_err("it is damaged").path(), "/t/metadata/m1.avro");
     let damaged = Change::between(&old, &new);
     assert!(!damaged.is_complete && damaged.removed.is_empty());
@@ -361,16 +362,16 @@ fn a_file_is_never_called_removed_while_a_manifest_is_lacking() {
 }
 
 #[test]
-fn another_table_of_the_same_name_is_told_by_its_uuid() {
-    let mut hand = Hand::new();
-    hand.commit("append", &[SampleFile::data("/t/data/a")]);
-    let (old, new) = (hand.state("u"), hand.state("w"));
+fn another_table_of_the_same_name_is_detected_by_its_uuid() {
+    let mut builder = TableBuilder::new();
+    builder.commit("append", &[SampleFile::data("/t/data/a")]);
+    let (old, new) = (builder.state("u"), builder.state("w"));
     assert!(Change::between(&old, &new).is_another_table);
-    assert!(!Change::between(&old, &hand.state("U")).is_another_table);
+    assert!(!Change::between(&old, &builder.state("U")).is_another_table);
 }
 
 #[test]
-fn rings_of_parents_end() {
+fn cycles_of_parents_terminate() {
     let document = |current: i64| {
         let snapshot = |id: i64, parent: i64| serde_json::json!({"snapshot-id": id, "parent-snapshot-id": parent, "manifests": []});
         let text = serde_json::json!({"format-version": 1, "location": "/t",

@@ -15,15 +15,15 @@ pub(super) struct Chunk {
     pub(super) is_encrypted: bool,
     pub(super) values: Option<i64>,
     /// The offset of the first data page, and the length of all pages.
-    pub(super) data: Place,
+    pub(super) data: Extent,
     pub(super) dictionary: Option<i64>,
-    pub(super) offset_index: Place,
-    pub(super) column_index: Place,
-    pub(super) bloom_filter: Place,
+    pub(super) offset_index: Extent,
+    pub(super) column_index: Extent,
+    pub(super) bloom_filter: Extent,
 }
 
 #[derive(Clone, Copy, Default)]
-pub(super) struct Place {
+pub(super) struct Extent {
     pub(super) offset: Option<i64>,
     pub(super) length: Option<i64>,
 }
@@ -31,14 +31,14 @@ pub(super) struct Place {
 impl Chunk {
     /// All pages. They start with the dictionary, unless its offset is 0 or outside the chunk, which writers use
     /// for "none". A chunk without values may have a dictionary and a data page offset of 0.
-    fn pages(&self) -> Place {
+    fn pages(&self) -> Extent {
         let (Some(data), Some(length)) = (self.data.offset, self.data.length) else {
             return self.data;
         };
         let head = HEAD_BYTES as i64;
         let is_first =
             |at: &i64| *at >= head && (data < head || (*at < data && data - at < length));
-        Place { offset: self.dictionary.filter(is_first).or(Some(data)), ..self.data }
+        Extent { offset: self.dictionary.filter(is_first).or(Some(data)), ..self.data }
     }
 }
 
@@ -70,12 +70,12 @@ impl Layout {
             return Err(FooterError::Damaged("a column chunk lies outside the file's data"));
         }
         // Before format 2.10 a Bloom filter has no length: it extends to whatever follows.
-        let Place { offset, length } = chunk.bloom_filter;
+        let Extent { offset, length } = chunk.bloom_filter;
         let rest = offset.map(|offset| (self.footer_start as i64).saturating_sub(offset));
         for (part, place) in [
             (Part::OffsetIndex, chunk.offset_index),
             (Part::ColumnIndex, chunk.column_index),
-            (Part::BloomFilter, Place { offset, length: length.or(rest) }),
+            (Part::BloomFilter, Extent { offset, length: length.or(rest) }),
         ] {
             self.optional.extend(self.range(place).map(|range| span(part, range)));
         }
@@ -83,7 +83,7 @@ impl Layout {
     }
 
     /// `None` if it is empty, starts outside the data or ends outside the file.
-    fn range(&self, place: Place) -> Option<ByteRange> {
+    fn range(&self, place: Extent) -> Option<ByteRange> {
         let start = u64::try_from(place.offset?).ok()?;
         let end = start + u64::try_from(place.length?).ok()?;
         let is_inside = (HEAD_BYTES..self.footer_start).contains(&start) && end <= self.file_bytes;

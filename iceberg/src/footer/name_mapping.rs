@@ -23,11 +23,11 @@ pub(super) struct MappedField {
 
 /// A field as the property serialises it.
 #[derive(Deserialize)]
-struct Written {
+struct FieldJson {
     #[serde(rename = "field-id")]
     field_id: Option<i32>,
     names: Option<Vec<String>>,
-    fields: Option<Vec<Written>>,
+    fields: Option<Vec<FieldJson>>,
 }
 
 impl NameMapping {
@@ -38,8 +38,8 @@ impl NameMapping {
     pub fn parse(text: &str) -> Result<NameMapping> {
         // Some tables wrap the list in an object, as in a schema.
         let written = match text.trim_start().starts_with('{') {
-            true => serde_json::from_str::<Written>(text).map(|it| it.fields.unwrap_or_default()),
-            false => serde_json::from_str::<Vec<Written>>(text),
+            true => serde_json::from_str::<FieldJson>(text).map(|it| it.fields.unwrap_or_default()),
+            false => serde_json::from_str::<Vec<FieldJson>>(text),
         };
         written.map(NameMapping::of).map_err(|error| FooterError::NameMapping(error.to_string()))
     }
@@ -70,9 +70,9 @@ impl NameMapping {
         mapping
     }
 
-    fn of(written: Vec<Written>) -> NameMapping {
+    fn of(written: Vec<FieldJson>) -> NameMapping {
         let mut mapping = NameMapping::default();
-        for (at, Written { field_id, names, fields }) in written.into_iter().enumerate() {
+        for (at, FieldJson { field_id, names, fields }) in written.into_iter().enumerate() {
             mapping.fields.push(MappedField {
                 id: field_id,
                 inner: NameMapping::of(fields.unwrap_or_default()),

@@ -33,7 +33,7 @@ enum Shape {
 }
 
 /// A group whose children are being read.
-struct Open<'m> {
+struct OpenGroup<'m> {
     children_left: i64,
     children_read: u32,
     path_bytes: usize,
@@ -107,7 +107,7 @@ pub(super) fn leaves(nodes: &[Node<'_>], names: Option<&NameMapping>) -> Result<
     // Iceberg's readers use the mapping only where no field of the file has an id.
     let names = names.filter(|_| nodes.iter().all(|node| node.field_id.is_none()));
     let mut walk = Walk { path: String::new(), paths_bytes: 0, columns: Vec::new() };
-    let mut open = vec![Open {
+    let mut open = vec![OpenGroup {
         children_left: root.children,
         children_read: 0,
         path_bytes: 0,
@@ -142,7 +142,11 @@ struct Walk {
 
 impl Walk {
     /// Visits a child of `group`. Returns the child's own group if it is not a leaf.
-    fn visit<'m>(&mut self, node: &Node<'_>, group: &mut Open<'m>) -> Result<Option<Open<'m>>> {
+    fn visit<'m>(
+        &mut self,
+        node: &Node<'_>,
+        group: &mut OpenGroup<'m>,
+    ) -> Result<Option<OpenGroup<'m>>> {
         let name = &*String::from_utf8_lossy(node.name);
         self.path.truncate(group.path_bytes);
         if !self.path.is_empty() {
@@ -155,17 +159,17 @@ impl Walk {
         let step = step(node, name, group);
         group.children_left -= 1;
         group.children_read += 1;
-        let mapped = step.known_as.and_then(|known_as| group.mapping?.field(known_as));
+        let mapped = step.mapped_name.and_then(|mapped_name| group.mapping?.field(mapped_name));
         let field_id = node.field_id.or_else(|| mapped?.id).or(group.field_id);
         if node.children <= 0 && !node.is_empty_group {
             self.push(field_id)?;
             return Ok(None);
         }
-        let mapping = match step.known_as {
+        let mapping = match step.mapped_name {
             Some(_) => mapped.map(|field| &field.inner),
             None => group.mapping,
         };
-        Ok(Some(Open {
+        Ok(Some(OpenGroup {
             children_left: node.children,
             children_read: 0,
             path_bytes: self.path.len(),
@@ -194,19 +198,19 @@ fn too_much_text(bytes: usize) -> FooterError {
 struct Step<'n> {
     /// The node's name in the mapping. `None` for the repeated group of a list or map, which the
     /// mapping omits.
-    known_as: Option<&'n str>,
+    mapped_name: Option<&'n str>,
     /// How its children are named.
     naming: Naming,
 }
 
-fn step<'n>(node: &Node<'_>, name: &'n str, group: &Open<'_>) -> Step<'n> {
-    let known_as = match group.naming {
+fn step<'n>(node: &Node<'_>, name: &'n str, group: &OpenGroup<'_>) -> Step<'n> {
+    let mapped_name = match group.naming {
         Naming::Own => name,
         // Parquet's backward-compatibility rules for legacy lists.
         Naming::ListBody if node.children == 1 && name != "array" && !name.ends_with("_tuple") => {
-            return Step { known_as: None, naming: Naming::Element };
+            return Step { mapped_name: None, naming: Naming::Element };
         }
-        Naming::MapBody => return Step { known_as: None, naming: Naming::KeyValue },
+        Naming::MapBody => return Step { mapped_name: None, naming: Naming::KeyValue },
         Naming::ListBody | Naming::Element => "element",
         Naming::KeyValue if group.children_read == 0 => "key",
         Naming::KeyValue => "value",
@@ -216,5 +220,5 @@ fn step<'n>(node: &Node<'_>, name: &'n str, group: &Open<'_>) -> Step<'n> {
         Shape::List => Naming::ListBody,
         Shape::Map => Naming::MapBody,
     };
-    Step { known_as: Some(known_as), naming }
+    Step { mapped_name: Some(mapped_name), naming }
 }

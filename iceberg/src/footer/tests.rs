@@ -88,7 +88,7 @@ fn chunk_spans(chunk: &ColumnChunkMetaData) -> Vec<(Part, ByteRange)> {
 }
 
 #[test]
-fn a_footer_says_what_the_parquet_crate_says() {
+fn a_footer_matches_the_parquet_crate() {
     let schema = "message m { required int64 a = 7; required group b = 2 { required int64 c = 3;
         required int64 d = 9; } required int64 e = 1; }";
     for (dictionary, bloom) in [(true, true), (true, false), (false, true), (false, false)] {
@@ -128,7 +128,7 @@ fn indexes_among_the_data_have_no_start() {
 }
 
 #[test]
-fn a_footer_larger_than_the_window_tells_how_much_it_needs() {
+fn a_footer_larger_than_the_window_reports_its_size() {
     let fields: String = (0..40).map(|at| format!("required int64 c{at} = {at};")).collect();
     let file = write_file(&format!("message m {{ {fields} }}"), 2, 5);
     let whole = read_whole(&file, None).expect("a footer");
@@ -144,7 +144,7 @@ fn a_footer_larger_than_the_window_tells_how_much_it_needs() {
 }
 
 #[test]
-fn what_is_no_readable_footer_is_named() {
+fn unreadable_footers_have_specific_errors() {
     let trailer = |length: u32, magic: &[u8]| [&length.to_le_bytes(), magic].concat();
     let read = |tail: &[u8], bytes| read_footer(tail, bytes, None).expect_err("no footer");
     assert_eq!(read(&trailer(9, b"PARE"), 1000), FooterError::Encrypted);
@@ -217,7 +217,7 @@ fn bare(thrift: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn lengths_that_the_footer_cannot_hold_are_not_believed() {
+fn lengths_beyond_the_footer_are_rejected() {
     let huge = [0xff, 0xff, 0xff, 0xff, 0x07];
     // A schema of 2^31 - 1 nodes, a node of as many children, a key-value list of as many pairs.
     let nodes = [&[0x15, 2, 0x19, 0xfc], &huge[..], &[0]].concat();
@@ -229,7 +229,7 @@ fn lengths_that_the_footer_cannot_hold_are_not_believed() {
 }
 
 #[test]
-fn nesting_without_end_is_refused_before_the_stack_is() {
+fn deep_nesting_is_rejected_before_the_stack_overflows() {
     let count = 100_000_u32;
     let mut deep_schema = vec![0x29, 0xfc, 0xa0, 0x8d, 0x06];
     for _ in 0..count {
@@ -282,7 +282,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn a_mutated_footer_is_refused_or_keeps_its_promises(
+    fn a_mutated_footer_is_rejected_or_valid(
         flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
     ) {
         let mut file = SAMPLE.clone();
@@ -297,7 +297,7 @@ proptest! {
     }
 
     #[test]
-    fn a_truncated_footer_is_refused_or_keeps_its_promises(cut in any::<prop::sample::Index>()) {
+    fn a_truncated_footer_is_rejected_or_valid(cut in any::<prop::sample::Index>()) {
         let file = &*SAMPLE;
         let footer = read_whole(file, None).expect("a footer");
         let metadata = &file[footer.start as usize..file.len() - 8];
@@ -308,7 +308,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_refused_or_keep_the_promises(
+    fn arbitrary_bytes_are_rejected_or_valid(
         thrift in prop::collection::vec(any::<u8>(), 0..300),
         behind in prop::collection::vec(any::<u8>(), 0..20),
     ) {

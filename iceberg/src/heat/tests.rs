@@ -37,7 +37,7 @@ fn play(reads: &[Read], memory_bytes_max: usize) -> Ledger {
     ledger
 }
 
-fn check_against_diary(ledger: &Ledger, reads: &[Read]) {
+fn check_against_log(ledger: &Ledger, reads: &[Read]) {
     for (table, partition, field, ..) in reads {
         let same = reads.iter().filter(|it| (it.0, it.1, it.2) == (*table, *partition, *field));
         let weigh = |it: &Read| it.3 as f64 * 0.5_f64.powf((NOW.0 - it.4) as f64 / 10_000.0);
@@ -57,22 +57,22 @@ proptest! {
     #[test]
     fn heat_is_the_sum_of_decayed_reads_in_any_order_and_after_a_checkpoint(reads in reads(4)) {
         let ledger = play(&reads, usize::MAX);
-        check_against_diary(&ledger, &reads);
+        check_against_log(&ledger, &reads);
         let mut again = play(&[], usize::MAX);
         checkpoint::read(&mut again, None, Cursor::new(written(&ledger, None)), NOW).unwrap();
-        check_against_diary(&again, &reads);
+        check_against_log(&again, &reads);
         prop_assert_eq!(again.usage(), ledger.usage());
     }
 
     #[test]
-    fn the_ceiling_holds_and_keys_are_counted(reads in reads(200), ceiling in 0..20_000_usize) {
-        let ledger = play(&reads, ceiling);
+    fn the_memory_limit_holds_and_keys_are_counted(reads in reads(200), limit in 0..20_000_usize) {
+        let ledger = play(&reads, limit);
         let entries = ledger.tables.values().flat_map(BTreeMap::values);
         prop_assert_eq!(entries.map(|it| it.heat.fields.len()).sum::<usize>(), ledger.usage().keys);
     }
 
     #[test]
-    fn nothing_of_a_torn_or_damaged_checkpoint_is_taken(reads in reads(4), at: usize, flip: u8) {
+    fn a_torn_or_damaged_checkpoint_adds_nothing(reads in reads(4), at: usize, flip: u8) {
         let mut bytes = written(&play(&reads, usize::MAX), None);
         let at = at % bytes.len();
         if flip % 2 == 0 { bytes.truncate(at) } else { bytes[at] ^= flip }
@@ -94,7 +94,7 @@ fn a_flood_of_cold_partitions_evicts_what_has_cooled_and_not_what_is_hot() {
 }
 
 #[test]
-fn one_tables_checkpoint_tells_and_changes_nothing_of_the_others() {
+fn a_checkpoint_of_one_table_neither_reveals_nor_changes_others() {
     let ledger = play(&[(0, 0, 1, 1, 0), (1, 0, 1, 1, 0)], usize::MAX);
     for (writes, reads) in [(Some("1"), None), (None, Some("1"))] {
         let mut again = play(&[], usize::MAX);

@@ -7,7 +7,7 @@ use flate2::{Crc, Decompress, FlushDecompress, Status};
 use zstd::stream::raw::Operation;
 
 use super::BLOCK_BYTES_MAX;
-use super::cursor::Flaw;
+use super::cursor::AvroError;
 
 pub(super) enum Codec {
     Null,
@@ -19,7 +19,7 @@ pub(super) enum Codec {
 
 impl Codec {
     /// Looks up the codec that a file's header names.
-    pub(super) fn named(name: &[u8]) -> Result<Codec, Flaw> {
+    pub(super) fn named(name: &[u8]) -> Result<Codec, AvroError> {
         match name {
             b"" | b"null" => Ok(Codec::Null),
             b"bzip2" => Ok(Codec::Bzip2),
@@ -30,7 +30,7 @@ impl Codec {
             }
             other => {
                 let name = String::from_utf8_lossy(&other[..other.len().min(40)]);
-                Err(Flaw::Unsupported(format!("the Avro codec `{name}`").into()))
+                Err(AvroError::Unsupported(format!("the Avro codec `{name}`").into()))
             }
         }
     }
@@ -40,7 +40,7 @@ impl Codec {
         &mut self,
         block: &'a [u8],
         buffer: &'a mut Vec<u8>,
-    ) -> Result<&'a [u8], Flaw> {
+    ) -> Result<&'a [u8], AvroError> {
         buffer.clear();
         match self {
             Codec::Null => return Ok(block),
@@ -53,24 +53,24 @@ impl Codec {
     }
 }
 
-fn too_large() -> Flaw {
-    Flaw::TooLarge("bytes of one block", BLOCK_BYTES_MAX)
+fn too_large() -> AvroError {
+    AvroError::TooLarge("bytes of one block", BLOCK_BYTES_MAX)
 }
 
-fn bzip2(block: &[u8], buffer: &mut Vec<u8>) -> Result<(), Flaw> {
+fn bzip2(block: &[u8], buffer: &mut Vec<u8>) -> Result<(), AvroError> {
     let mut decoder = bzip2::bufread::MultiBzDecoder::new(block).take(BLOCK_BYTES_MAX as u64 + 1);
-    decoder.read_to_end(buffer).map_err(|error| Flaw::damaged(format!("bzip2: {error}")))?;
+    decoder.read_to_end(buffer).map_err(|error| AvroError::damaged(format!("bzip2: {error}")))?;
     if buffer.len() > BLOCK_BYTES_MAX { Err(too_large()) } else { Ok(()) }
 }
 
-fn deflate(inflater: &mut Decompress, block: &[u8], buffer: &mut Vec<u8>) -> Result<(), Flaw> {
+fn deflate(inflater: &mut Decompress, block: &[u8], buffer: &mut Vec<u8>) -> Result<(), AvroError> {
     inflater.reset(false);
     buffer.reserve(block.len().saturating_mul(4).clamp(4096, BLOCK_BYTES_MAX));
     loop {
         let (taken, held) = (inflater.total_in(), buffer.len());
         let status = inflater
             .decompress_vec(&block[taken as usize..], buffer, FlushDecompress::None)
-            .map_err(|error| Flaw::damaged(format!("deflate: {error}")))?;
+            .map_err(|error| AvroError::damaged(format!("deflate: {error}")))?;
         if buffer.len() > BLOCK_BYTES_MAX {
             return Err(too_large());
         }
@@ -80,7 +80,7 @@ fn deflate(inflater: &mut Decompress, block: &[u8], buffer: &mut Vec<u8>) -> Res
         if buffer.len() == buffer.capacity() {
             buffer.reserve(buffer.len());
         } else if inflater.total_in() == taken && buffer.len() == held {
-            return Err(Flaw::damaged("deflate: a block is truncated"));
+            return Err(AvroError::damaged("deflate: a block is truncated"));
         }
     }
 }
@@ -91,10 +91,10 @@ fn snappy(
     decoder: &mut snap::raw::Decoder,
     block: &[u8],
     buffer: &mut Vec<u8>,
-) -> Result<(), Flaw> {
-    let damaged = |error: snap::Error| Flaw::damaged(format!("snappy: {error}"));
+) -> Result<(), AvroError> {
+    let damaged = |error: snap::Error| AvroError::damaged(format!("snappy: {error}"));
     let Some((block, checksum)) = block.split_last_chunk::<4>() else {
-        return Err(Flaw::damaged("snappy: a block without its checksum"));
+        return Err(AvroError::damaged("snappy: a block without its checksum"));
     };
     let length = snap::raw::decompress_len(block).map_err(damaged)?;
     // One snappy element yields at most 64 bytes, so a larger declared length is false.
@@ -107,7 +107,7 @@ fn snappy(
     let mut crc = Crc::new();
     crc.update(buffer);
     if crc.sum() != u32::from_be_bytes(*checksum) {
-        return Err(Flaw::damaged("snappy: block checksum mismatch"));
+        return Err(AvroError::damaged("snappy: block checksum mismatch"));
     }
     Ok(())
 }
@@ -117,7 +117,7 @@ fn zstandard(
     decoder: &mut zstd::stream::raw::Decoder<'static>,
     block: &[u8],
     buffer: &mut Vec<u8>,
-) -> Result<(), Flaw> {
+) -> Result<(), AvroError> {
     decoder.reinit().map_err(not_zstandard)?;
     buffer.resize(block.len().saturating_mul(4).clamp(4096, BLOCK_BYTES_MAX), 0);
     let (mut taken, mut held) = (0, 0);
@@ -136,11 +136,11 @@ fn zstandard(
         if held == buffer.len() {
             buffer.resize((2 * held).min(BLOCK_BYTES_MAX + 1), 0);
         } else if step.bytes_read == 0 && step.bytes_written == 0 {
-            return Err(Flaw::damaged("zstandard: a block is truncated"));
+            return Err(AvroError::damaged("zstandard: a block is truncated"));
         }
     }
 }
 
-fn not_zstandard(error: std::io::Error) -> Flaw {
-    Flaw::damaged(format!("zstandard: {error}"))
+fn not_zstandard(error: std::io::Error) -> AvroError {
+    AvroError::damaged(format!("zstandard: {error}"))
 }

@@ -2,7 +2,7 @@
 //! followed by the file's marker. Values themselves are read in `walk`.
 
 use super::codec::Codec;
-use super::cursor::{Cursor, Flaw};
+use super::cursor::{AvroError, Cursor};
 use super::schema::Schema;
 use super::walk::Walker;
 use super::{HEADER_BYTES_MAX, INFLATED_BYTES_MAX};
@@ -27,18 +27,19 @@ pub(super) struct Container<'a> {
 }
 
 impl<'a> Container<'a> {
-    pub(super) fn open(bytes: &'a [u8]) -> Result<Container<'a>, Flaw> {
+    pub(super) fn open(bytes: &'a [u8]) -> Result<Container<'a>, AvroError> {
         if bytes.starts_with(ENCRYPTED_MAGIC) {
-            return Err(Flaw::Unsupported("an encrypted file".into()));
+            return Err(AvroError::Unsupported("an encrypted file".into()));
         }
         let Some(rest) = bytes.strip_prefix(MAGIC) else {
-            return Err(Flaw::damaged("not an Avro file"));
+            return Err(AvroError::damaged("not an Avro file"));
         };
         let mut header = Cursor::new(&rest[..rest.len().min(HEADER_BYTES_MAX)]);
         let members = read_members(&mut header)?;
         let marker = header.take(MARKER_BYTES)?;
         let at = rest.len().min(HEADER_BYTES_MAX) - header.left();
-        let text = find(&members, "avro.schema").ok_or_else(|| Flaw::damaged("no Avro schema"))?;
+        let text =
+            find(&members, "avro.schema").ok_or_else(|| AvroError::damaged("no Avro schema"))?;
         let schema = Schema::parse(text)?;
         Ok(Container { schema, members, marker, blocks: Cursor::new(&rest[at..]) })
     }
@@ -49,9 +50,9 @@ impl<'a> Container<'a> {
     }
 
     /// Calls `read` for each value of the file. `read` must consume exactly that value.
-    pub(super) fn each<R>(&self, mut read: R) -> Result<(), Flaw>
+    pub(super) fn each<R>(&self, mut read: R) -> Result<(), AvroError>
     where
-        R: FnMut(&mut Walker<'_, '_>) -> Result<(), Flaw>,
+        R: FnMut(&mut Walker<'_, '_>) -> Result<(), AvroError>,
     {
         let mut codec = Codec::named(self.member("avro.codec").unwrap_or(b""))?;
         let mut blocks = Cursor::new(self.blocks.rest());
@@ -63,11 +64,13 @@ impl<'a> Container<'a> {
             let is_empty = count == 0 && block.is_empty();
             let block = if is_empty { block } else { codec.inflate(block, &mut buffer)? };
             if blocks.take(MARKER_BYTES)? != self.marker {
-                return Err(Flaw::damaged("a block is not followed by the file's sync marker"));
+                return Err(AvroError::damaged(
+                    "a block is not followed by the file's sync marker",
+                ));
             }
             inflated_bytes += block.len();
             if inflated_bytes > INFLATED_BYTES_MAX {
-                return Err(Flaw::TooLarge("decompressed bytes", INFLATED_BYTES_MAX));
+                return Err(AvroError::TooLarge("decompressed bytes", INFLATED_BYTES_MAX));
             }
             read_block(&self.schema, block, count, &mut read)?;
         }
@@ -75,13 +78,13 @@ impl<'a> Container<'a> {
     }
 }
 
-fn read_block<R>(schema: &Schema, block: &[u8], count: i64, read: &mut R) -> Result<(), Flaw>
+fn read_block<R>(schema: &Schema, block: &[u8], count: i64, read: &mut R) -> Result<(), AvroError>
 where
-    R: FnMut(&mut Walker<'_, '_>) -> Result<(), Flaw>,
+    R: FnMut(&mut Walker<'_, '_>) -> Result<(), AvroError>,
 {
     // A value takes at least one byte, so a false count cannot cause unbounded work.
     if count < 0 || count as u64 > block.len() as u64 {
-        return Err(Flaw::damaged(format!(
+        return Err(AvroError::damaged(format!(
             "invalid record count {count} for a block of length {}",
             block.len()
         )));
@@ -90,10 +93,10 @@ where
     for _ in 0..count {
         read(&mut walker)?;
     }
-    if walker.is_at_end() { Ok(()) } else { Err(Flaw::damaged("a block has trailing bytes")) }
+    if walker.is_at_end() { Ok(()) } else { Err(AvroError::damaged("a block has trailing bytes")) }
 }
 
-fn read_members<'a>(header: &mut Cursor<'a>) -> Result<Vec<HeaderMember<'a>>, Flaw> {
+fn read_members<'a>(header: &mut Cursor<'a>) -> Result<Vec<HeaderMember<'a>>, AvroError> {
     let mut members = Vec::new();
     loop {
         let mut count = header.long()?;
@@ -106,7 +109,7 @@ fn read_members<'a>(header: &mut Cursor<'a>) -> Result<Vec<HeaderMember<'a>>, Fl
         }
         for _ in 0..count {
             if members.len() == MEMBERS_MAX {
-                return Err(Flaw::TooLarge("entries of the Avro header", MEMBERS_MAX));
+                return Err(AvroError::TooLarge("entries of the Avro header", MEMBERS_MAX));
             }
             members.push((header.bytes()?, header.bytes()?));
         }

@@ -4,23 +4,23 @@ use crate::fault::Fault;
 
 /// A [`Fault`] without its path.
 #[derive(Debug)]
-pub(super) enum Flaw {
+pub(super) enum AvroError {
     Damaged(Box<str>),
     TooLarge(&'static str, usize),
     Unsupported(Box<str>),
 }
 
-impl Flaw {
-    pub(super) fn damaged(what: impl Into<Box<str>>) -> Flaw {
-        Flaw::Damaged(what.into())
+impl AvroError {
+    pub(super) fn damaged(what: impl Into<Box<str>>) -> AvroError {
+        AvroError::Damaged(what.into())
     }
 
     /// Converts the error to a fault of the object at `path`.
     pub(super) fn at(self, path: &str) -> Fault {
         match self {
-            Flaw::Damaged(what) => Fault::damaged(path, what),
-            Flaw::TooLarge(what, limit) => Fault::too_large(path, what, limit as u64),
-            Flaw::Unsupported(what) => Fault::unsupported(path, what),
+            AvroError::Damaged(what) => Fault::damaged(path, what),
+            AvroError::TooLarge(what, limit) => Fault::too_large(path, what, limit as u64),
+            AvroError::Unsupported(what) => Fault::unsupported(path, what),
         }
     }
 }
@@ -46,20 +46,20 @@ impl<'a> Cursor<'a> {
         self.bytes
     }
 
-    pub(super) fn byte(&mut self) -> Result<u8, Flaw> {
-        let (first, rest) = self.bytes.split_first().ok_or_else(torn)?;
+    pub(super) fn byte(&mut self) -> Result<u8, AvroError> {
+        let (first, rest) = self.bytes.split_first().ok_or_else(truncated)?;
         self.bytes = rest;
         Ok(*first)
     }
 
-    pub(super) fn take(&mut self, count: usize) -> Result<&'a [u8], Flaw> {
-        let (taken, rest) = self.bytes.split_at_checked(count).ok_or_else(torn)?;
+    pub(super) fn take(&mut self, count: usize) -> Result<&'a [u8], AvroError> {
+        let (taken, rest) = self.bytes.split_at_checked(count).ok_or_else(truncated)?;
         self.bytes = rest;
         Ok(taken)
     }
 
     /// Avro's `int` and `long`: zigzag, seven bits a byte, the lowest first.
-    pub(super) fn long(&mut self) -> Result<i64, Flaw> {
+    pub(super) fn long(&mut self) -> Result<i64, AvroError> {
         let mut value = 0_u64;
         for (index, byte) in self.bytes.iter().take(10).enumerate() {
             value |= u64::from(byte & 0x7f) << (7 * index);
@@ -68,23 +68,27 @@ impl<'a> Cursor<'a> {
                 return Ok((value >> 1) as i64 ^ -((value & 1) as i64));
             }
         }
-        Err(if self.bytes.len() < 10 { torn() } else { Flaw::damaged("a varint is too long") })
+        Err(if self.bytes.len() < 10 {
+            truncated()
+        } else {
+            AvroError::damaged("a varint is too long")
+        })
     }
 
     /// Reads a length, and checks it against the remaining bytes.
-    pub(super) fn length(&mut self) -> Result<usize, Flaw> {
-        let length =
-            usize::try_from(self.long()?).map_err(|_| Flaw::damaged("a length is negative"))?;
-        if length > self.left() { Err(torn()) } else { Ok(length) }
+    pub(super) fn length(&mut self) -> Result<usize, AvroError> {
+        let length = usize::try_from(self.long()?)
+            .map_err(|_| AvroError::damaged("a length is negative"))?;
+        if length > self.left() { Err(truncated()) } else { Ok(length) }
     }
 
     /// Reads Avro `bytes`, or a `string` without validating its UTF-8.
-    pub(super) fn bytes(&mut self) -> Result<&'a [u8], Flaw> {
+    pub(super) fn bytes(&mut self) -> Result<&'a [u8], AvroError> {
         let length = self.length()?;
         self.take(length)
     }
 }
 
-fn torn() -> Flaw {
-    Flaw::damaged("truncated in the middle of a value")
+fn truncated() -> AvroError {
+    AvroError::damaged("truncated in the middle of a value")
 }

@@ -2,7 +2,7 @@
 //! The writer's schema and every other field keep their bytes, so fields that this crate does not know survive.
 
 use super::container::Container;
-use super::cursor::{Cursor, Flaw};
+use super::cursor::{AvroError, Cursor};
 use super::encode::{AvroWriter, Encoder};
 use super::schema::{Member, Node, NodeId, Schema};
 use super::walk::Walker;
@@ -25,8 +25,8 @@ impl<'s> Record<'s> {
         bytes: &[u8],
         visit: &mut dyn FnMut(&mut Record<'_>),
     ) -> Result<(), Fault> {
-        let container = Container::open(bytes).map_err(|flaw| flaw.at(path))?;
-        each_record(&container, visit).map_err(|flaw| flaw.at(path))
+        let container = Container::open(bytes).map_err(|error| error.at(path))?;
+        each_record(&container, visit).map_err(|error| error.at(path))
     }
 
     /// The Avro file at `path` after `edit` has changed each record. The result is compressed with deflate.
@@ -47,21 +47,21 @@ impl<'s> Record<'s> {
         bytes: &[u8],
         edit: &mut dyn FnMut(&mut Record<'_>) -> bool,
     ) -> Result<Vec<u8>, Fault> {
-        let container = Container::open(bytes).map_err(|flaw| flaw.at(path))?;
+        let container = Container::open(bytes).map_err(|error| error.at(path))?;
         let mut writer = AvroWriter::like(&container);
         let written = each_record(&container, &mut |record| {
             if edit(record) {
                 writer.append(|output| record.write(output));
             }
         });
-        written.map_err(|flaw| flaw.at(path))?;
+        written.map_err(|error| error.at(path))?;
         Ok(writer.finish())
     }
 
-    fn read(walker: &mut Walker<'s, '_>, node: NodeId) -> Result<Record<'s>, Flaw> {
+    fn read(walker: &mut Walker<'s, '_>, node: NodeId) -> Result<Record<'s>, AvroError> {
         let schema = walker.schema();
         let Node::Record(members) = schema.node(node) else {
-            return Err(Flaw::damaged("expected a record"));
+            return Err(AvroError::damaged("expected a record"));
         };
         let mut fields = Vec::with_capacity(members.len());
         for member in members {
@@ -173,7 +173,7 @@ impl<'s> Record<'s> {
 fn each_record(
     container: &Container<'_>,
     visit: &mut dyn FnMut(&mut Record<'_>),
-) -> Result<(), Flaw> {
+) -> Result<(), AvroError> {
     container.each(|walker| {
         visit(&mut Record::read(walker, container.schema.root)?);
         Ok(())

@@ -7,7 +7,7 @@ use nilas_base::HashMap;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::container::Container;
-use super::cursor::Flaw;
+use super::cursor::AvroError;
 use super::file::{
     Commit, Content, FilePath, FileStatus, Format, Manifest, Packed, PackedPath, PackedVector, Span,
 };
@@ -81,26 +81,26 @@ impl Manifest {
     /// Reads the bytes of the manifest at `path`.
     pub fn parse(path: &Arc<str>, bytes: &[u8]) -> Result<Manifest, Fault> {
         let read = Container::open(bytes).and_then(|container| read(path, &container));
-        let mut manifest = read.map_err(|flaw| flaw.at(path))?;
+        let mut manifest = read.map_err(|error| error.at(path))?;
         manifest.length = bytes.len() as u64;
         Ok(manifest)
     }
 }
 
-fn read(path: &Arc<str>, container: &Container<'_>) -> Result<Manifest, Flaw> {
+fn read(path: &Arc<str>, container: &Container<'_>) -> Result<Manifest, AvroError> {
     let schema = &container.schema;
     let entry_plan = plan(schema.members(schema.root)?, ENTRY_ROLES);
     let data_file = node_of(&entry_plan, Role::DataFile)
-        .ok_or_else(|| Flaw::damaged("its entries have no data file"))?;
+        .ok_or_else(|| AvroError::damaged("its entries have no data file"))?;
     let file_plan = plan(schema.members(data_file)?, FILE_ROLES);
     for (plan, role) in [(&entry_plan, Role::Status), (&file_plan, Role::Path)] {
         if node_of(plan, role).is_none() {
-            return Err(Flaw::damaged(format!("its entries have no {role:?}").to_lowercase()));
+            return Err(AvroError::damaged(format!("its entries have no {role:?}").to_lowercase()));
         }
     }
-    let mut packing = Packing::new(container, node_of(&file_plan, Role::Partition))?;
-    container.each(|walker| packing.take(walker, &entry_plan, &file_plan))?;
-    Ok(packing.finish(path, content(container)))
+    let mut packer = Packer::new(container, node_of(&file_plan, Role::Partition))?;
+    container.each(|walker| packer.take(walker, &entry_plan, &file_plan))?;
+    Ok(packer.finish(path, content(container)))
 }
 
 fn content(container: &Container<'_>) -> ManifestContent {
@@ -134,7 +134,7 @@ struct Entry<'a> {
     vector_size: Option<i64>,
 }
 
-struct Packing {
+struct Packer {
     files: Vec<Packed>,
     text: String,
     folders: Vec<Span>,
@@ -145,11 +145,11 @@ struct Packing {
     vectors: Vec<PackedVector>,
 }
 
-impl Packing {
-    fn new(container: &Container<'_>, tuple: Option<NodeId>) -> Result<Packing, Flaw> {
+impl Packer {
+    fn new(container: &Container<'_>, tuple: Option<NodeId>) -> Result<Packer, AvroError> {
         let schema: &Schema = &container.schema;
         let spec = container.member("partition-spec");
-        Ok(Packing {
+        Ok(Packer {
             files: Vec::new(),
             text: String::new(),
             folders: Vec::new(),
@@ -166,9 +166,9 @@ impl Packing {
         walker: &mut Walker<'_, '_>,
         entry_plan: &Plan,
         file_plan: &Plan,
-    ) -> Result<(), Flaw> {
+    ) -> Result<(), AvroError> {
         let mut entry = Entry::default();
-        let no_file = || Flaw::damaged("an entry has no data file");
+        let no_file = || AvroError::damaged("an entry has no data file");
         for (role, node) in entry_plan {
             match role {
                 Role::Status => entry.status = walker.integer(*node)?,
@@ -190,7 +190,7 @@ impl Packing {
         walker: &mut Walker<'_, 'a>,
         plan: &Plan,
         entry: &mut Entry<'a>,
-    ) -> Result<(), Flaw> {
+    ) -> Result<(), AvroError> {
         for (role, node) in plan {
             let node = *node;
             match role {
@@ -210,20 +210,20 @@ impl Packing {
         Ok(())
     }
 
-    fn pack(&mut self, entry: &Entry<'_>) -> Result<(), Flaw> {
+    fn pack(&mut self, entry: &Entry<'_>) -> Result<(), AvroError> {
         if self.files.len() == ENTRIES_MAX {
-            return Err(Flaw::TooLarge("entries of one manifest", ENTRIES_MAX));
+            return Err(AvroError::TooLarge("entries of one manifest", ENTRIES_MAX));
         }
         let status = match entry.status {
             Some(0) => FileStatus::Existing,
             Some(1) => FileStatus::Added,
             Some(2) => FileStatus::Deleted,
             Some(other) => {
-                return Err(Flaw::damaged(format!("an entry has the invalid status {other}")));
+                return Err(AvroError::damaged(format!("an entry has the invalid status {other}")));
             }
-            None => return Err(Flaw::damaged("an entry has no status")),
+            None => return Err(AvroError::damaged("an entry has no status")),
         };
-        let path = entry.path.ok_or_else(|| Flaw::damaged("an entry without a path"))?;
+        let path = entry.path.ok_or_else(|| AvroError::damaged("an entry without a path"))?;
         let PackedPath { folder, name_start, name_length } = self.pack_path(path)?;
         let format = entry.format.unwrap_or(Format::Other);
         let content = content_of(entry.content, format);
@@ -245,7 +245,7 @@ impl Packing {
         Ok(())
     }
 
-    fn pack_vector(&mut self, entry: &Entry<'_>) -> Result<(), Flaw> {
+    fn pack_vector(&mut self, entry: &Entry<'_>) -> Result<(), AvroError> {
         if entry.offset.is_none() && entry.referenced.is_none() {
             return Ok(());
         }
@@ -260,9 +260,9 @@ impl Packing {
         Ok(())
     }
 
-    fn pack_path(&mut self, path: &str) -> Result<PackedPath, Flaw> {
+    fn pack_path(&mut self, path: &str) -> Result<PackedPath, AvroError> {
         if path.len() > PATH_BYTES_MAX {
-            return Err(Flaw::TooLarge("bytes of one path", PATH_BYTES_MAX));
+            return Err(AvroError::TooLarge("bytes of one path", PATH_BYTES_MAX));
         }
         let FilePath { folder, name } = FilePath::new(path);
         let folder = self.folder(folder);
@@ -301,7 +301,7 @@ impl Packing {
             sequence_number: entry.sequence_number,
             file_sequence_number: entry.file_sequence_number,
         };
-        let Packing { commits, commit_numbers, .. } = self;
+        let Packer { commits, commit_numbers, .. } = self;
         *commit_numbers.entry(commit).or_insert_with(|| {
             commits.push(commit);
             commits.len() as u32 - 1

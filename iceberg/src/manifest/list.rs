@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::MANIFESTS_MAX;
 use super::PATH_BYTES_MAX;
 use super::container::Container;
-use super::cursor::Flaw;
+use super::cursor::AvroError;
 use super::schema::NodeId;
 use super::walk::Walker;
 use crate::fault::Fault;
@@ -105,7 +105,7 @@ impl ManifestList {
     /// Reads the bytes of the manifest list at `path`.
     pub fn parse(path: &str, bytes: &[u8]) -> Result<ManifestList, Fault> {
         let manifests = Container::open(bytes).and_then(|container| read(&container));
-        let manifests = manifests.map_err(|flaw| flaw.at(path))?;
+        let manifests = manifests.map_err(|error| error.at(path))?;
         Ok(ManifestList { manifests, length: bytes.len() as u64 })
     }
 
@@ -116,7 +116,7 @@ impl ManifestList {
     }
 }
 
-fn read(container: &Container<'_>) -> Result<Vec<Arc<ManifestFile>>, Flaw> {
+fn read(container: &Container<'_>) -> Result<Vec<Arc<ManifestFile>>, AvroError> {
     let schema = &container.schema;
     let members = schema.members(schema.root)?;
     let plan: Vec<(Role, NodeId)> = members
@@ -132,7 +132,7 @@ fn read(container: &Container<'_>) -> Result<Vec<Arc<ManifestFile>>, Flaw> {
     let mut manifests = Vec::new();
     container.each(|walker| {
         if manifests.len() == MANIFESTS_MAX {
-            return Err(Flaw::TooLarge("manifests of one snapshot", MANIFESTS_MAX));
+            return Err(AvroError::TooLarge("manifests of one snapshot", MANIFESTS_MAX));
         }
         manifests.push(Arc::new(read_entry(walker, &plan)?));
         Ok(())
@@ -140,7 +140,10 @@ fn read(container: &Container<'_>) -> Result<Vec<Arc<ManifestFile>>, Flaw> {
     Ok(manifests)
 }
 
-fn read_entry(walker: &mut Walker<'_, '_>, plan: &[(Role, NodeId)]) -> Result<ManifestFile, Flaw> {
+fn read_entry(
+    walker: &mut Walker<'_, '_>,
+    plan: &[(Role, NodeId)],
+) -> Result<ManifestFile, AvroError> {
     let mut path: Option<Arc<str>> = None;
     let mut file = ManifestFile::named(&Arc::from(""));
     let count = |value: Option<i64>| value.and_then(|value| u64::try_from(value).ok());
@@ -167,9 +170,9 @@ fn read_entry(walker: &mut Walker<'_, '_>, plan: &[(Role, NodeId)]) -> Result<Ma
             Role::Skipped => walker.skip(node)?,
         }
     }
-    file.path = path.ok_or_else(|| Flaw::damaged("a manifest without a path"))?;
+    file.path = path.ok_or_else(|| AvroError::damaged("a manifest without a path"))?;
     if file.path.len() > PATH_BYTES_MAX {
-        return Err(Flaw::TooLarge("bytes of one path", PATH_BYTES_MAX));
+        return Err(AvroError::TooLarge("bytes of one path", PATH_BYTES_MAX));
     }
     Ok(file)
 }

@@ -6,7 +6,7 @@ use std::fmt::{self, Write};
 use nilas_base::HashMap;
 use serde_json::Value;
 
-use super::cursor::Flaw;
+use super::cursor::AvroError;
 use super::schema::{Logical, Node, NodeId, Schema};
 use super::walk::{Primitive, Walker};
 use crate::metadata::PartitionField;
@@ -40,7 +40,7 @@ pub enum PartitionValue {
 
 /// How a partition value is formatted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Shown {
+enum ValueFormat {
     Year,
     Month,
     Hour,
@@ -50,7 +50,7 @@ enum Shown {
 struct Column {
     node: NodeId,
     name: Box<str>,
-    shown: Shown,
+    shown: ValueFormat,
 }
 
 /// Reads the tuples of one manifest.
@@ -69,7 +69,7 @@ impl Partitions {
         tuple: Option<NodeId>,
         spec_id: i32,
         spec: Option<&[u8]>,
-    ) -> Result<Partitions, Flaw> {
+    ) -> Result<Partitions, AvroError> {
         let fields = spec.map_or(Vec::new(), spec_fields);
         let tuple = tuple.filter(|tuple| *schema.node(*tuple) != Node::Null);
         let members = tuple.map_or(Ok(&[][..]), |tuple| schema.members(tuple))?;
@@ -92,7 +92,11 @@ impl Partitions {
     }
 
     /// Reads the tuple at the walker's position, and returns its index.
-    pub(super) fn take(&mut self, walker: &mut Walker<'_, '_>, tuple: NodeId) -> Result<u32, Flaw> {
+    pub(super) fn take(
+        &mut self,
+        walker: &mut Walker<'_, '_>,
+        tuple: NodeId,
+    ) -> Result<u32, AvroError> {
         let raw = walker.raw(tuple)?;
         // Files of one partition are usually adjacent.
         if let Some((bytes, number)) = &self.last
@@ -102,7 +106,7 @@ impl Partitions {
         }
         let number = match self.known.get(raw) {
             Some(number) => *number,
-            None => self.learn(walker.schema(), tuple, raw)?,
+            None => self.parse_new(walker.schema(), tuple, raw)?,
         };
         self.last = Some((raw.into(), number));
         Ok(number)
@@ -120,7 +124,7 @@ impl Partitions {
         self.read.into()
     }
 
-    fn learn(&mut self, schema: &Schema, tuple: NodeId, raw: &[u8]) -> Result<u32, Flaw> {
+    fn parse_new(&mut self, schema: &Schema, tuple: NodeId, raw: &[u8]) -> Result<u32, AvroError> {
         let mut walker = Walker::new(schema, raw);
         let columns = if walker.present(tuple)?.is_some() { &self.columns[..] } else { &[] };
         let mut values = Vec::with_capacity(self.columns.len());
@@ -132,7 +136,7 @@ impl Partitions {
             }
             escape(&column.name, &mut text);
             text.push('=');
-            escape(&Showing(&value, column.shown).to_string(), &mut text);
+            escape(&Formatted(&value, column.shown).to_string(), &mut text);
             values.push(value);
         }
         let number = self.read.len() as u32;
@@ -161,18 +165,18 @@ fn logical_of(schema: &Schema, node: NodeId) -> Logical {
     }
 }
 
-fn shown(transform: &str, logical: Logical) -> Shown {
+fn shown(transform: &str, logical: Logical) -> ValueFormat {
     match transform {
-        "year" => Shown::Year,
-        "month" => Shown::Month,
-        "hour" => Shown::Hour,
+        "year" => ValueFormat::Year,
+        "month" => ValueFormat::Month,
+        "hour" => ValueFormat::Hour,
         // Some writers omit the logical type of days.
-        "day" => Shown::As(Logical::Date),
-        _ => Shown::As(logical),
+        "day" => ValueFormat::As(Logical::Date),
+        _ => ValueFormat::As(logical),
     }
 }
 
-fn read_value(walker: &mut Walker<'_, '_>, node: NodeId) -> Result<PartitionValue, Flaw> {
+fn read_value(walker: &mut Walker<'_, '_>, node: NodeId) -> Result<PartitionValue, AvroError> {
     let Some(node) = walker.present(node)? else { return Ok(PartitionValue::Null) };
     if let Node::Record(_) | Node::Array(_) | Node::Map(_) | Node::Enum(_) | Node::Union(_) =
         walker.schema().node(node)
@@ -203,9 +207,9 @@ fn escape(text: &str, into: &mut String) {
     }
 }
 
-struct Showing<'a>(&'a PartitionValue, Shown);
+struct Formatted<'a>(&'a PartitionValue, ValueFormat);
 
-impl fmt::Display for Showing<'_> {
+impl fmt::Display for Formatted<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.0, self.1) {
             (PartitionValue::Null, _) => out.write_str("null"),
@@ -222,22 +226,22 @@ impl fmt::Display for Showing<'_> {
 /// Larger values are not plausible times, and are formatted as plain numbers.
 const TIME_MAX: i64 = 1 << 40;
 
-fn show_integer(value: i64, how: Shown, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+fn show_integer(value: i64, how: ValueFormat, out: &mut fmt::Formatter<'_>) -> fmt::Result {
     let in_range = value.abs_diff(0) <= TIME_MAX.unsigned_abs();
     match how {
-        Shown::Year if in_range => write!(out, "{:04}", 1970 + value),
-        Shown::Month if in_range => {
+        ValueFormat::Year if in_range => write!(out, "{:04}", 1970 + value),
+        ValueFormat::Month if in_range => {
             write!(out, "{:04}-{:02}", 1970 + value.div_euclid(12), value.rem_euclid(12) + 1)
         }
-        Shown::Hour if in_range => {
+        ValueFormat::Hour if in_range => {
             show_date(value.div_euclid(24), out)?;
             write!(out, "-{:02}", value.rem_euclid(24))
         }
-        Shown::As(Logical::Date) if in_range => show_date(value, out),
-        Shown::As(Logical::Time) => show_time(value, 1_000_000, out),
-        Shown::As(Logical::TimestampMillis) => show_timestamp(value, 1_000, out),
-        Shown::As(Logical::TimestampMicros) => show_timestamp(value, 1_000_000, out),
-        Shown::As(Logical::TimestampNanos) => show_timestamp(value, 1_000_000_000, out),
+        ValueFormat::As(Logical::Date) if in_range => show_date(value, out),
+        ValueFormat::As(Logical::Time) => show_time(value, 1_000_000, out),
+        ValueFormat::As(Logical::TimestampMillis) => show_timestamp(value, 1_000, out),
+        ValueFormat::As(Logical::TimestampMicros) => show_timestamp(value, 1_000_000, out),
+        ValueFormat::As(Logical::TimestampNanos) => show_timestamp(value, 1_000_000_000, out),
         _ => write!(out, "{value}"),
     }
 }
@@ -274,12 +278,12 @@ fn show_date(day: i64, out: &mut fmt::Formatter<'_>) -> fmt::Result {
     write!(out, "{year:04}-{month:02}-{of_month:02}")
 }
 
-fn show_bytes(bytes: &[u8], how: Shown, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+fn show_bytes(bytes: &[u8], how: ValueFormat, out: &mut fmt::Formatter<'_>) -> fmt::Result {
     match how {
-        Shown::As(Logical::Decimal { scale }) if bytes.len() <= 16 && scale <= 38 => {
+        ValueFormat::As(Logical::Decimal { scale }) if bytes.len() <= 16 && scale <= 38 => {
             show_decimal(bytes, scale, out)
         }
-        Shown::As(Logical::Uuid) if bytes.len() == 16 => {
+        ValueFormat::As(Logical::Uuid) if bytes.len() == 16 => {
             for (index, byte) in bytes.iter().enumerate() {
                 let dash = if matches!(index, 4 | 6 | 8 | 10) { "-" } else { "" };
                 write!(out, "{dash}{byte:02x}")?;
@@ -305,31 +309,35 @@ fn show_decimal(bytes: &[u8], scale: u32, out: &mut fmt::Formatter<'_>) -> fmt::
 mod tests {
     use super::*;
 
-    fn check(value: PartitionValue, shown: Shown, expected: &str) {
-        assert_eq!(Showing(&value, shown).to_string(), expected);
+    fn check(value: PartitionValue, shown: ValueFormat, expected: &str) {
+        assert_eq!(Formatted(&value, shown).to_string(), expected);
     }
 
     #[test]
-    fn numbers_are_shown_as_what_they_stand_for() {
+    fn integers_are_formatted_by_transform_and_type() {
         let integer = PartitionValue::Integer;
-        check(integer(54), Shown::Year, "2024");
-        check(integer(-1), Shown::Month, "1969-12");
-        check(integer(648), Shown::Month, "2024-01");
-        check(integer(19_782), Shown::As(Logical::Date), "2024-02-29");
-        check(integer(-1), Shown::As(Logical::Date), "1969-12-31");
-        check(integer(-719_529), Shown::As(Logical::Date), "-001-12-31");
-        check(integer(19_782 * 24 + 5), Shown::Hour, "2024-02-29-05");
+        check(integer(54), ValueFormat::Year, "2024");
+        check(integer(-1), ValueFormat::Month, "1969-12");
+        check(integer(648), ValueFormat::Month, "2024-01");
+        check(integer(19_782), ValueFormat::As(Logical::Date), "2024-02-29");
+        check(integer(-1), ValueFormat::As(Logical::Date), "1969-12-31");
+        check(integer(-719_529), ValueFormat::As(Logical::Date), "-001-12-31");
+        check(integer(19_782 * 24 + 5), ValueFormat::Hour, "2024-02-29-05");
         let micros = 1_709_164_800_000_000;
-        let timestamp = Shown::As(Logical::TimestampMicros);
+        let timestamp = ValueFormat::As(Logical::TimestampMicros);
         check(integer(micros), timestamp, "2024-02-29T00:00:00");
         check(integer(micros + 3_661_000_001), timestamp, "2024-02-29T01:01:01.000001");
-        check(integer(-1), Shown::As(Logical::TimestampNanos), "1969-12-31T23:59:59.999999999");
-        check(integer(7), Shown::As(Logical::None), "7");
+        check(
+            integer(-1),
+            ValueFormat::As(Logical::TimestampNanos),
+            "1969-12-31T23:59:59.999999999",
+        );
+        check(integer(7), ValueFormat::As(Logical::None), "7");
     }
 
     #[test]
     fn no_number_panics_as_a_time() {
-        let how = [Shown::Year, Shown::Month, Shown::Hour];
+        let how = [ValueFormat::Year, ValueFormat::Month, ValueFormat::Hour];
         let logical = [
             Logical::Date,
             Logical::Time,
@@ -337,9 +345,9 @@ mod tests {
             Logical::TimestampMicros,
             Logical::TimestampNanos,
         ];
-        for shown in how.into_iter().chain(logical.map(Shown::As)) {
+        for shown in how.into_iter().chain(logical.map(ValueFormat::As)) {
             for value in [i64::MIN, i64::MIN + 1, -1, i64::MAX, TIME_MAX, -TIME_MAX] {
-                assert!(!Showing(&PartitionValue::Integer(value), shown).to_string().is_empty());
+                assert!(!Formatted(&PartitionValue::Integer(value), shown).to_string().is_empty());
             }
         }
     }
@@ -347,18 +355,22 @@ mod tests {
     #[test]
     fn bytes_are_shown_as_decimals_uuids_or_hex() {
         let bytes = |bytes: &[u8]| PartitionValue::Bytes(bytes.into());
-        let decimal = |scale| Shown::As(Logical::Decimal { scale });
+        let decimal = |scale| ValueFormat::As(Logical::Decimal { scale });
         check(bytes(&[0x04, 0xd2]), decimal(2), "12.34");
         check(bytes(&[0xff, 0xff]), decimal(2), "-0.01");
         check(bytes(&[5]), decimal(0), "5");
         check(bytes(&[0x80; 16]), decimal(38), "-1.69473963133173273960190490760135540608");
         check(bytes(&[0xab; 17]), decimal(2), &"ab".repeat(17));
-        check(bytes(&[1; 16]), Shown::As(Logical::Uuid), "01010101-0101-0101-0101-010101010101");
-        check(bytes(&[0, 255]), Shown::As(Logical::None), "00ff");
+        check(
+            bytes(&[1; 16]),
+            ValueFormat::As(Logical::Uuid),
+            "01010101-0101-0101-0101-010101010101",
+        );
+        check(bytes(&[0, 255]), ValueFormat::As(Logical::None), "00ff");
     }
 
     #[test]
-    fn what_parts_a_path_is_escaped_and_nothing_else() {
+    fn only_separators_and_control_characters_are_escaped() {
         let mut text = String::new();
         escape("a/b=c%2F d#é\n", &mut text);
         assert_eq!(text, "a%2Fb%3Dc%252F d#é%0A");

@@ -2,7 +2,7 @@
 //! field of an entry, column statistics included, where the node keeps only a few.
 
 use super::container::Container;
-use super::cursor::Flaw;
+use super::cursor::AvroError;
 use super::schema::{Logical, Node, NodeId};
 use super::walk::{Primitive, Walker, too_many};
 use crate::fault::Fault;
@@ -55,12 +55,12 @@ pub fn read_records(
         container.each(|walker| {
             let mut values_left = VALUES_MAX;
             match value(walker, container.schema.root, 0, &mut values_left)? {
-                Value::Record(fields) => visit(&fields).map_err(Flaw::damaged),
-                _ => Err(Flaw::damaged("expected a record")),
+                Value::Record(fields) => visit(&fields).map_err(AvroError::damaged),
+                _ => Err(AvroError::damaged("expected a record")),
             }
         })
     });
-    read.map_err(|flaw| flaw.at(path))
+    read.map_err(|error| error.at(path))
 }
 
 fn value<'v, 's: 'v, 'a: 'v>(
@@ -68,7 +68,7 @@ fn value<'v, 's: 'v, 'a: 'v>(
     node: NodeId,
     depth: usize,
     values_left: &mut usize,
-) -> Result<Value<'v>, Flaw> {
+) -> Result<Value<'v>, AvroError> {
     if *values_left == 0 || depth == DEPTH_MAX {
         return Err(too_many());
     }
@@ -103,7 +103,9 @@ fn value<'v, 's: 'v, 'a: 'v>(
             Primitive::Integer(value) if *kind == Node::Int => Value::Int(value as i32),
             Primitive::Integer(value) if schema.logical(node) == Logical::TimestampMillis => {
                 let microseconds = value.checked_mul(1000);
-                Value::Long(microseconds.ok_or_else(|| Flaw::damaged("a timestamp is too large"))?)
+                Value::Long(
+                    microseconds.ok_or_else(|| AvroError::damaged("a timestamp is too large"))?,
+                )
             }
             Primitive::Integer(value) => Value::Long(value),
             Primitive::Float(bits) => Value::Float(f32::from_bits(bits)),

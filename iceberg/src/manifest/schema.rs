@@ -4,7 +4,7 @@
 use nilas_base::HashMap;
 use serde_json::Value;
 
-use super::cursor::Flaw;
+use super::cursor::AvroError;
 
 /// Iceberg's own schemas have about sixty nodes.
 const NODES_MAX: usize = 1 << 14;
@@ -56,12 +56,12 @@ pub(super) struct Schema {
 }
 
 impl Schema {
-    pub(super) fn parse(text: &[u8]) -> Result<Schema, Flaw> {
+    pub(super) fn parse(text: &[u8]) -> Result<Schema, AvroError> {
         let json: Value = serde_json::from_slice(text)
-            .map_err(|error| Flaw::damaged(format!("invalid Avro schema: {error}")))?;
-        let mut building = Building { nodes: Vec::new(), named: HashMap::default() };
-        let root = building.node(&json, "")?;
-        Ok(Schema { nodes: building.nodes, root })
+            .map_err(|error| AvroError::damaged(format!("invalid Avro schema: {error}")))?;
+        let mut builder = SchemaBuilder { nodes: Vec::new(), named: HashMap::default() };
+        let root = builder.node(&json, "")?;
+        Ok(Schema { nodes: builder.nodes, root })
     }
 
     pub(super) fn node(&self, id: NodeId) -> &Node {
@@ -73,7 +73,7 @@ impl Schema {
     }
 
     /// The members of a record, or of the only record in a union.
-    pub(super) fn members(&self, id: NodeId) -> Result<&[Member], Flaw> {
+    pub(super) fn members(&self, id: NodeId) -> Result<&[Member], AvroError> {
         match self.node(id) {
             Node::Record(members) => Ok(members),
             Node::Union(branches) => {
@@ -88,25 +88,25 @@ impl Schema {
     }
 }
 
-fn no_record() -> Flaw {
-    Flaw::damaged("invalid Avro schema: expected a record")
+fn no_record() -> AvroError {
+    AvroError::damaged("invalid Avro schema: expected a record")
 }
 
-struct Building {
+struct SchemaBuilder {
     nodes: Vec<(Node, Logical)>,
     named: HashMap<String, NodeId>,
 }
 
-impl Building {
-    fn push(&mut self, node: Node) -> Result<NodeId, Flaw> {
+impl SchemaBuilder {
+    fn push(&mut self, node: Node) -> Result<NodeId, AvroError> {
         if self.nodes.len() == NODES_MAX {
-            return Err(Flaw::TooLarge("nodes of the Avro schema", NODES_MAX));
+            return Err(AvroError::TooLarge("nodes of the Avro schema", NODES_MAX));
         }
         self.nodes.push((node, Logical::None));
         Ok(self.nodes.len() - 1)
     }
 
-    fn node(&mut self, json: &Value, space: &str) -> Result<NodeId, Flaw> {
+    fn node(&mut self, json: &Value, space: &str) -> Result<NodeId, AvroError> {
         match json {
             Value::String(name) => self.by_name(name, space),
             Value::Array(branches) => {
@@ -119,7 +119,7 @@ impl Building {
         }
     }
 
-    fn by_name(&mut self, name: &str, space: &str) -> Result<NodeId, Flaw> {
+    fn by_name(&mut self, name: &str, space: &str) -> Result<NodeId, AvroError> {
         if let Some(node) = primitive(name) {
             return self.push(node);
         }
@@ -127,7 +127,7 @@ impl Building {
         known.copied().ok_or_else(|| unknown(&Value::from(name)))
     }
 
-    fn object(&mut self, json: &Value, space: &str) -> Result<NodeId, Flaw> {
+    fn object(&mut self, json: &Value, space: &str) -> Result<NodeId, AvroError> {
         let Some(kind) = json["type"].as_str() else {
             return self.node(&json["type"], space); // A type wrapped in another.
         };
@@ -164,7 +164,7 @@ impl Building {
         Ok(id)
     }
 
-    fn record(&mut self, json: &Value, space: &str) -> Result<NodeId, Flaw> {
+    fn record(&mut self, json: &Value, space: &str) -> Result<NodeId, AvroError> {
         // Register the record before parsing its fields, which may refer to it.
         let id = self.push(Node::Record(Vec::new()))?;
         let space = self.name(json, space, id);
@@ -225,7 +225,7 @@ fn logical(json: &Value) -> Logical {
     }
 }
 
-fn unknown(json: &Value) -> Flaw {
+fn unknown(json: &Value) -> AvroError {
     let text: String = json.to_string().chars().take(60).collect();
-    Flaw::damaged(format!("invalid Avro schema: unknown type {text}"))
+    AvroError::damaged(format!("invalid Avro schema: unknown type {text}"))
 }

@@ -120,7 +120,7 @@ fn vectors_of_one_puffin_file_are_files_of_their_own() {
 }
 
 #[test]
-fn names_stand_in_where_ids_are_missing() {
+fn fields_without_ids_are_matched_by_name() {
     let sample = SampleManifest { ids: false, ..SampleManifest::of_version(3) };
     let manifest = parse(&sample.write(&odd_files()));
     assert_eq!(manifest.file(1).path.to_string(), "s3://b/t/data/a%2Fb");
@@ -172,7 +172,7 @@ fn whole_records_have_the_ids_and_values_of_their_fields() {
 }
 
 #[test]
-fn a_manifest_without_entries_is_one() {
+fn a_manifest_may_have_no_entries() {
     let manifest = parse(&SampleManifest::of_version(2).write(&[]));
     assert!(manifest.is_empty());
 }

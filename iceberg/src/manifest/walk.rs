@@ -2,7 +2,7 @@
 //! the rest. Work is bounded by the size of the input, because a malicious schema can describe
 //! billions of zero-byte values.
 
-use super::cursor::{Cursor, Flaw};
+use super::cursor::{AvroError, Cursor};
 use super::schema::{Node, NodeId, Schema};
 
 /// Limit on the nesting of skipped values.
@@ -34,7 +34,7 @@ impl<'s, 'a> Walker<'s, 'a> {
     }
 
     /// Resolves a union to its branch. Returns `None` for a null.
-    pub(super) fn present(&mut self, node: NodeId) -> Result<Option<NodeId>, Flaw> {
+    pub(super) fn present(&mut self, node: NodeId) -> Result<Option<NodeId>, AvroError> {
         let chosen = match self.schema.node(node) {
             Node::Union(branches) => self.branch(branches)?,
             _ => node,
@@ -42,40 +42,40 @@ impl<'s, 'a> Walker<'s, 'a> {
         Ok((*self.schema.node(chosen) != Node::Null).then_some(chosen))
     }
 
-    fn branch(&mut self, branches: &[NodeId]) -> Result<NodeId, Flaw> {
+    fn branch(&mut self, branches: &[NodeId]) -> Result<NodeId, AvroError> {
         let index = usize::try_from(self.cursor.long()?).ok();
         let branch = index.and_then(|index| branches.get(index));
-        branch.copied().ok_or_else(|| Flaw::damaged("a union index is out of range"))
+        branch.copied().ok_or_else(|| AvroError::damaged("a union index is out of range"))
     }
 
     /// An `int` or a `long`, if it is not null.
-    pub(super) fn integer(&mut self, node: NodeId) -> Result<Option<i64>, Flaw> {
+    pub(super) fn integer(&mut self, node: NodeId) -> Result<Option<i64>, AvroError> {
         let Some(node) = self.present(node)? else { return Ok(None) };
         match self.schema.node(node) {
             Node::Int => self.int().map(Some),
             Node::Long => self.cursor.long().map(Some),
-            _ => Err(Flaw::damaged("expected an int or a long")),
+            _ => Err(AvroError::damaged("expected an int or a long")),
         }
     }
 
-    fn int(&mut self) -> Result<i64, Flaw> {
+    fn int(&mut self) -> Result<i64, AvroError> {
         let value = self.cursor.long()?;
         i32::try_from(value)
             .map(i64::from)
-            .map_err(|_| Flaw::damaged("an int does not fit in 32 bits"))
+            .map_err(|_| AvroError::damaged("an int does not fit in 32 bits"))
     }
 
     /// A `string`, if it is not null.
-    pub(super) fn text(&mut self, node: NodeId) -> Result<Option<&'a str>, Flaw> {
+    pub(super) fn text(&mut self, node: NodeId) -> Result<Option<&'a str>, AvroError> {
         let Some(node) = self.present(node)? else { return Ok(None) };
         match self.schema.node(node) {
             Node::Text | Node::Bytes => utf8(self.cursor.bytes()?).map(Some),
-            _ => Err(Flaw::damaged("expected a string")),
+            _ => Err(AvroError::damaged("expected a string")),
         }
     }
 
     /// A `string` or the symbol of an `enum`, passed through `read`; a null is the empty string.
-    pub(super) fn word<T>(&mut self, node: NodeId, read: fn(&str) -> T) -> Result<T, Flaw> {
+    pub(super) fn word<T>(&mut self, node: NodeId, read: fn(&str) -> T) -> Result<T, AvroError> {
         let Some(node) = self.present(node)? else { return Ok(read("")) };
         match self.schema.node(node) {
             Node::Enum(symbols) => self.symbol(symbols).map(read),
@@ -83,14 +83,14 @@ impl<'s, 'a> Walker<'s, 'a> {
         }
     }
 
-    pub(super) fn symbol(&mut self, symbols: &'s [Box<str>]) -> Result<&'s str, Flaw> {
+    pub(super) fn symbol(&mut self, symbols: &'s [Box<str>]) -> Result<&'s str, AvroError> {
         let index = usize::try_from(self.cursor.long()?).ok();
         let symbol = index.and_then(|index| symbols.get(index));
-        symbol.map(|it| &**it).ok_or_else(|| Flaw::damaged("an enum index is out of range"))
+        symbol.map(|it| &**it).ok_or_else(|| AvroError::damaged("an enum index is out of range"))
     }
 
     /// Skips a value, and returns whether it is neither null nor empty.
-    pub(super) fn has_content(&mut self, node: NodeId) -> Result<bool, Flaw> {
+    pub(super) fn has_content(&mut self, node: NodeId) -> Result<bool, AvroError> {
         let Some(node) = self.present(node)? else { return Ok(false) };
         match self.schema.node(node) {
             Node::Bytes | Node::Text => Ok(!self.cursor.bytes()?.is_empty()),
@@ -99,7 +99,7 @@ impl<'s, 'a> Walker<'s, 'a> {
     }
 
     /// Reads a primitive value that is not null.
-    pub(super) fn primitive(&mut self, node: NodeId) -> Result<Primitive<'a>, Flaw> {
+    pub(super) fn primitive(&mut self, node: NodeId) -> Result<Primitive<'a>, AvroError> {
         Ok(match self.schema.node(node) {
             Node::Boolean => Primitive::Boolean(self.boolean()?),
             Node::Int => Primitive::Integer(self.int()?),
@@ -109,41 +109,41 @@ impl<'s, 'a> Walker<'s, 'a> {
             Node::Bytes => Primitive::Bytes(self.cursor.bytes()?),
             Node::Text => Primitive::Text(utf8(self.cursor.bytes()?)?),
             Node::Fixed(size) => Primitive::Bytes(self.cursor.take(*size)?),
-            _ => return Err(Flaw::damaged("expected a primitive value")),
+            _ => return Err(AvroError::damaged("expected a primitive value")),
         })
     }
 
-    fn boolean(&mut self) -> Result<bool, Flaw> {
+    fn boolean(&mut self) -> Result<bool, AvroError> {
         match self.cursor.byte()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(Flaw::damaged("a boolean is neither 0 nor 1")),
+            _ => Err(AvroError::damaged("a boolean is neither 0 nor 1")),
         }
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Flaw> {
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], AvroError> {
         let bytes = self.cursor.take(N)?;
         Ok(bytes.try_into().expect("as many were taken"))
     }
 
     /// Skips a value, and returns its encoded bytes.
-    pub(super) fn raw(&mut self, node: NodeId) -> Result<&'a [u8], Flaw> {
+    pub(super) fn raw(&mut self, node: NodeId) -> Result<&'a [u8], AvroError> {
         let from = self.cursor.rest();
         self.skip(node)?;
         Ok(&from[..from.len() - self.cursor.left()])
     }
 
-    pub(super) fn skip(&mut self, node: NodeId) -> Result<(), Flaw> {
+    pub(super) fn skip(&mut self, node: NodeId) -> Result<(), AvroError> {
         self.skip_at(node, 0)
     }
 
     /// Charges one value to the block's bound on work.
-    pub(super) fn count_visit(&mut self) -> Result<(), Flaw> {
+    pub(super) fn count_visit(&mut self) -> Result<(), AvroError> {
         self.visits_left = self.visits_left.checked_sub(1).ok_or_else(too_many)?;
         Ok(())
     }
 
-    fn skip_at(&mut self, node: NodeId, depth: usize) -> Result<(), Flaw> {
+    fn skip_at(&mut self, node: NodeId, depth: usize) -> Result<(), AvroError> {
         if depth == DEPTH_MAX {
             return Err(too_many());
         }
@@ -178,8 +178,8 @@ impl<'s, 'a> Walker<'s, 'a> {
     /// with a negative count and a size in bytes. A count of 0 ends the items.
     pub(super) fn each_item(
         &mut self,
-        mut read: impl FnMut(&mut Self) -> Result<(), Flaw>,
-    ) -> Result<(), Flaw> {
+        mut read: impl FnMut(&mut Self) -> Result<(), AvroError>,
+    ) -> Result<(), AvroError> {
         loop {
             let mut count = self.cursor.long()?;
             if count == 0 {
@@ -188,7 +188,7 @@ impl<'s, 'a> Walker<'s, 'a> {
             if count < 0 {
                 count = count
                     .checked_neg()
-                    .ok_or_else(|| Flaw::damaged("a block count is out of range"))?;
+                    .ok_or_else(|| AvroError::damaged("a block count is out of range"))?;
                 // The size is untrusted, so the block is decoded rather than skipped.
                 self.cursor.long()?;
             }
@@ -212,10 +212,10 @@ pub(super) enum Primitive<'a> {
     Bytes(&'a [u8]),
 }
 
-pub(super) fn too_many() -> Flaw {
-    Flaw::damaged("values are nested too deeply or are too many")
+pub(super) fn too_many() -> AvroError {
+    AvroError::damaged("values are nested too deeply or are too many")
 }
 
-fn utf8(bytes: &[u8]) -> Result<&str, Flaw> {
-    std::str::from_utf8(bytes).map_err(|_| Flaw::damaged("a string is not valid UTF-8"))
+fn utf8(bytes: &[u8]) -> Result<&str, AvroError> {
+    std::str::from_utf8(bytes).map_err(|_| AvroError::damaged("a string is not valid UTF-8"))
 }

@@ -5,7 +5,7 @@
 use super::fact::{FileFact, FileFormat, FileKind, ListedFile};
 use super::names::Names;
 use super::path_hash::FileId;
-use super::slots::{Known, Slots};
+use super::slots::{Keyed, Slots};
 
 /// A file of one table.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +22,7 @@ pub(super) struct Entry {
 
 const _: () = assert!(size_of::<Option<Entry>>() == 32, "two in a cache line");
 
-impl Known for Entry {
+impl Keyed for Entry {
     fn id(&self) -> FileId {
         self.id
     }

@@ -17,15 +17,15 @@ use crate::footer::Footer;
 
 /// Memory charged per footer in addition to its ranges and columns: its slots in the map and the
 /// queue, each of which may be half empty, and in the index.
-const PLACE_BYTES: usize = 256;
+const OVERHEAD_BYTES: usize = 256;
 /// The queue is rebuilt when its stale entries outnumber the footers by more than this.
-const OUTDATED_MAX: usize = 64;
+const STALE_ENTRIES_MAX: usize = 64;
 
 pub struct FooterCache {
     hash: Arc<PathHash>,
     budget_bytes: usize,
     charged_bytes: usize,
-    kept: HashMap<FileId, Kept>,
+    cached: HashMap<FileId, CachedFooter>,
     /// Eviction order, oldest stamp first. Stamps may be stale: a footer that was used since is
     /// queued again when it is popped.
     queue: BinaryHeap<Reverse<(u64, FileId)>>,
@@ -35,7 +35,7 @@ pub struct FooterCache {
     evicted: u64,
 }
 
-struct Kept {
+struct CachedFooter {
     footer: PackedFooter,
     stamp: u64,
 }
@@ -47,7 +47,7 @@ impl FooterCache {
             hash,
             budget_bytes,
             charged_bytes: 0,
-            kept: HashMap::default(),
+            cached: HashMap::default(),
             queue: BinaryHeap::new(),
             columns: HashMap::default(),
             now: 0,
@@ -65,13 +65,13 @@ impl FooterCache {
         self.charged_bytes += charge(&footer);
         self.now += 1;
         let stamp = self.now;
-        self.kept.insert(id, Kept { footer, stamp });
+        self.cached.insert(id, CachedFooter { footer, stamp });
         self.queue.push(Reverse((stamp, id)));
         while self.charged_bytes > self.budget_bytes && self.evict() {
             self.evicted += 1;
         }
         self.tidy_queue();
-        self.kept.contains_key(&id)
+        self.cached.contains_key(&id)
     }
 
     /// Drops the footer of a file whose content may have changed.
@@ -80,7 +80,7 @@ impl FooterCache {
     }
 
     pub fn contains(&self, bucket: &[u8], key: &[u8]) -> bool {
-        self.kept.contains_key(&self.hash.file_id(bucket, key))
+        self.cached.contains_key(&self.hash.file_id(bucket, key))
     }
 
     /// Collects the footers that were used through `mapper` since the last call. Call it
@@ -88,18 +88,18 @@ impl FooterCache {
     pub fn note_uses(&mut self, mapper: &Mapper) {
         self.now += 1;
         for id in mapper.footers.take_used() {
-            if let Some(kept) = self.kept.get_mut(&id) {
-                kept.stamp = self.now;
+            if let Some(cached) = self.cached.get_mut(&id) {
+                cached.stamp = self.now;
             }
         }
     }
 
     pub fn len(&self) -> usize {
-        self.kept.len()
+        self.cached.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.kept.is_empty()
+        self.cached.is_empty()
     }
 
     /// Number of footers evicted so far.
@@ -115,10 +115,10 @@ impl FooterCache {
 
     /// Heap usage. Footers that an index shares are counted by both.
     pub fn memory_bytes(&self) -> usize {
-        let footers: usize = self.kept.values().map(|kept| kept.footer.memory_bytes()).sum();
+        let footers: usize = self.cached.values().map(|cached| cached.footer.memory_bytes()).sum();
         let columns: usize = self.columns.keys().map(|columns| columns.memory_bytes()).sum();
         let queue = self.queue.capacity() * size_of::<Reverse<(u64, FileId)>>();
-        let maps = self.kept.allocation_size() + self.columns.allocation_size();
+        let maps = self.cached.allocation_size() + self.columns.allocation_size();
         footers + columns + queue + maps
     }
 
@@ -128,7 +128,7 @@ impl FooterCache {
 
     /// Removes the footers of files for which `listed` returns false.
     pub(super) fn retain(&mut self, listed: impl Fn(FileId) -> bool) {
-        let gone: Vec<FileId> = self.kept.keys().copied().filter(|id| !listed(*id)).collect();
+        let gone: Vec<FileId> = self.cached.keys().copied().filter(|id| !listed(*id)).collect();
         gone.into_iter().for_each(|id| self.remove(id));
         self.tidy_queue();
     }
@@ -136,7 +136,7 @@ impl FooterCache {
     /// All footers, ascending by hash.
     pub(super) fn sorted(&self) -> Vec<(FileId, PackedFooter)> {
         let mut footers: Vec<(FileId, PackedFooter)> =
-            self.kept.iter().map(|(id, kept)| (*id, kept.footer.clone())).collect();
+            self.cached.iter().map(|(id, cached)| (*id, cached.footer.clone())).collect();
         footers.sort_unstable_by_key(|(id, _)| *id);
         footers
     }
@@ -146,12 +146,12 @@ impl FooterCache {
     /// Stamps only grow, so a current stamp at the head of the queue is the smallest of all.
     fn evict(&mut self) -> bool {
         while let Some(Reverse((stamp, id))) = self.queue.pop() {
-            match self.kept.get(&id) {
-                Some(kept) if kept.stamp == stamp => {
+            match self.cached.get(&id) {
+                Some(cached) if cached.stamp == stamp => {
                     self.remove(id);
                     return true;
                 }
-                Some(kept) => self.queue.push(Reverse((kept.stamp, id))),
+                Some(cached) => self.queue.push(Reverse((cached.stamp, id))),
                 None => {}
             }
         }
@@ -159,7 +159,7 @@ impl FooterCache {
     }
 
     fn remove(&mut self, id: FileId) {
-        let Some(Kept { footer, .. }) = self.kept.remove(&id) else { return };
+        let Some(CachedFooter { footer, .. }) = self.cached.remove(&id) else { return };
         self.charged_bytes -= charge(&footer);
         let columns = footer.columns();
         let users = self.columns.get_mut(columns).expect("a kept footer's columns are counted");
@@ -185,13 +185,13 @@ impl FooterCache {
 
     /// Bounds the stale entries that replaced and removed footers leave in the queue.
     fn tidy_queue(&mut self) {
-        if self.queue.len() > 2 * self.kept.len() + OUTDATED_MAX {
-            let entries = self.kept.iter().map(|(id, kept)| Reverse((kept.stamp, *id)));
+        if self.queue.len() > 2 * self.cached.len() + STALE_ENTRIES_MAX {
+            let entries = self.cached.iter().map(|(id, cached)| Reverse((cached.stamp, *id)));
             self.queue = entries.collect();
         }
     }
 }
 
 fn charge(footer: &PackedFooter) -> usize {
-    PLACE_BYTES + footer.memory_bytes()
+    OVERHEAD_BYTES + footer.memory_bytes()
 }

@@ -8,7 +8,7 @@ use nilas_base::HashSet;
 
 use super::packed::PackedFooter;
 use super::path_hash::FileId;
-use super::slots::{Known, Slots};
+use super::slots::{Keyed, Slots};
 
 pub(super) struct FooterTable {
     footers: Slots<Placed>,
@@ -21,7 +21,7 @@ struct Placed {
     used: AtomicBool,
 }
 
-impl Known for Placed {
+impl Keyed for Placed {
     fn id(&self) -> FileId {
         self.id
     }

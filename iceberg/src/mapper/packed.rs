@@ -23,11 +23,11 @@ use crate::footer::{Footer, Part, Span};
 /// The header holds the numbers of ranges, runs, words per offset, and columns.
 const HEAD_WORDS: usize = 4;
 /// Fan-out of the search tree: 16 words are one cache line.
-const FAN: usize = 16;
+const FAN_OUT: usize = 16;
 /// Steps of a search: a footer has fewer than 16⁷ ranges.
 const STEPS_MAX: usize = 7;
 /// The label of a gap that belongs to no column.
-const NOBODY: u32 = u32::MAX;
+const GAP: u32 = u32::MAX;
 /// The difference between the labels of adjacent columns. A label's low two bits are the part.
 const STEP: u32 = Part::ALL.len() as u32;
 
@@ -49,7 +49,7 @@ struct Draft {
 
 impl Draft {
     fn push(&mut self, start: u64, label: u32) {
-        if self.next_label != Some(label) || label == NOBODY {
+        if self.next_label != Some(label) || label == GAP {
             self.runs.push((self.starts.len() as u32, label));
         }
         self.starts.push(start);
@@ -65,12 +65,12 @@ impl PackedFooter {
         let mut end = 0;
         for Span { row_group, column, part, range } in &footer.spans {
             if draft.starts.is_empty() || range.start > end {
-                draft.push(end, NOBODY);
+                draft.push(end, GAP);
             }
             draft.push(range.start, (row_group * column_count + column) * STEP + *part as u32);
             end = range.end;
         }
-        draft.push(end, NOBODY);
+        draft.push(end, GAP);
         PackedFooter { words: draft.pack(column_count), columns }
     }
 
@@ -113,7 +113,7 @@ impl Draft {
         words.extend(runs.iter().map(|(_, label)| *label));
         let (sizes, steps) = level_sizes(starts.len());
         for step in (0..steps).rev() {
-            let level = starts.iter().step_by(FAN.pow(step as u32));
+            let level = starts.iter().step_by(FAN_OUT.pow(step as u32));
             debug_assert_eq!(level.len(), sizes[step], "what a search reckons with");
             for start in level {
                 words.push(*start as u32);
@@ -129,8 +129,8 @@ fn level_sizes(spans: usize) -> ([usize; STEPS_MAX], usize) {
     let mut sizes = [0; STEPS_MAX];
     sizes[0] = spans;
     let mut steps = 1;
-    while sizes[steps - 1] > FAN {
-        sizes[steps] = sizes[steps - 1].div_ceil(FAN);
+    while sizes[steps - 1] > FAN_OUT {
+        sizes[steps] = sizes[steps - 1].div_ceil(FAN_OUT);
         steps += 1;
     }
     (sizes, steps)
@@ -164,7 +164,7 @@ impl View<'_> {
         let mut found = 0;
         for size in sizes[..steps].iter().rev() {
             let (level, below) = tree.split_at(size * self.width);
-            let node = found * FAN..(found * FAN + FAN).min(*size);
+            let node = found * FAN_OUT..(found * FAN_OUT + FAN_OUT).min(*size);
             let before = node.clone().filter(|it| start_at(level, *it, self.width) <= at).count();
             found = node.start + before - 1;
             tree = below;
@@ -213,7 +213,7 @@ impl<'a> Overlaps<'a> {
     fn advance(&mut self) -> u32 {
         let run_first = self.view.run_firsts[self.run];
         let label = match self.view.run_labels[self.run] {
-            NOBODY => NOBODY,
+            GAP => GAP,
             first => first + (self.span as u32 - run_first) * STEP,
         };
         self.span += 1;
@@ -235,7 +235,7 @@ impl Iterator for Overlaps<'_> {
                 return None;
             }
             let label = self.advance();
-            if label != NOBODY {
+            if label != GAP {
                 let chunk = label / STEP;
                 let column = chunk % self.view.column_count;
                 return Some(Overlap {

@@ -6,10 +6,10 @@ use super::path_hash::FileId;
 
 /// The load factor is `OCCUPIED / SLOTS`. At 3/4, an entry is on average one or two slots after its
 /// home slot. At 17/20 it is three, which is another cache line, and lookups took a tenth longer.
-const PLACES: usize = 4;
-const TAKEN: usize = 3;
+const SLOTS: usize = 4;
+const OCCUPIED: usize = 3;
 
-pub(super) trait Known {
+pub(super) trait Keyed {
     fn id(&self) -> FileId;
 }
 
@@ -20,11 +20,11 @@ pub(super) struct Slots<T> {
     count: usize,
 }
 
-impl<T: Known> Slots<T> {
+impl<T: Keyed> Slots<T> {
     /// `entries` must be sorted by hash. Duplicate hashes are allowed.
     pub(super) fn new(entries: impl ExactSizeIterator<Item = T>) -> Slots<T> {
         let count = entries.len();
-        let places = count * PLACES / TAKEN + 1;
+        let places = count * SLOTS / OCCUPIED + 1;
         let mut slots = Vec::with_capacity(places);
         for entry in entries {
             let place = place(entry.id(), places as u64);
@@ -69,7 +69,7 @@ fn place(id: FileId, places: u64) -> usize {
 mod tests {
     use super::*;
 
-    impl Known for u128 {
+    impl Keyed for u128 {
         fn id(&self) -> FileId {
             FileId(*self)
         }
@@ -77,7 +77,7 @@ mod tests {
 
     /// Covers hashes that cluster at either end or at one slot, and equal hashes.
     #[test]
-    fn what_is_in_is_found_and_nothing_else() {
+    fn exactly_the_inserted_hashes_are_found() {
         let crowds = [
             vec![],
             vec![0],

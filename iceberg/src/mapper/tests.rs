@@ -145,7 +145,7 @@ fn a_column_without_a_field_id_is_known_by_its_path() {
 }
 
 #[test]
-fn what_two_tables_list_is_known_until_both_let_go_of_it() {
+fn a_shared_file_stays_until_both_tables_remove_it() {
     let hash = path_hash(1);
     let mut footers = FooterCache::new(Arc::clone(&hash), usize::MAX);
     let mut builder = MapperBuilder::new(hash);
@@ -168,7 +168,7 @@ fn what_two_tables_list_is_known_until_both_let_go_of_it() {
 }
 
 #[test]
-fn a_number_is_not_given_to_another_while_there_are_fresh_ones() {
+fn numbers_are_not_reused_while_unused_ones_remain() {
     let (mapper, mut footers) = files(1, 0);
     let mut builder = MapperBuilder::from_old(&mapper);
     let old = builder.table("t");
@@ -182,7 +182,7 @@ fn a_number_is_not_given_to_another_while_there_are_fresh_ones() {
 }
 
 #[test]
-fn the_footer_that_was_not_used_for_the_longest_time_leaves() {
+fn the_least_recently_used_footer_is_evicted() {
     let footer = footer_of(&[(Some(1), "x")]);
     let one = {
         let (_, mut footers) = files(1, usize::MAX);
@@ -206,7 +206,7 @@ fn the_footer_that_was_not_used_for_the_longest_time_leaves() {
 }
 
 #[test]
-fn the_budget_holds_whatever_comes() {
+fn the_budget_is_never_exceeded() {
     let mut rng = Rng::from_seed(7);
     let budget_bytes = 20_000;
     let (mut mapper, mut footers) = files(200, budget_bytes);

@@ -113,49 +113,49 @@ pub(super) fn read(path: &str, bytes: &[u8]) -> Result<TableMetadata, Fault> {
     if !(1..=FORMAT_VERSION_MAX).contains(&format_version) {
         return Err(Fault::unsupported(path, format!("format version {format_version}")));
     }
-    let mut reading = Reading { path, faults: Faults::default() };
-    let current_schema_id = reading.number(document.get("current-schema-id")).unwrap_or(0);
-    let snapshots = reading.snapshots(document.list("snapshots")?);
+    let mut parser = Parser { path, faults: Faults::default() };
+    let current_schema_id = parser.number(document.get("current-schema-id")).unwrap_or(0);
+    let snapshots = parser.snapshots(document.list("snapshots")?);
     // Writers use -1 and 0 for "no snapshot".
     let is_meant = |id: &i64| !matches!(id, -1 | 0) || snapshots.iter().any(|it| it.id == *id);
-    let claimed = reading.number(document.get("current-snapshot-id")).filter(is_meant);
-    let mut references = reading.references(document.get("refs"), claimed);
+    let claimed = parser.number(document.get("current-snapshot-id")).filter(is_meant);
+    let mut references = parser.references(document.get("refs"), claimed);
     references.retain(|reference| is_meant(&reference.snapshot_id));
     let main = references.iter().find(|reference| &*reference.name == "main");
     let current_snapshot_id = claimed.or(main.map(|main| main.snapshot_id));
-    let default_spec_id = reading.number(document.get("default-spec-id"));
+    let default_spec_id = parser.number(document.get("default-spec-id"));
     let mut metadata = TableMetadata {
         path: path.into(),
         format_version,
-        uuid: reading.one(document.get("table-uuid")),
+        uuid: parser.one(document.get("table-uuid")),
         location: document.required("location")?,
-        last_sequence_number: reading.number(document.get("last-sequence-number")).unwrap_or(0),
-        last_updated_ms: reading.number(document.get("last-updated-ms")).unwrap_or(0),
+        last_sequence_number: parser.number(document.get("last-sequence-number")).unwrap_or(0),
+        last_updated_ms: parser.number(document.get("last-updated-ms")).unwrap_or(0),
         current_schema_id,
-        fields: reading.fields(&document, current_schema_id)?,
+        fields: parser.fields(&document, current_schema_id)?,
         default_spec_id: default_spec_id.and_then(|id| id.try_into().ok()).unwrap_or(0),
-        specs: reading.specs(&document)?,
+        specs: parser.specs(&document)?,
         snapshots,
         references,
         current_snapshot_id,
-        statistics: reading.listed(&document, "statistics")?,
-        partition_statistics: reading.listed(&document, "partition-statistics")?,
-        metadata_log: reading.listed(&document, "metadata-log")?,
-        properties: reading.properties(document.get("properties")),
+        statistics: parser.listed(&document, "statistics")?,
+        partition_statistics: parser.listed(&document, "partition-statistics")?,
+        metadata_log: parser.listed(&document, "metadata-log")?,
+        properties: parser.properties(document.get("properties")),
         faults: Faults::default(),
     };
-    reading.check(&metadata);
-    metadata.faults = reading.faults;
+    parser.check(&metadata);
+    metadata.faults = parser.faults;
     Ok(metadata)
 }
 
 /// Parser state that collects faults.
-struct Reading<'a> {
+struct Parser<'a> {
     path: &'a str,
     faults: Faults,
 }
 
-impl Reading<'_> {
+impl Parser<'_> {
     fn damaged(&mut self, what: String) {
         self.faults.push(Fault::damaged(self.path, what));
     }

@@ -90,7 +90,7 @@ impl Fields {
         }
         self.path.push_str(name);
         if let Some(id) = integer(id).and_then(|id| i32::try_from(id).ok()) {
-            self.know(id, of)?;
+            self.insert(id, of)?;
         }
         self.take_inner(of)?;
         self.path.truncate(outer);
@@ -110,7 +110,7 @@ impl Fields {
         Ok(())
     }
 
-    fn know(&mut self, id: i32, of: &Value) -> Result<(), TooMuchText> {
+    fn insert(&mut self, id: i32, of: &Value) -> Result<(), TooMuchText> {
         if self.known.contains_key(&id) {
             return Ok(());
         }

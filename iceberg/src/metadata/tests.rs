@@ -102,7 +102,7 @@ fn columns_are_known_by_id_under_their_latest_name() {
 }
 
 #[test]
-fn gzip_is_told_by_its_magic_and_not_by_the_name() {
+fn gzip_is_detected_by_magic_and_not_by_name() {
     let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
     gzip.write_all(version_2().to_string().as_bytes()).expect("memory takes it");
     let bytes = gzip.finish().expect("memory takes it");
@@ -129,7 +129,7 @@ fn a_gzip_bomb_ends_at_the_limit() {
 }
 
 #[test]
-fn format_1_may_lack_all_that_came_later() {
+fn format_1_may_omit_all_later_fields() {
     let metadata = parse(&json!({
         "format-version": 1, "location": "s3://b/t", "last-updated-ms": 1, "last-column-id": 1,
         "schema": {"type": "struct", "fields": [
@@ -160,7 +160,7 @@ fn a_table_without_snapshots_has_no_current_one() {
 }
 
 #[test]
-fn what_format_3_brings_and_what_nobody_knows_yet_is_tolerated() {
+fn format_3_and_unknown_fields_are_tolerated() {
     let mut document = version_2();
     document["format-version"] = json!(3);
     document["next-row-id"] = json!(77);
@@ -183,14 +183,14 @@ fn what_format_3_brings_and_what_nobody_knows_yet_is_tolerated() {
 }
 
 #[test]
-fn a_format_of_tomorrow_is_not_guessed_at() {
+fn a_future_format_is_unsupported() {
     let document = json!({"format-version": 4, "location": "s3://b/t"}).to_string();
     let fault = TableMetadata::parse(PATH, document.as_bytes()).expect_err("it is unknown");
     assert!(matches!(fault, Fault::Unsupported { .. }), "{fault}");
 }
 
 #[test]
-fn a_bad_element_costs_itself_and_is_named() {
+fn an_invalid_element_is_skipped_and_reported() {
     let mut document = version_2();
     document["snapshots"][0] = json!({"snapshot-id": "ten"});
     document["refs"]["audit"] = json!(7);
@@ -209,7 +209,7 @@ fn a_bad_element_costs_itself_and_is_named() {
 }
 
 #[test]
-fn a_document_at_odds_with_itself_is_named() {
+fn an_inconsistent_document_is_reported() {
     let check = |change: fn(&mut Value), expected: &str| {
         let mut document = version_2();
         change(&mut document);
@@ -253,7 +253,7 @@ fn zero_and_minus_one_mean_no_snapshot_also_in_a_reference() {
 }
 
 #[test]
-fn what_engines_overlook_is_no_fault() {
+fn deviations_that_engines_accept_are_not_faults() {
     let mut document = version_2();
     document["properties"]["spark.schema"] = json!("x".repeat(ELEMENT_BYTES_MAX));
     document["properties"]["schema.name-mapping.default"] =
@@ -281,7 +281,7 @@ fn an_invalid_name_mapping_is_a_fault_and_a_dangling_tag_only_a_contradiction() 
 }
 
 #[test]
-fn names_that_grow_without_end_are_passed_over() {
+fn oversized_column_paths_are_skipped() {
     let name = "n".repeat(3000);
     let metadata = parse(&json!({"format-version": 2, "location": "/t", "schemas": [{"fields": [
         {"id": 1, "name": name, "type": {"type": "struct", "fields": [

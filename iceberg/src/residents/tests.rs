@@ -128,7 +128,7 @@ fn sizes_are_known_as_far_as_the_metadata_says() {
 }
 
 #[test]
-fn a_vector_that_cannot_be_where_its_entry_says_is_no_resident() {
+fn a_vector_with_an_invalid_range_is_not_listed() {
     let check = |offset: Option<i64>, size: Option<i64>, expected: Option<ByteRange>| {
         let file = SampleFile { offset, vector_size: size, ..SampleFile::vector("/v", 0, "/a") };
         let path: Arc<str> = "/m".into();
@@ -146,7 +146,7 @@ fn a_vector_that_cannot_be_where_its_entry_says_is_no_resident() {
 }
 
 #[test]
-fn who_has_no_room_left_breaks_off() {
+fn the_visitor_can_stop_early() {
     let table = table();
     let mut taken = 0;
     let broken = visit(&table.second, None, &[], |_| {

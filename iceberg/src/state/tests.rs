@@ -52,7 +52,7 @@ fn paths(missing: &[Missing]) -> Vec<&str> {
 }
 
 #[test]
-fn what_the_current_snapshot_needs_is_asked_for_first_and_once() {
+fn the_current_snapshot_is_requested_first_and_once() {
     let (metadata, objects) = table();
     let mut state = TableState::new(metadata);
     assert_eq!(paths(&state.missing(9)), [LIST, "/t/metadata/snap-1.avro"]);
@@ -115,7 +115,7 @@ fn lists_of_many_snapshots_share_the_entry_of_a_manifest() {
 }
 
 #[test]
-fn a_later_state_takes_over_what_it_still_names_and_asks_again_for_what_was_refused() {
+fn a_later_state_reuses_loaded_objects_and_retries_failed_ones() {
     let (metadata, objects) = table();
     let mut state = TableState::new(metadata.clone());
     state.supply(LIST, &objects[LIST]).expect("sound bytes");
@@ -150,7 +150,7 @@ fn a_manifest_is_not_read_twice_though_only_a_new_list_names_it() {
 }
 
 #[test]
-fn a_manifest_at_odds_with_its_list_is_taken_and_named() {
+fn a_manifest_that_contradicts_its_list_is_loaded_and_reported() {
     let (metadata, mut objects) = table();
     let other = SampleManifest::of_version(2).write(&[SampleFile::data("/t/data/one")]);
     let mut state = TableState::new(metadata);
@@ -172,7 +172,7 @@ fn a_manifest_at_odds_with_its_list_is_taken_and_named() {
 }
 
 #[test]
-fn manifests_that_stand_in_the_metadata_need_no_list() {
+fn inline_manifests_need_no_list() {
     let manifest = SampleManifest::of_version(1).write(&[SampleFile::data("/t/data/a")]);
     let document = serde_json::json!({"format-version": 1, "location": "/t",
         "current-snapshot-id": 1,
@@ -184,7 +184,7 @@ fn manifests_that_stand_in_the_metadata_need_no_list() {
 }
 
 #[test]
-fn an_encrypted_list_is_named_and_not_asked_for() {
+fn an_encrypted_list_is_reported_and_not_requested() {
     let document = serde_json::json!({"format-version": 3, "location": "/t",
         "current-snapshot-id": 1,
         "snapshots": [{"snapshot-id": 1, "manifest-list": "/t/l", "key-id": "k"}]});

@@ -92,7 +92,7 @@ fn every_page_is_read_of_namespaces_and_tables() {
 }
 
 #[test]
-fn a_server_that_repeats_a_token_is_named_and_keeps_nobody() {
+fn a_repeated_page_token_is_reported_and_ends_the_list() {
     let (listed, asked) = list(LIMITS, |question| {
         if question.contains("/tables") {
             let table = json!({"namespace": ["a"], "name": "t"});
@@ -108,7 +108,7 @@ fn a_server_that_repeats_a_token_is_named_and_keeps_nobody() {
 }
 
 #[test]
-fn a_list_that_fails_leaves_the_others_and_takes_nothing_for_gone() {
+fn a_failed_list_affects_no_other_and_drops_no_table() {
     let (listed, _) = list(LIMITS, |question| match question {
         "/v1/namespaces?pageToken=" => namespaces(&["a", "b", "c"]),
         "/v1/namespaces/a/tables?pageToken=" => answer(403, json!({"error": {"message": "no"}})),
@@ -135,7 +135,7 @@ fn a_server_that_does_not_know_parent_is_walked_once() {
 }
 
 #[test]
-fn bounds_hold_and_are_told() {
+fn limits_are_enforced_and_reported() {
     let endless = |question: &str| {
         if question.contains("/tables") {
             return tables(&["a.1", "a.2", "a.3"]);

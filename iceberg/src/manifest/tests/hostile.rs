@@ -49,7 +49,7 @@ fn fault(bytes: &[u8]) -> Fault {
 }
 
 #[test]
-fn the_least_that_an_entry_needs_is_status_and_path() {
+fn an_entry_needs_only_a_status_and_a_path() {
     let manifest = parse(&file(&entry_schema(""), "null", 1, b"\x02\x02a"));
     let found = manifest.file(0);
     assert_eq!((found.path.to_string(), found.size, found.partition.spec_id), ("a".into(), 0, 0));
@@ -58,7 +58,7 @@ fn the_least_that_an_entry_needs_is_status_and_path() {
 }
 
 #[test]
-fn counts_and_lengths_that_lie_are_damage() {
+fn false_counts_and_lengths_are_damage() {
     let schema = entry_schema("");
     for count in [-1, 2, i64::MAX, i64::MIN] {
         fault(&file(&schema, "null", count, b"\x02\x02a"));
@@ -72,7 +72,7 @@ fn counts_and_lengths_that_lie_are_damage() {
 }
 
 #[test]
-fn lists_of_nothing_do_not_take_forever() {
+fn zero_byte_values_take_bounded_time() {
     let nulls = r#", {"name": "n", "type": {"type": "array", "items": "null"}}"#;
     let mut block = b"\x02\x02a".to_vec();
     put_long(&mut block, i64::MAX);
@@ -124,7 +124,7 @@ fn torn_compressed_blocks_are_damage() {
 }
 
 #[test]
-fn what_is_encrypted_or_compressed_otherwise_is_not_read() {
+fn encryption_and_unknown_codecs_are_unsupported() {
     for bytes in [b"AGS1\x00\x00".to_vec(), file(&entry_schema(""), "xz", 1, b"x")] {
         let fault = fault(&bytes);
         assert!(matches!(fault, Fault::Unsupported { .. }), "{fault}");
@@ -132,7 +132,7 @@ fn what_is_encrypted_or_compressed_otherwise_is_not_read() {
 }
 
 #[test]
-fn schemas_without_sense_are_damage() {
+fn invalid_schemas_are_damage() {
     for schema in ["", "{", "7", r#"{"type": "r99"}"#, r#"{"type": {}}"#, r#"["null", "nil"]"#] {
         fault(&file(schema, "null", 0, b""));
     }
@@ -144,7 +144,7 @@ fn schemas_without_sense_are_damage() {
 }
 
 #[test]
-fn a_path_beyond_all_measure_is_refused() {
+fn an_oversized_path_is_rejected() {
     let name = "n".repeat(PATH_BYTES_MAX + 1);
     let fault = fault(&SampleManifest::of_version(2).write(&[SampleFile::data(&name)]));
     assert!(matches!(fault, Fault::TooLarge { .. }), "{fault}");
