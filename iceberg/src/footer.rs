@@ -2,7 +2,7 @@
 //! to.
 //!
 //! Footers are untrusted input, so they are decoded by our own Thrift reader, which never allocates
-//! for a declared length (docs/DECISIONS.md). Data pages are not read. `mapper` stores the results.
+//! for a declared length. Data pages are not read. `mapper` stores the results.
 
 mod decode;
 mod error;
