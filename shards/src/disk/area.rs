@@ -1,8 +1,18 @@
-//! One area of a cache device: blocks that a shard keeps on NVMe, in log-structured segments. What is written is read
-//! back whole or not at all: a page whose checksum fails is a miss. It never waits for the device on behalf of a
-//! reader: what finds no buffer is not kept. What is worth keeping is for policies: `admission` says what comes in once
-//! there is no room without others leaving, `carry_over` what stays. `protection` and `share` override both.
-//! `writer` appends, `reader` reads and checks, `reclaim` makes room, `recovery` finds what was there before.
+//! One area of a cache device: a log-structured store for one shard's blocks.
+//!
+//! An area is divided into equal *segments*. A *record* holds a run of one block's bytes, and is
+//! appended to the open segment. A full segment is *sealed* with a summary of its records, from
+//! which the in-memory index is rebuilt at startup. Space is reclaimed a whole segment at a time.
+//!
+//! Data is written when it is filled rather than when memory evicts it, so that hot data survives a
+//! crash. A fill never waits for the device: if no buffer is free, the data is not stored. Nothing
+//! is synced, because every page is verified when it is read, and a bad checksum is a miss.
+//!
+//! - `writer` appends records, and `reader` reads and verifies them.
+//! - `reclaim` evicts, and explains how. `segments` chooses the victim.
+//! - `recovery` rebuilds the index.
+//! - The `admission` policy decides what is written once the area is full, and the `carry_over`
+//!   policy decides what survives eviction. `protection` and `share` override both.
 
 mod ghosts;
 mod headers;
@@ -53,45 +63,41 @@ pub use set::AreaSet;
 pub use turn::{IoClass, IoQueue, IoTurn};
 pub use writer::{Offered, RECORD_DATA_BYTES_MAX};
 
-/// The part of the index, one in so many, that is left to what reclaim carries over while it makes room in the rest.
+/// The index budget divided by this is reserved for the records that reclaim carries over.
 const INDEX_SPARE_DIVISOR: u64 = 16;
-/// What a policy may take of the memory for the index, one part in so many: it then remembers about as many pieces as
-/// the index may have records.
+/// A policy may use the index budget divided by this, which lets it track about as many entries as
+/// the index has records.
 const POLICY_DIVISOR: u64 = 8;
 
-/// What an area's store is made from.
 #[derive(Clone)]
 pub struct AreaConfig {
-    /// Runs its operations.
     pub reactor: Reactor,
-    /// The device.
     pub file: File,
-    /// Where the area lies on it.
     pub place: AreaPlace,
-    /// The turns of all operations of the shard at this device.
+    /// Schedules all of the shard's operations on this device.
     pub queue: IoQueue,
-    /// Memory for the index and for policies, bytes: where it is full, the oldest records make room.
+    /// Memory for the index and the policies. When it is full, the oldest records are evicted.
     pub index_bytes_max: u64,
-    /// Memory for headers of records, bytes, beside what the index spares. With 0, none are kept.
+    /// Memory for cached record headers, in addition to what the index leaves unused. 0 disables
+    /// the header cache.
     pub header_bytes_max: u64,
-    /// Memory for buffers of what is written, in whole buffers, one at least: of records that come faster than they
-    /// are written, no more than this has room is on its way.
+    /// Memory for write buffers, rounded down to whole buffers but at least one. It limits the data
+    /// in flight to the device.
     pub buffer_bytes_max: u64,
-    /// What is worth keeping.
     pub policies: AreaPolicies,
 }
 
-/// What decides over what an area keeps.
+/// The admission and eviction policies of an area.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AreaPolicies {
-    /// What is written, once others must leave for it.
+    /// Decides what is written once writing causes evictions.
     pub admission: AdmissionKind,
-    /// What stays when the segment is emptied that it lies in.
+    /// Decides which records survive when their segment is reclaimed.
     pub carry_over: CarryOverKind,
 }
 
 impl AreaPolicies {
-    /// Those that ask the origin least in replays, for what they write.
+    /// In trace replays, these cause the fewest origin requests for the bytes that they write.
     pub const DEFAULT: AreaPolicies =
         AreaPolicies { admission: AdmissionKind::SecondTouch, carry_over: CarryOverKind::Touched };
 }
@@ -102,63 +108,52 @@ impl Default for AreaPolicies {
     }
 }
 
-/// What has happened since the start, and what is so now.
+/// An area's current usage and its counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AreaUsage {
-    /// Bytes of the area.
     pub area_bytes: u64,
-    /// Bytes of segments that hold records.
     pub used_bytes: u64,
-    /// Blocks that can be found.
+    /// Blocks in the index.
     pub blocks: u64,
-    /// Memory of the index and of policies.
     pub index_bytes: u64,
-    /// Memory of headers.
     pub header_bytes: u64,
-    /// Memory of buffers for what is written.
     pub buffer_bytes: u64,
-    /// What the kernel said to the last operation that it refused, by its number.
+    /// The `errno` of the last failed operation.
     pub last_error: Option<i32>,
-    /// What was counted.
     pub counts: AreaCounts,
 }
 
-/// What was counted since the start.
+/// Counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AreaCounts {
-    /// Bytes written to the device.
     pub written_bytes: u64,
-    /// Bytes read from it.
     pub read_bytes: u64,
-    /// Records that can be found since they were written, or were found at the start.
+    /// Records that were indexed, after a write or during recovery.
     pub records: u64,
-    /// Reads that gave bytes.
+    /// Successful reads.
     pub hits: u64,
-    /// Records that were not what they should be, and were dropped.
+    /// Records that failed verification and were dropped.
     pub damaged: u64,
-    /// Segments of which the start could not read the head or the summary, or that had a damaged one.
+    /// Segments whose header or summary was unreadable or damaged during recovery.
     pub damaged_segments: u64,
-    /// Reads that the device refused.
     pub read_failures: u64,
-    /// Reads that it did not answer in time.
     pub read_timeouts: u64,
-    /// Writes that it refused.
     pub write_failures: u64,
-    /// Runs that were not kept, for want of a buffer, a segment or memory.
+    /// Runs that were not stored for lack of a buffer, a segment or memory.
     pub refused: u64,
-    /// Runs that were not worth being written.
+    /// Runs that the admission policy declined.
     pub unadmitted: u64,
-    /// Bytes that were.
+    /// Bytes that were admitted.
     pub admitted_bytes: u64,
-    /// Segments that were emptied.
+    /// Segments that were reclaimed.
     pub reclaimed: u64,
-    /// Records that went with them.
+    /// Records that were evicted.
     pub evicted: u64,
-    /// Bytes that were carried over.
+    /// Bytes that reclaim copied to the open segment.
     pub carried_bytes: u64,
 }
 
-/// The store of one area; clones are the same one. For its shard's thread alone.
+/// A handle to the store of one area. Clones share the store, which belongs to one shard's thread.
 #[derive(Clone)]
 pub struct AreaStore(Rc<Area>);
 
@@ -169,48 +164,47 @@ struct Area {
     queue: IoQueue,
     index_bytes_max: u64,
     index: RefCell<DiskIndex>,
-    /// On a pooled device, the slots that take the place of an area.
+    /// On a pooled device, the slots that this store uses instead of an area.
     share: Option<PoolShare>,
     contribution: RefCell<Contribution>,
     admission: RefCell<Box<dyn Admission>>,
     carry_over: RefCell<Box<dyn CarryOver>>,
-    /// The table of the set that the area belongs to.
+    /// Shared by all areas of the set.
     protections: OnceCell<Rc<RefCell<Protections>>>,
-    /// Likewise.
+    /// Shared by all areas of the set.
     shares: RefCell<Rc<SetShares>>,
-    /// What may still be admitted on `trial`.
+    /// The remaining allowance of `trial`.
     trial_bytes: Cell<i64>,
-    /// Reclaim needs all the room that is left, so other writes wait.
+    /// Reclaim needs all remaining space, so other writes wait.
     is_reserved_for_reclaim: Cell<bool>,
     headers: RefCell<Headers>,
     segments: RefCell<Segments>,
     writer: RefCell<Writer>,
-    /// A buffer, a segment or a pin has become free.
+    /// Raised when a buffer, a segment or a pin becomes free.
     changed: Signal,
-    /// The device did not answer in time: until then it is asked for nothing.
+    /// After a read timeout, lookups miss until this time.
     rests_until: Cell<Monotonic>,
     is_recovered: Cell<bool>,
     recovered: Cell<Recovered>,
-    /// The longest summary that was seen.
+    /// Size of the longest summary seen so far.
     summary_bytes: Cell<usize>,
-    /// A segment is being read through, far ahead.
+    /// A scan of an unsealed segment is reading ahead.
     is_reading_through: Cell<bool>,
     is_reclaiming: Cell<bool>,
     last_error: Cell<Option<i32>>,
     counts: Cell<AreaCounts>,
 }
 
-/// An operation on a segment, which is not reused before it has ended.
+/// Prevents a segment from being reused while an operation on it is in flight.
 struct Pin {
     area: Rc<Area>,
     segment: u32,
 }
 
 impl AreaStore {
-    /// The store of an area of which nothing is known yet: all misses, and nothing is kept before
-    /// [`AreaStore::recover`] has ended.
-    ///
-    /// On a pooled device, `share` gives the shard's slots, and the place is only the nominal one.
+    /// Creates a store with an empty index. It accepts no writes until [`AreaStore::recover`] has
+    /// finished. With `share`, the store uses a shard's slots of a pooled device, and `config.place`
+    /// is the share's nominal place.
     pub fn new(config: AreaConfig, share: Option<PoolShare>) -> AreaStore {
         let AreaConfig { reactor, file, place, queue, .. } = config;
         let AreaConfig { index_bytes_max, header_bytes_max, policies, .. } = config;
@@ -248,19 +242,20 @@ impl AreaStore {
         }))
     }
 
-    /// What was counted since the start.
     #[inline]
     pub fn counts(&self) -> AreaCounts {
         self.0.counts.get()
     }
 
-    /// The part of `wanted`, from its first byte on, that one record holds; nothing while the device is not asked.
+    /// The prefix of `wanted` that one record holds. Returns `None` during the pause after a read
+    /// timeout.
     pub fn find(&self, block: BlockId, wanted: ByteRange) -> Option<ByteRange> {
         let found = self.0.find(block, wanted)?.1;
         (!self.0.is_resting()).then_some(found)
     }
 
-    /// Bytes of `wanted` before the first that is held; all of them while the device is not asked.
+    /// The number of bytes of `wanted` before the first stored byte. During the pause after a read
+    /// timeout, nothing counts as stored.
     pub fn gap(&self, block: BlockId, wanted: ByteRange) -> u64 {
         if self.0.is_resting() {
             return wanted.len();
@@ -272,10 +267,10 @@ impl AreaStore {
         }
     }
 
-    /// Whether bytes of a block that the origin has brought are to be offered: all of them while there is room, then
-    /// what the policy admits. To be asked once for each time that they came.
+    /// Whether bytes that were fetched from the origin should be written. Everything is admitted
+    /// while there is free space, and after that the policy decides. Call it once per fetch.
     pub fn admits(&self, block: BlockId, bytes: ByteRange) -> bool {
-        // It is to have seen what came while there was room.
+        // The policy must also see the fetches that occur while there is free space.
         let is_worth_it = self.0.admission.borrow_mut().admits(block, bytes);
         if is_worth_it {
             self.0.note_refetched(block, bytes.len());
@@ -292,12 +287,12 @@ impl AreaStore {
         admits
     }
 
-    /// Counts bytes as admitted that are known to be wanted again; the policy is not asked.
+    /// Counts bytes as admitted without consulting the policy, because they are known to be needed
+    /// again.
     pub fn admit(&self, bytes: ByteRange) {
         self.0.count(|counts| counts.admitted_bytes += bytes.len());
     }
 
-    /// What is so now.
     pub fn usage(&self) -> AreaUsage {
         let area = &self.0;
         let (index, segments) = (area.index.borrow(), area.segments.borrow());
@@ -326,18 +321,19 @@ impl Area {
         self.admission.borrow().memory_bytes() + self.carry_over.borrow().memory_bytes()
     }
 
-    /// Whether the index has room for one record more, beside those that are on their way to the device.
+    /// Whether the index has room for one more record, in addition to those being written.
     fn index_has_room(&self) -> bool {
         let coming = self.writer.borrow().unindexed() + 1;
         self.index_bytes_with(coming) <= self.index_bytes_max
     }
 
-    /// Whether the index is nearly full, so that records must go though there may be room for them on the device.
+    /// Whether the index is nearly full, so that records must be evicted even if the device has
+    /// space.
     fn index_is_short(&self) -> bool {
         !self.index_fits(1) && self.index_bytes_with(0) > 0
     }
 
-    /// Whether so many more records fit into the index without using the part that is left to reclaim.
+    /// Whether `records` more records fit into the index without using the reserve for reclaim.
     fn index_fits(&self, records: u64) -> bool {
         let bytes = self.index_bytes_with(self.writer.borrow().unindexed() + records);
         bytes + self.index_bytes_max / INDEX_SPARE_DIVISOR <= self.index_bytes_max
@@ -349,7 +345,6 @@ impl Area {
             + records * DiskIndex::RECORD_BYTES_MAX
     }
 
-    /// Notes why the kernel refused an operation.
     fn note_error(&self, error: &io::Error) {
         self.last_error.set(error.raw_os_error().or(self.last_error.get()));
     }
@@ -363,7 +358,7 @@ impl Area {
         Pin { area: Rc::clone(self), segment }
     }
 
-    /// Forgets a record.
+    /// Removes a record from the index and the header cache.
     fn drop_record(&self, block: BlockId, place: crate::disk::format::Place) {
         match place.segment < INHERITED {
             true => self.index.borrow_mut().remove(block, place),

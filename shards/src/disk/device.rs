@@ -1,7 +1,8 @@
-//! A cache device: a file or raw block device, cut into an area of each kind for each shard. Here it is
-//! found, locked, laid out where it must be, given its place on the disk, and tried for `O_DIRECT`. All of it blocks, at
-//! start only; what is then written into the areas is no business of this room.
-//! Begin at `layout` for how long the areas are, at `head` for what becomes of what is there already.
+//! Opens a cache device: a file or raw block device with an area of each kind for each shard. This
+//! module locates and locks the device, formats it if necessary, preallocates it, and tests
+//! `O_DIRECT`. All of that is blocking, and happens only at startup.
+//!
+//! `layout` computes the sizes of the areas, and `head` decides whether existing content is kept.
 
 mod direct;
 mod discard;
@@ -33,17 +34,16 @@ use head::Verdict;
 use pooling::Pooling;
 use target::Target;
 
-/// Cache devices of a node at most.
 pub const DEVICES_MAX: usize = 16;
 
-/// What a node wants of its cache device. Budgets are for all shards together; none is exceeded.
+/// The requested configuration of a cache device. Each budget covers all shards, and is never
+/// exceeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DevicePlan {
     /// A directory, whose file `nilas.cache` is used, or a block device.
     pub path: PathBuf,
-    /// Shards: each gets an area of each kind.
     pub shards: u16,
-    /// Bytes for blocks of the data stores, and for the head.
+    /// Bytes for the data stores' blocks, and for the head that holds the superblock.
     pub data_bytes: u64,
     /// Bytes for blocks of the metadata stores.
     pub metadata_bytes: u64,
@@ -53,42 +53,38 @@ pub struct DevicePlan {
     pub block_bytes: u64,
 }
 
-/// How the device is read and written.
+/// Whether I/O bypasses the page cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Past the page cache.
+    /// With `O_DIRECT`.
     Direct,
-    /// Through the page cache, for the reason told: half a sentence.
+    /// Through the page cache. The string is the reason, as a clause for a log message.
     Buffered(String),
 }
 
 impl Access {
-    /// Whether it passes by the page cache.
     pub fn is_direct(&self) -> bool {
         *self == Access::Direct
     }
 }
 
-/// A device that is ready: locked against other processes for as long as a clone of its file is open.
+/// An open device. It is locked against other processes for as long as a clone of its file is open.
 #[derive(Debug)]
 pub struct OpenDevice {
     /// The file, or the block device.
     pub path: PathBuf,
     /// Open for reading and writing.
     pub file: File,
-    /// Where the areas lie.
     pub superblock: Superblock,
-    /// Whether what was there is kept.
     pub content: Content,
     /// Bytes that were added to a kept device because its budgets grew.
     pub grown_bytes: u64,
-    /// Whether one copy of the superblock was damaged, and written anew from the other.
+    /// Whether one copy of the superblock was damaged, and was restored from the other.
     pub is_mended: bool,
-    /// How it is read and written.
     pub access: Access,
-    /// Whether the device was told that nothing of what was on it is of use.
+    /// Whether the device's previous content was discarded (TRIM).
     pub is_discarded: bool,
-    /// Whether every byte has its place already, so that no write finds the disk full.
+    /// Whether all space is allocated, so that no write can find the disk full.
     pub is_preallocated: bool,
 }
 
@@ -97,28 +93,28 @@ pub struct OpenDevice {
 pub struct DeviceProspect {
     /// The file, or the block device.
     pub path: PathBuf,
-    /// The layout; its id is random where it would be laid out anew.
+    /// The layout. Its ID is random if the device would be formatted.
     pub superblock: Superblock,
-    /// Whether what is there would be kept.
     pub content: Content,
     /// Bytes that would be added to a kept device.
     pub grown_bytes: u64,
-    /// How it would be read and written, as far as can be told without writing.
+    /// The expected access mode, as far as it can be determined without writing.
     pub access: Access,
 }
 
-/// Opens the device, and lays it out where it is new or of another layout.
+/// Opens the device, and formats it if it is new or has an incompatible layout.
 ///
 /// # Errors
-/// Nothing was laid out, and the node must not start; the error says why and what to change.
+/// The device was not formatted and cannot be used. The error says why, and what to change.
 pub fn open_device(plan: &DevicePlan) -> Result<OpenDevice, DeviceError> {
     let target = Target::find(&plan.path)?;
     let opened = open_target(&target, plan, Pooling::Forbidden);
     opened.map(|(device, _)| device).map_err(|problem| target.error(problem))
 }
 
-/// As [`open_device`], but for any number of shards, and the content is kept if that number has changed. Only the layout
-/// says what a shard may write. Unless it [serves](Layout::serves) the plan's shards, the journals must be divided first.
+/// As [`open_device`], but for any number of shards, and the content is kept if that number has
+/// changed. The returned layout determines what each shard may write. Unless it
+/// [serves](Layout::serves) the plan's shards, the journals must be divided first.
 ///
 /// # Errors
 /// Those of [`open_device`].
@@ -156,17 +152,17 @@ fn open_target(
     Ok((device, layout))
 }
 
-/// What [`open_device`] would do, found out without making or changing anything.
+/// A dry run of [`open_device`], which creates and changes nothing.
 ///
 /// # Errors
-/// Those of [`open_device`], as far as they can be told without writing.
+/// Those of [`open_device`] that can be detected without writing.
 pub fn check_device(plan: &DevicePlan) -> Result<DeviceProspect, DeviceError> {
     let target = Target::find(&plan.path)?;
     check_target(&target, plan, Target::open_existing, Pooling::Forbidden)
         .map_err(|problem| target.error(problem))
 }
 
-/// What [`open_shared_device`] would do, found out without making or changing anything.
+/// A dry run of [`open_shared_device`], which creates and changes nothing.
 ///
 /// # Errors
 /// Those of [`check_device`].
@@ -176,10 +172,11 @@ pub fn check_shared_device(plan: &DevicePlan) -> Result<DeviceProspect, DeviceEr
         .map_err(|problem| target.error(problem))
 }
 
-/// The same for the device of a running node: opened read-only, and not locked.
+/// Like [`check_shared_device`], for the device of a running node. It is opened read-only and not
+/// locked.
 ///
 /// # Errors
-/// Those of [`check_device`], except that it is in use.
+/// Those of [`check_device`], except that the device is in use.
 pub fn check_device_in_use(plan: &DevicePlan) -> Result<DeviceProspect, DeviceError> {
     let target = Target::find(&plan.path)?;
     check_target(&target, plan, |target| target.open_to_read().map(Some), Pooling::Allowed)
@@ -209,10 +206,11 @@ fn check_target(
     Ok(DeviceProspect { path, superblock, content, grown_bytes, access })
 }
 
-/// Opens a device to look at it: without a lock, for reading only. The path may also be that of the file itself.
+/// Opens a device for inspection, read-only and without a lock. `path` may also name the cache file
+/// itself.
 ///
 /// # Errors
-/// There is no device, or none that this program can read.
+/// If there is no device, or this version cannot read it.
 pub fn read_superblock(path: &Path) -> Result<(StdFile, Superblock), DeviceError> {
     let target = Target::find_to_read(path)?;
     let read = || {
@@ -223,7 +221,8 @@ pub fn read_superblock(path: &Path) -> Result<(StdFile, Superblock), DeviceError
     read().map_err(|problem| target.error(problem))
 }
 
-/// An id that no other device has, nor this one in a former life: what was written under another is not believed.
+/// A new ID for each formatting, so that data from another device or an earlier format fails
+/// verification.
 fn random_id() -> Result<DeviceId, DeviceProblem> {
     let mut id = [0; 16];
     let read = StdFile::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut id));

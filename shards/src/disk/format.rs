@@ -1,8 +1,12 @@
-//! What lies on a cache device, a file or a raw one: a superblock with a table of areas, in each area segments of
-//! immutable records; and the index of what lies where. Here are only the bytes and how they are checked: nothing
-//! reads or writes a device, and nothing decides what to keep. All is little-endian, begins at a page, and has a
-//! checksum that is bound to its place: what was written, read or copied elsewhere is as damaged as what has flipped.
-//! Begin at `superblock`, then `segment`, then `record`, with `scan` and `index`; or at `log`, then `batch` and `ledger`.
+//! The on-disk format of a cache device, and its in-memory index. A device has a superblock with a
+//! table of areas. Data and metadata areas hold segments of immutable records, and the other areas
+//! hold journals. This module only encodes, decodes and verifies; it does no I/O.
+//!
+//! All structures are little-endian and page-aligned. Each checksum also covers the structure's
+//! position, so a misdirected write or read is detected like a flipped bit.
+//!
+//! For blocks, read `superblock`, `segment` and `record`, then `scan` and `index`. For journals,
+//! read `log`, `batch` and `ledger`.
 
 mod batch;
 mod field;
@@ -32,57 +36,56 @@ pub use superblock::{
     AREAS_MAX, Area, AreaKind, HEAD_BYTES, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, Superblock,
 };
 
-/// Identifies a device: random, drawn when it is laid out.
+/// A random ID that is chosen when a device is formatted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeviceId(pub [u8; 16]);
 
-/// Counts the lives of an area's segments: every time one is opened it gets the next. Never used twice, so that
-/// what is left of a segment's former life is not taken for its present one.
+/// A counter that increases each time that a segment of an area, or a journal, is opened. A value
+/// is never reused, so that data from an earlier use cannot be mistaken for current data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Generation(pub u64);
 
-/// Where an area lies: what its shard needs to know of the superblock.
+/// The position of an area: the part of the superblock that its shard needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AreaPlace {
-    /// The device.
     pub device: DeviceId,
     /// The area's number in the superblock's table.
     pub number: u16,
-    /// Where it begins, bytes from the device's beginning.
+    /// In bytes from the start of the device.
     pub offset: u64,
-    /// Its bytes: a whole number of segments.
+    /// In bytes, and a whole number of segments.
     pub length: u64,
-    /// Bytes of a segment.
     pub segment_bytes: u32,
 }
 
-/// Why bytes of a device are not what they should be. They are to be forgotten, unless a newer program wrote them:
+/// Why a structure on the device is invalid. It may be overwritten unless a newer version wrote it:
 /// see [`Unreadable::is_of_newer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unreadable {
-    /// They do not begin as such a structure does: nothing was written there, or something else.
+    /// The magic is missing, so the space is blank or holds something else.
     #[error("it is blank or not in the Nilas format")]
     Foreign,
     /// Another version of the format.
     #[error("it has format version {0}, but this program supports version {known}", known = FORMAT_VERSION)]
     Version(u16),
-    /// The checksum does not hold: torn, flipped, or another place's.
+    /// The checksum does not match: the data is torn, corrupt or from another position.
     #[error("its checksum does not match")]
     Checksum,
-    /// It is whole, and of another place or time: of another device, area, segment or generation.
+    /// The structure belongs to another device, area, segment or generation.
     #[error("it belongs to another device, position or generation")]
     Misplaced,
-    /// It is whole, and its numbers cannot be: written by a faulty program.
+    /// The checksum matches but the fields are invalid, so a faulty program wrote it.
     #[error("its fields have invalid values")]
     Impossible,
-    /// An area of a kind that this program does not know, which may hold what exists nowhere else. Not to be
-    /// overwritten: the node must not start on it.
+    /// An unknown kind of area, which may hold the only copy of some data. The node must not start
+    /// on this device or overwrite it.
     #[error("it has an area of kind {0}, which this program does not support")]
     UnknownArea(u16),
 }
 
 impl Unreadable {
-    /// Whether a newer program wrote it, perhaps for what exists nowhere else: not to be overwritten.
+    /// Whether a newer version wrote the structure. It must then not be overwritten, because the
+    /// device may hold the only copy of some data.
     pub fn is_of_newer(&self) -> bool {
         match self {
             Unreadable::Version(version) => *version > FORMAT_VERSION,
@@ -92,8 +95,9 @@ impl Unreadable {
     }
 }
 
-/// The version of all structures together. An older one is an empty cache.
+/// One version covers all structures. A device with an older version is treated as an empty cache.
 pub const FORMAT_VERSION: u16 = 1;
 
-/// Generations, and numbers of batches, openings and ledgers go no further, so that one more can always be counted.
+/// Limit on generations, batch numbers and ledger sequences, so that incrementing them cannot
+/// overflow.
 const NUMBER_MAX: u64 = u64::MAX >> 1;

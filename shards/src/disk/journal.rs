@@ -1,7 +1,20 @@
-//! The journal of one shard: a log of entries, which are its owner's alone to understand, in an area of mappings. What
-//! is told to be durable is found again at the next start, all of it and in order, or the whole is damaged and nothing
-//! of it is believed. The formats are in `disk`; begin here at `writer` for what is written when, at `replay` for what
-//! is believed.
+//! One shard's journal: a log of opaque entries in an area of the cache device.
+//!
+//! Recovery is all or nothing. Either every entry that was acknowledged as durable is replayed in
+//! order, or the journal is reported as damaged and none of it is used. A partial replay would be
+//! unsafe, because a lost entry may have invalidated an earlier one.
+//!
+//! Entries are written in *batches* to a ring of pages. Each batch holds the checksum of the
+//! previous one. A *ledger* is the commit record, which names the first live batch and the last
+//! durable one. A *checkpoint* frees space: the owner appends its whole live state again, and a
+//! ledger then moves the start of the log. A journal that cannot be written is *voided*, so that
+//! its stale entries are not replayed.
+//!
+//! The owner reads the log twice at startup, first to validate it and then to apply it, because a
+//! single pass would need memory for all of it.
+//!
+//! `writer` defines the order of writes, and `replay` the rules of recovery. The formats are in
+//! `disk::format`.
 
 mod log;
 mod offline;
@@ -32,104 +45,99 @@ use queue::Urgency;
 use state::State;
 use writer::Writer;
 
-/// Where a journal is, and whose.
 pub struct JournalConfig {
-    /// The shard.
     pub reactor: Reactor,
-    /// The device.
     pub file: File,
-    /// Its area, which nobody else writes.
+    /// The journal's area, which nothing else may write.
     pub place: AreaPlace,
-    /// Whose entries these are: of another owner all are forgotten.
+    /// Identifies the owner. Entries of a different owner are discarded.
     pub owner: [u8; 16],
 }
 
 /// What a journal held when it was opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Replay {
-    /// All entries since the last checkpoint began were looked at, in the order in which they were appended. All that
-    /// were told to be durable are among them.
+    /// Every entry since the start of the last completed checkpoint was replayed, in append order.
+    /// That includes all that were acknowledged as durable.
     Whole(Span),
-    /// Nothing, for it is new, or of another format.
+    /// The journal is new, or has another format.
     Fresh,
-    /// Nothing, for it is another owner's, whose entries are forgotten.
+    /// The journal had a different owner, whose entries are discarded.
     Another,
-    /// Something is missing that may have taken back what is there: nothing of it is to be believed. So it stays at
-    /// every opening until something is made durable: what the owner does about damage it may do again, if it dies.
+    /// A lost entry may have invalidated others, so none may be used. Every later open reports
+    /// damage too, until something is made durable, so that an owner that crashes while handling
+    /// the damage handles it again.
     Damaged(Damage),
 }
 
-/// Why nothing of a journal is to be believed.
+/// Why a journal's entries cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
     /// No ledger can be read.
     #[error("no copy of its ledger can be read")]
     NoLedger,
-    /// A batch is missing that was durable.
+    /// A batch that was durable is missing.
     #[error("batch {number} is missing")]
-    Gap {
-        /// Its number.
-        number: u64,
-    },
-    /// There are batches that a later ledger must have named.
+    Gap { number: u64 },
+    /// Some batches are newer than the latest ledger allows, so a later ledger was lost.
     #[error("its ledger is older than its batches")]
     Outdated,
-    /// It could not be written, or was damaged, and nothing was made durable since.
+    /// The journal was voided after a failure or damage, and nothing has been made durable since.
     #[error("it failed or was damaged in the previous run")]
     Void,
-    /// It cannot be written now; so what came after it may have been lost the same way.
+    /// The journal cannot be written now, so the previous run may also have failed to write or void
+    /// it.
     #[error("it cannot be written")]
     Unwritable,
 }
 
-/// The area cannot be written any more, or is full: nothing more is persisted.
+/// The journal is full or cannot be written, and persists nothing more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the journal cannot be written")]
 pub struct JournalFailed;
 
-/// What a journal takes, and what it has done since it was opened.
+/// A journal's current size, and its counters since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JournalUsage {
-    /// Bytes from the first batch that counts to the last, with what lies unused between.
+    /// Bytes from the first live batch to the last, including unused space between them.
     pub log_bytes: u64,
-    /// Bytes that the log may have: where it would have more, the journal fails.
+    /// The capacity of the log. The journal fails if it needs more.
     pub area_bytes: u64,
     /// Bytes of entries that wait to be written.
     pub queued_bytes: u64,
-    /// Entries that were appended.
     pub entries: u64,
-    /// Entries that were not, for want of room in the queue.
+    /// Entries that [`Journal::append`] rejected.
     pub dropped_entries: u64,
-    /// Batches that were written.
     pub batches: u64,
-    /// Syncs of the device.
     pub syncs: u64,
-    /// Whether nothing more is persisted.
+    /// Whether the journal has stopped persisting entries.
     pub has_failed: bool,
-    /// What the kernel said, by its number, where that is why it failed.
+    /// The `errno` that caused the failure, if any.
     pub error: Option<i32>,
-    /// Checkpoints that have ended.
     pub checkpoints: u64,
-    /// Whether it fails because no batch fitted beside those that count. This is set before the area is voided, and
-    /// `has_failed` after.
+    /// Whether the journal failed because the ring was full. This is set before the area is voided,
+    /// and `has_failed` after.
     pub is_full: bool,
-    /// Whether, having failed, it could have that noted in the area. Until then a start would believe what it held
-    /// before it failed, if the area can then be written.
+    /// Whether the failed journal has been voided on the device. Until then, a restart that can
+    /// write the area would replay the stale entries.
     pub is_void: bool,
 }
 
-/// One shard's journal; clones are the same one.
+/// A handle to one shard's journal. Clones share the journal.
 ///
-/// **What it withstands.** The death of the process and loss of power at any moment, with any part of what was not
-/// synced lost; and, of the area's segments, any that are changed, cut off, exchanged or put back to what they held
-/// before, as long as one copy of the latest ledger stays: there is one in the first page or two of the area, and one
-/// in the last. Not an area that is put back to an older state as a whole, or by several such faults between two
-/// openings, which looks as it did then. Nor can it know what a node did that ran without it.
+/// **Faults that it tolerates.** The process may crash or lose power at any time, losing any part
+/// of the unsynced data. Any segments of the area may be corrupted, truncated, swapped or reverted,
+/// as long as one copy of the latest ledger survives. The copies are in the area's first two and
+/// last two pages.
 ///
-/// **What it needs.** What is live, as the owner appends it in a checkpoint, takes a third of [`JournalUsage`]'s
-/// `area_bytes` at most; else the log may be full before a checkpoint has ended.
+/// **Faults that it cannot detect.** An area that is reverted as a whole, at once or by several
+/// faults between two opens, looks like a valid older journal. The journal also cannot know what a
+/// node did while it ran without it.
 ///
-/// Its task ends with the reactor. What was not flushed then may be missing at the next start.
+/// **Capacity.** The live state that a checkpoint appends must take at most a third of
+/// [`JournalUsage::area_bytes`]. Otherwise the log may fill up before the checkpoint finishes.
+///
+/// The writer task ends with the reactor. Entries that were not flushed by then may be lost.
 #[derive(Clone)]
 pub struct Journal(Rc<Core>);
 
@@ -139,17 +147,18 @@ struct Core {
     state: RefCell<State>,
     /// Raised when the writer may have something to do.
     work: Signal,
-    /// Raised when the writer has done something, or has failed.
+    /// Raised when the writer has made progress or has failed.
     settled: Signal,
 }
 
 impl Journal {
-    /// Reads the area, and has its owner look at each entry as it is read: of what it was shown it may believe nothing
-    /// before it knows that the journal is [`Replay::Whole`]. Then the journal takes entries. One that cannot be written
-    /// has failed from the beginning. The journal consists of the ranges `extents` of its device, in order.
+    /// Replays the journal, passing each entry to `look`, and opens it for appends. The journal
+    /// consists of the ranges `extents` of its device, in order. The caller must not rely on any
+    /// entry unless the result is [`Replay::Whole`]. A journal that cannot be written is returned in
+    /// the failed state.
     ///
     /// # Panics
-    /// Where the area is shorter than any that is laid out.
+    /// If the area is below the minimum size.
     pub async fn open(
         config: JournalConfig,
         extents: Vec<Range<u64>>,
@@ -177,12 +186,13 @@ impl Journal {
         (Journal(core), replay)
     }
 
-    /// Reads once more what was found, as long as no checkpoint was begun. What cannot be read any more ends it.
+    /// Reads the replayed entries again, stopping at a batch that is no longer readable. Valid only
+    /// until a checkpoint begins.
     pub fn reread(&self, span: Span) -> Reread<'_> {
         Reread::new(&self.0.area, self.0.owner, span)
     }
 
-    /// Appends soon, without waiting and without durability. Whether it did: not where too much waits already, the
+    /// Queues an entry without waiting for durability. Returns false if the queue is full, the
     /// journal has failed, or the entry is longer than [`ENTRY_BYTES_MAX`].
     pub fn append(&self, entry: &[u8]) -> bool {
         let mut state = self.0.state.borrow_mut();
@@ -198,19 +208,19 @@ impl Journal {
         is_appended
     }
 
-    /// Whether [`Journal::append`] would take an entry of so many bytes now.
+    /// Whether [`Journal::append`] would accept an entry of this size now.
     pub fn has_room(&self, bytes: usize) -> bool {
         self.0.state.borrow().room(bytes, Urgency::Soon) == Some(Ok(()))
     }
 
-    /// Appends all, and returns when they are durable; all that come meanwhile go together. Where it is dropped, or
-    /// fails, any first part of them may be found again.
+    /// Appends entries and waits until they are durable. Concurrent appends share a commit. After
+    /// cancellation or an error, any prefix of the entries may be replayed.
     ///
     /// # Errors
-    /// Where that cannot be.
+    /// If the journal has failed.
     ///
     /// # Panics
-    /// Where one is longer than [`ENTRY_BYTES_MAX`].
+    /// If an entry is longer than [`ENTRY_BYTES_MAX`].
     pub async fn append_durably(&self, entries: &[&[u8]]) -> Result<(), JournalFailed> {
         for entry in entries {
             self.with_room(|state| state.push(entry, Urgency::Durable)).await?;
@@ -219,47 +229,46 @@ impl Journal {
         self.settle(last).await
     }
 
-    /// Whether a checkpoint is due: more than half of the area counts.
+    /// Whether a checkpoint is due, because more than half of the ring is live.
     pub fn wants_checkpoint(&self) -> bool {
         let state = self.0.state.borrow();
         state.checkpoint.is_none() && !state.has_failed && state.log.wants_checkpoint()
     }
 
-    /// Begins a checkpoint: what is appended from here on is enough to rebuild everything, once
-    /// [`Checkpoint::finish`] has returned. There is one at a time: a new one takes the place of one that has not
-    /// ended. One that is dropped is forgotten.
+    /// Begins a checkpoint. The entries that are appended from now until [`Checkpoint::finish`]
+    /// must be enough to rebuild the whole state. A new checkpoint replaces an unfinished one, and
+    /// dropping a checkpoint abandons it.
     pub fn begin_checkpoint(&self) -> Checkpoint {
         let ticket = self.0.state.borrow_mut().begin_checkpoint();
         Checkpoint { journal: self.clone(), ticket }
     }
 
-    /// Waits until the queue has room for an entry of so many bytes, for [`Journal::append`] to take at once.
+    /// Waits until [`Journal::append`] would accept an entry of this size.
     ///
     /// # Errors
-    /// Where the journal has failed.
+    /// If the journal has failed.
     pub async fn room(&self, bytes: usize) -> Result<(), JournalFailed> {
         self.with_room(|state| state.room(bytes, Urgency::Soon)).await
     }
 
-    /// Waits until all that was appended is durable, or the journal has failed: for a clean stop, after which damage
-    /// to any entry is seen.
+    /// Waits until all appended entries are durable, or the journal has failed. Call it at a clean
+    /// shutdown, so that later damage to any entry is detected.
     pub async fn flush(&self) {
         let last = self.0.state.borrow().queue.last();
-        // Who stops does not care which.
+        // A caller that is shutting down cannot act on a failure.
         let _ = self.settle(last).await;
     }
 
-    /// Whether nothing more is persisted.
+    /// Whether the journal has stopped persisting entries.
     pub fn has_failed(&self) -> bool {
         self.0.state.borrow().has_failed
     }
 
-    /// What it takes, and what it has done.
     pub fn usage(&self) -> JournalUsage {
         self.0.state.borrow().usage()
     }
 
-    /// Waits for room, and has the writer make some.
+    /// Wakes the writer, and waits until `look` finds room in the queue.
     async fn with_room(
         &self,
         mut look: impl FnMut(&mut State) -> Option<Result<(), JournalFailed>>,
@@ -282,7 +291,7 @@ impl Journal {
     }
 }
 
-/// A checkpoint that has begun.
+/// A checkpoint in progress.
 #[must_use = "a checkpoint that is not finished is forgotten"]
 pub struct Checkpoint {
     journal: Journal,
@@ -290,11 +299,11 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Waits until what was appended since it began is durable and alone counts. What comes before it is then
-    /// forgotten, and its place used again.
+    /// Waits until the checkpoint's entries are durable and the log starts with them. The space of
+    /// earlier entries is then reused.
     ///
     /// # Errors
-    /// Where the journal has failed.
+    /// If the journal has failed.
     pub async fn finish(self) -> Result<(), JournalFailed> {
         let Core { state, work, settled, .. } = &*self.journal.0;
         state.borrow_mut().finish_checkpoint(self.ticket);
@@ -309,7 +318,7 @@ impl Drop for Checkpoint {
     }
 }
 
-/// One who waits for room, as long as it does.
+/// Counts a task in `State::waiting` while it waits for room.
 struct Waiting<'a>(&'a Core);
 
 impl Waiting<'_> {

@@ -1,12 +1,14 @@
-//! Remembers which blocks have recently left the new segments, as S3-FIFO's ghosts do. If such a block is fetched again,
-//! more room for new segments would have kept it. The admission policy cannot tell that, because it also remembers data
-//! that was read long ago, which any scan meets.
+//! Remembers which blocks were recently evicted from the new segments, like S3-FIFO's ghost queue.
+//! If such a block is fetched again, more space for new segments would have kept it. The admission
+//! policy cannot detect that, because it also remembers data that was read long ago, which every
+//! scan encounters.
 //!
-//! Each block has one place in the table, and displaces what was there. Losing some only slows the adaptation.
+//! Each block maps to one slot of the table, and overwrites it. A lost entry only slows the
+//! adaptation.
 
 use crate::store::BlockId;
 
-/// The table has a place for every so many bytes of the area, which makes 8 bytes for each MiB.
+/// One slot per MiB of the area, which costs 8 bytes per MiB.
 const AREA_BYTES_PER_PLACE: u64 = 1 << 20;
 /// A small area may hold many small blocks.
 const PLACES_MIN: u64 = 1 << 10;
@@ -15,13 +17,13 @@ const PLACES_MIN: u64 = 1 << 10;
 struct Ghost {
     /// Never zero.
     fingerprint: u32,
-    /// The low bits of the count of sealed segments when it left.
+    /// The low bits of the number of sealed segments at the time of eviction.
     seals: u32,
 }
 
 pub(super) struct Ghosts {
     places: Box<[Ghost]>,
-    /// A ghost lasts until so many more segments have been sealed.
+    /// A ghost expires after this many more segments have been sealed.
     lifetime_seals: u32,
 }
 
@@ -43,7 +45,7 @@ impl Ghosts {
             && (seals as u32).wrapping_sub(ghost.seals) <= self.lifetime_seals
     }
 
-    /// The version is a digest. An object's blocks take consecutive places.
+    /// The version is already a hash. An object's blocks take consecutive slots.
     fn locate(&self, block: BlockId) -> (usize, u32) {
         let version = u128::from_le_bytes(block.version);
         let position = (version as u64).wrapping_add(block.index.into());

@@ -1,5 +1,5 @@
-//! Headers of records, kept in memory as far as their budget goes, so that a read of a record needs none of its
-//! header's pages. The first that came is the first that goes.
+//! A FIFO cache of record headers. When a record's header is cached, a read fetches only the data
+//! pages.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -8,15 +8,14 @@ use nilas_base::HashMap;
 
 use crate::disk::format::{Place, RecordHeader, SegmentHeader};
 
-/// Tables beside a header: its place in the map and in the line.
+/// Overhead per header: its entries in the map and the queue.
 const ENTRY_BYTES: u64 = 48;
 
-/// The headers that are kept.
 pub(super) struct Headers {
     own_bytes_max: u64,
-    /// The above, and what the index spares.
+    /// `own_bytes_max` plus the unused part of the index budget.
     bytes_max: u64,
-    /// The most that the index has taken. Its table does not shrink.
+    /// The peak size of the index, whose table does not shrink.
     index_bytes_peak: u64,
     bytes: u64,
     kept: HashMap<Place, Rc<RecordHeader>>,
@@ -24,7 +23,6 @@ pub(super) struct Headers {
 }
 
 impl Headers {
-    /// None yet; of so many bytes at most.
     pub(super) fn new(bytes_max: u64) -> Headers {
         Headers {
             own_bytes_max: bytes_max,
@@ -48,13 +46,13 @@ impl Headers {
         self.trim();
     }
 
-    /// The header of the record at a place, in its segment's present life.
+    /// The header of the record at `place`, if it belongs to the segment's current generation.
     pub(super) fn find(&self, place: Place, life: SegmentHeader) -> Option<Rc<RecordHeader>> {
         let header = self.kept.get(&place)?;
         (header.life == life).then(|| Rc::clone(header))
     }
 
-    /// Keeps a header, and lets the oldest go where there is no room.
+    /// Caches a header, evicting the oldest if necessary.
     pub(super) fn keep(&mut self, place: Place, header: Rc<RecordHeader>) {
         let bytes = header.memory_bytes() + ENTRY_BYTES;
         if bytes > self.bytes_max {
@@ -72,7 +70,7 @@ impl Headers {
             let oldest = self.line.pop_front().expect("what has bytes is in the line");
             self.forget(oldest);
         }
-        // Places that were forgotten and came again stand in the line more than once.
+        // A place that was removed and inserted again is in the queue more than once.
         if self.line.len() > 2 * self.kept.len() + 16 {
             let kept = &self.kept;
             let mut seen = nilas_base::HashSet::default();
@@ -80,14 +78,12 @@ impl Headers {
         }
     }
 
-    /// Forgets the header of a record that is no more.
     pub(super) fn forget(&mut self, place: Place) {
         if let Some(header) = self.kept.remove(&place) {
             self.bytes -= header.memory_bytes() + ENTRY_BYTES;
         }
     }
 
-    /// What they take of memory, bytes.
     pub(super) fn memory_bytes(&self) -> u64 {
         self.bytes
     }

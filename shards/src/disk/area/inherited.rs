@@ -1,5 +1,6 @@
-//! A shard's part in the index of inherited records (see `pool`). It adds the records that begin in its own slots, pays
-//! for them from its own index budget, and removes them before it reuses a slot.
+//! A shard's contribution to the index of inherited records (see `pool`). The shard adds the
+//! records that begin in its own slots, charges them to its own index budget, and removes them
+//! before it reuses a slot.
 
 use nilas_base::{ByteRange, HashMap};
 
@@ -21,7 +22,7 @@ pub(super) struct Contribution {
 struct Added {
     /// Kept in memory, because the summary may lie in a slot that another shard reuses first.
     blocks: Vec<BlockId>,
-    /// How many of them the index did not have.
+    /// How many of `blocks` were new to the index.
     new_blocks: u64,
     memory_bytes: u64,
 }
@@ -63,8 +64,8 @@ impl Area {
         Ok((pool.inherit(slot, occupant), occupant.header))
     }
 
-    /// Keeps the records of segment `source` that begin in this shard's `segment`. Returns whether that has any part of a
-    /// record, the header or the summary.
+    /// Retains the records of segment `source` that begin in this shard's `segment`. Returns
+    /// whether `segment` holds any part of a record, the header or the summary.
     pub(super) fn narrow(&self, segment: u32, source: u32, scanned: &mut ScannedSegment) -> bool {
         let (pages, is_last) = self.segments.borrow().part_of(source, segment);
         scanned.entries.retain(|entry| pages.contains(&entry.page));

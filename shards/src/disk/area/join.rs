@@ -1,10 +1,10 @@
-//! Several futures of one kind at once, and all that they give, in order.
+//! Runs several futures of one type concurrently.
 
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
 
-/// What all of `futures` give.
+/// Returns the outputs in the order of `futures`.
 pub(crate) async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
     let mut waiting: Vec<Option<Pin<Box<F>>>> =
         futures.map(|future| Some(Box::pin(future))).collect();

@@ -1,9 +1,11 @@
-//! What the shards share of a pooled device: where its slots are, and the index of *inherited* records.
+//! The state that shards share for a pooled device: the positions of its slots, and the index of
+//! *inherited* records.
 //!
-//! A record is inherited if it was written with another shard count. The shard that now writes its slot is not the one that
-//! owns its block, and summaries do not say which one is. So such records go into an index that all shards consult, and
-//! the owner reads them with its own ring. No data moves. The index drains as slots are reused, and its locks are not taken
-//! once it is empty.
+//! A record is inherited if it was written with a different shard count. The shard that now writes
+//! its slot may not be the one that owns its block, and summaries do not identify the owner. Such
+//! records therefore go into an index that all shards consult, and the owner reads them with its
+//! own ring. No data moves. The index drains as slots are reused, and its locks are not taken once
+//! it is empty.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -19,7 +21,7 @@ const STRIPES: usize = 256;
 /// Set in a segment number that stands for the inherited segment in a slot. The other bits are the slot.
 pub(super) const INHERITED: u32 = 1 << 31;
 
-/// A pooled device; clones are the same one.
+/// A handle to a pooled device. Clones share the state.
 #[derive(Clone)]
 pub struct DevicePools {
     layout: Arc<Layout>,
@@ -37,7 +39,6 @@ impl DevicePools {
         })
     }
 
-    /// The device's layout.
     pub fn layout(&self) -> &Layout {
         &self.layout
     }
@@ -71,7 +72,8 @@ impl PoolShare {
         AreaPlace { length: u64::from(slots) * u64::from(first.segment_bytes), ..first }
     }
 
-    /// The slot of one of the shard's segments. Interleaving gives all shards alike shares of free, old and new slots.
+    /// The slot of one of the shard's segments. Interleaving gives all shards similar shares of
+    /// free, old and new slots.
     pub(super) fn slot(&self, segment: u32) -> u32 {
         segment * u32::from(self.pool.shards) + u32::from(self.shard)
     }
@@ -79,7 +81,7 @@ impl PoolShare {
 
 /// The areas of one kind.
 pub(crate) struct Pool {
-    /// Each with its first slot, and with the slots' size as that of its segments.
+    /// Each area with the number of its first slot. `segment_bytes` is the slot size.
     areas: Vec<(u32, AreaPlace)>,
     formatted_bytes: u32,
     pub(super) shards: u16,
@@ -147,7 +149,7 @@ impl Pool {
         Err(first_fault.expect("the slot itself was tried").into())
     }
 
-    /// Notes an inherited segment, and returns the number under which any shard can read it.
+    /// Registers an inherited segment, and returns the number under which any shard can read it.
     pub(super) fn inherit(&self, slot: u32, occupant: Occupant) -> u32 {
         let is_first = self.slots[slot as usize].inherited.set(occupant).is_ok();
         assert!(is_first, "slot {slot} is recovered once");

@@ -47,7 +47,8 @@ impl AreaSet {
         self.protections.borrow_mut().remove(id);
     }
 
-    /// The same, and forgets the block's reads. It then stays only if it is read again before its segment's turn.
+    /// Ends a block's protection and resets its use counts. The block then stays only if it is read
+    /// again before its segment is reclaimed.
     pub fn release(&self, id: BlockId) {
         self.unprotect(id);
         for area in self.iter() {
@@ -58,7 +59,8 @@ impl AreaSet {
         }
     }
 
-    /// Ends the protections whose time is up. New ones are timed from the last call, so call it regularly.
+    /// Ends expired protections. New protections are timed from the last call, so call it
+    /// regularly.
     pub fn expire_protections(&self, now: Monotonic) {
         let mut table = self.protections.borrow_mut();
         table.set_time(now);

@@ -1,6 +1,7 @@
-//! Reads: just the pages that hold what is wanted, and the record's header where it is not kept; every page is held
-//! against its checksum, the header against what is asked for. Whatever else comes back is a miss: the record is
-//! dropped, counted, and fetched anew by whoever wants it.
+//! Reads records. Only the pages that hold the requested range are read, plus the record's header
+//! if it is not cached. Each page is verified against its checksum, and the header against the
+//! requested block. A record that fails is dropped and counted, and the caller fetches the data
+//! from the origin.
 
 use std::io;
 use std::rc::Rc;
@@ -15,44 +16,43 @@ use crate::disk::format::{PAGE_BYTES, Place, RecordHeader, Run, SegmentHeader, U
 use crate::io::buffer::Buffer;
 use crate::store::BlockId;
 
-/// What one operation reads at most: of much more the kernel makes work for its threads.
+/// Limit on one read. The kernel hands much larger reads to its worker threads.
 const READ_BYTES_MAX: usize = 512 << 10;
-/// How long a read waits for the device. The origin answers in less.
+/// The origin responds faster than this.
 const READ_PATIENCE: Duration = Duration::from_secs(2);
-/// How long a device that did not answer in time is left alone.
+/// How long lookups avoid the device after a read timeout.
 const REST: Duration = Duration::from_secs(5);
 
-/// Bytes of a block, checked.
+/// Verified bytes of a block.
 #[derive(Debug)]
 pub struct DiskBytes {
     pages: Vec<Buffer>,
-    /// Where the wanted bytes begin in the pages.
+    /// Offset of the requested bytes in the pages.
     skipped: usize,
     range: ByteRange,
 }
 
-/// The bytes are not on the device, or not any more.
+/// Why a read returned no data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotOnDisk {
-    /// No record holds the first of them.
+    /// No record holds the first requested byte.
     #[error("no record contains the requested bytes")]
     Miss,
-    /// A record holds it of another object, whose hash is the same; it stays.
+    /// The record belongs to another object with the same hash. It is not dropped.
     #[error("the record belongs to another object")]
     Anothers,
-    /// The record was not what it should be, and has been dropped.
+    /// The record failed verification and was dropped.
     #[error("the record is damaged: {0}")]
     Damaged(Unreadable),
-    /// The device refused, and the record has been dropped.
+    /// The device returned an error, and the record was dropped.
     #[error("the device read failed")]
     Failed,
-    /// The device did not answer in time.
     #[error("the device read timed out")]
     TimedOut,
 }
 
 impl DiskBytes {
-    /// Which bytes of the block they are.
+    /// The range within the block.
     pub fn range(&self) -> ByteRange {
         self.range
     }
@@ -70,7 +70,7 @@ impl DiskBytes {
         })
     }
 
-    /// The buffers that hold them, as they were given.
+    /// Returns the buffers that the data was read into.
     pub fn into_buffers(self) -> Vec<Buffer> {
         self.pages
     }
@@ -82,7 +82,7 @@ struct Part {
     block: BlockId,
     run: Run,
     life: SegmentHeader,
-    /// Of the block.
+    /// Relative to the block.
     wanted: ByteRange,
 }
 
@@ -91,7 +91,7 @@ impl Part {
         ((self.wanted.start - self.run.range().start) / PAGE_BYTES as u64) as u32
     }
 
-    /// Where in the segment its first page of data lies.
+    /// The first data page to read, counted from the start of the segment.
     fn place(&self) -> u32 {
         self.run.place.page + u32::from(self.run.header_pages) + self.first_page()
     }
@@ -102,23 +102,23 @@ impl Part {
     }
 }
 
-/// What is to be read, and into what.
 pub(super) struct Reading<'a> {
     pub(super) block: BlockId,
-    /// Whose the block must be; without it, whatever its header says.
+    /// The object that the record must belong to. `None` accepts any.
     pub(super) identity: Option<&'a [u8]>,
     pub(super) wanted: ByteRange,
-    /// One behind the other as long as the pages that hold what is wanted; none: some are made.
+    /// Their total size must equal that of the pages that hold `wanted`. If empty, a buffer is
+    /// allocated.
     pub(super) buffers: Vec<Buffer>,
     pub(super) class: IoClass,
 }
 
 impl AreaStore {
-    /// Reads the part of `wanted`, from its first byte on, that one record of `block` holds; the block is that of
-    /// `identity`, or it is no hit.
+    /// Reads the prefix of `wanted` that one record of `block` holds. The record must belong to the
+    /// object `identity`.
     ///
     /// # Errors
-    /// Where there is no such record, or it could not be read; see [`NotOnDisk`].
+    /// If there is no such record, or it cannot be read. See [`NotOnDisk`].
     pub async fn read(
         &self,
         block: BlockId,
@@ -128,11 +128,11 @@ impl AreaStore {
         self.read_into(block, identity, wanted, Vec::new()).await
     }
 
-    /// The same, into `buffers`: empty ones of whole pages, whose rooms together hold the pages of `wanted`, which
-    /// one record holds all of.
+    /// Like [`AreaStore::read`], but into `buffers`. They must be empty, have capacities of whole
+    /// pages, and together fit the pages of `wanted` exactly. One record must hold all of `wanted`.
     ///
     /// # Errors
-    /// As [`AreaStore::read`]; the buffers are gone then, or still with the device.
+    /// As [`AreaStore::read`]. The buffers are then dropped, or still in use by the kernel.
     pub async fn read_into(
         &self,
         block: BlockId,
@@ -168,7 +168,7 @@ impl Area {
         let (run, held) = found.ok_or(NotOnDisk::Miss)?;
         let life = self.segments.borrow().life(run.place.segment);
         let Some(life) = life else {
-            // What is in no life of its segment is in no later one either.
+            // The segment is not in use, so the record can never become valid again.
             self.drop_record(block, run.place);
             return Err(NotOnDisk::Miss);
         };
@@ -189,7 +189,7 @@ impl Area {
                 let skipped = (held.start - run.range().start) as usize % PAGE_BYTES;
                 Ok((DiskBytes { pages, skipped, range: held }, header))
             }
-            // It is whole, and will be a hit for its own object.
+            // The record is intact, and is still a hit for its own object.
             Ok(Err(NotOnDisk::Anothers)) => Err(NotOnDisk::Anothers),
             Ok(Err(why)) => {
                 self.drop_record(block, run.place);
@@ -244,7 +244,7 @@ impl Area {
         Ok((pages, header))
     }
 
-    /// Whole pages of a segment; fewer than were asked for are an error.
+    /// Reads whole pages of a segment. A short read is an error.
     pub(super) async fn read_pages(
         &self,
         segment: u32,
@@ -256,7 +256,8 @@ impl Area {
         Ok(read.remove(0))
     }
 
-    /// The header's pages and those of a part, by one operation where they lie side by side and are not too many.
+    /// Reads a record's header and data pages, in one operation if they are adjacent and small
+    /// enough.
     async fn read_with_header(
         &self,
         part: Part,
@@ -279,7 +280,7 @@ impl Area {
         Ok((read.remove(0).remove(0), pages))
     }
 
-    /// Whole pages of a segment into buffers that are full then.
+    /// Fills `buffers` with pages of a segment.
     fn read_buffers(
         &self,
         segment: u32,
@@ -291,7 +292,7 @@ impl Area {
         self.read_at(offset, buffers, class)
     }
 
-    /// The same from an offset of the device.
+    /// Fills `buffers` from an offset of the device.
     pub(super) async fn read_at(
         &self,
         offset: u64,
@@ -309,7 +310,7 @@ impl Area {
     }
 }
 
-/// Whether the record is of another object than this one, which has the same hash.
+/// Whether the record belongs to another object with the same hash.
 fn is_anothers(header: &RecordHeader, identity: &[u8]) -> bool {
     if crate::mutation::collides(header.block) {
         return true;
@@ -317,7 +318,7 @@ fn is_anothers(header: &RecordHeader, identity: &[u8]) -> bool {
     *header.identity != *identity
 }
 
-/// Whether the header is that of the record that the index told of, and the pages are its.
+/// Verifies the header against the index entry, and the pages against the header's checksums.
 fn check<'a>(
     header: &RecordHeader,
     part: &Part,

@@ -1,7 +1,21 @@
-//! Room: the segment whose turn it is becomes free. Protected records are carried over into the open segment. So are
-//! those that a policy of `carry_over` thinks worth it, merged with their neighbours in the block; the others are
-//! forgotten. A segment with much that is worth keeping is requeued as it is, without a write.
-//! Reclaim goes before room is needed, one segment at a time, behind whatever clients wait for.
+//! Eviction from the cache device. It follows S3-FIFO, but works on whole segments, because a log
+//! cannot free single records.
+//!
+//! Reclaim runs in the background when fewer than `FREE_MIN` segments are free, or the index is
+//! nearly full. Its reads have a lower priority than those of clients. `segments` chooses the next
+//! victim, and reclaim then does one of two things:
+//!
+//! - If more than a fifth of the segment is protected, or is worth keeping according to the
+//!   `carry_over` policy, the segment is *requeued* as it is. That costs no write, whereas copying
+//!   a series of such segments would keep new records waiting until memory evicts them.
+//! - Otherwise those records are *carried over*: they are copied to the open segment, protected
+//!   records first. The others that are worth keeping are merged with their neighbours in the
+//!   block. The remaining records are dropped from the index, and the segment is free once no
+//!   operation has it pinned.
+//!
+//! A record's worth comes from its *uses*, a saturating count of reads. Memory also reports its
+//! hits (`AreaSet::note_use`). Otherwise the hottest data would look unread on the device, and
+//! would be gone when memory evicts it or the node restarts.
 
 use std::rc::Rc;
 
@@ -13,12 +27,13 @@ use super::{Area, AreaStore, IoClass};
 use crate::disk::format::{PAGE_BYTES, RECORDS_PER_BLOCK_MAX, Run};
 use crate::store::BlockId;
 
-/// Segments are emptied until so many are free: one to open next, and one that is kept for carry-over.
+/// Reclaim runs until this many segments are free: one to open next, and one reserved for
+/// carry-over.
 const FREE_MIN: usize = 2;
-/// What is written to carry over, at most, for each segment that is emptied: one part of it in so many. A segment with
-/// more that is worth keeping is requeued.
+/// Limits the unprotected bytes that are carried over from a segment to its size divided by this. A
+/// segment with more that is worth keeping is requeued.
 const CARRIED_DIVISOR: u64 = 5;
-/// Segments that are requeued in a row at most. Each costs a read of its summary, while new records wait.
+/// Limit on consecutive requeues. Each costs a read of a summary, while new records wait.
 const REQUEUED_MAX: u32 = 64;
 
 /// A point in time in an area's log, to the precision of a segment.
@@ -41,15 +56,15 @@ impl AreaStore {
 }
 
 impl Area {
-    /// Has segments emptied, if too few are free or the index is nearly full.
+    /// Starts the reclaim task if too few segments are free or the index is nearly full.
     pub(super) fn reclaim_soon(self: &Rc<Self>) {
         if !self.must_reclaim() || self.is_reclaiming.replace(true) {
             return;
         }
         let area = Rc::clone(self);
         self.reactor.spawn(async move {
-            // Protected records can fill one area of several, or its index. If a whole round of the log has made no
-            // room, they leave like any others.
+            // Protected records can fill one area of several, or its index. If a whole pass over
+            // the log frees no space, they are evicted like any others.
             let mut protected_segments = area.segments.borrow().count();
             let mut requeued = 0;
             while area.must_reclaim() {
@@ -77,12 +92,12 @@ impl Area {
             && (self.segments.borrow().free() < FREE_MIN || self.index_is_short())
     }
 
-    /// Whether something must leave, now or soon, for whatever is kept.
+    /// Whether a write would cause an eviction, now or soon.
     pub(super) fn is_under_pressure(&self) -> bool {
         self.segments.borrow().free() <= FREE_MIN || self.index_is_short()
     }
 
-    /// The segment to empty next: the open one, too, where it alone fills the index.
+    /// Takes the next victim. If the open segment alone fills the index, it is sealed and taken.
     fn take_oldest(self: &Rc<Self>) -> Option<u32> {
         let oldest = self.segments.borrow_mut().take_oldest();
         if oldest.is_none() && self.index_is_short() {
@@ -93,14 +108,14 @@ impl Area {
         oldest
     }
 
-    /// Returns false if the segment was requeued instead.
+    /// Evicts a segment. Returns false if it was requeued instead.
     async fn empty(
         self: &Rc<Self>,
         segment: u32,
         keeps_protected: bool,
         may_requeue: bool,
     ) -> bool {
-        // What is being written to it can be found afterwards, and is to be forgotten too.
+        // Records that are still being written will enter the index, and must be evicted too.
         while self.is_being_written(segment) {
             self.changed.next().await;
         }
@@ -129,8 +144,9 @@ impl Area {
         true
     }
 
-    /// The blocks with records in a segment: by its summary, or by the index, which takes longer. Where writes were
-    /// lost, head and summary may be those of an earlier life, which know nothing of this one's records.
+    /// The blocks with records in a segment, from its summary or else from a slower scan of the
+    /// index. After lost writes, the header and summary may belong to an earlier generation, and
+    /// are then ignored.
     pub(super) async fn blocks_of(self: &Rc<Self>, segment: u32) -> HashSet<BlockId> {
         let scanned = self.scan(segment, IoClass::CarryOver).await;
         let life = self.segments.borrow().life(segment);
@@ -140,8 +156,7 @@ impl Area {
         }
     }
 
-    /// Keeps a segment for another round if much of it is worth keeping. Copying a series of such segments would keep new
-    /// records waiting until memory evicts them.
+    /// Requeues a segment if much of it is worth keeping. Returns whether it did.
     fn requeue(&self, segment: u32, runs: &[(BlockId, Run)], lost_uses: u8) -> bool {
         let kept = runs.iter().filter(|(block, run)| {
             self.worth(*block, *run) > 0 || self.is_protected(*block, run.range())
@@ -158,7 +173,8 @@ impl Area {
         true
     }
 
-    /// Returns the bytes that it has written. They are at most a segment, which the reserved one has room for.
+    /// Copies the protected records, and returns their size. They take at most one segment, so they
+    /// fit into the reserved one.
     async fn carry_protected(self: &Rc<Self>, runs: &[(BlockId, Run)], lost_uses: u8) -> u64 {
         let mut runs = runs.to_vec();
         runs.retain(|(block, run)| self.is_protected(*block, run.range()));
@@ -170,7 +186,7 @@ impl Area {
         for (block, run) in &runs {
             self.carry(*block, run.range(), run.uses.saturating_sub(lost_uses)).await;
         }
-        // A record can be found only once it is written, and the old ones are about to be forgotten.
+        // A copy is indexed only once it is written, and the originals are about to be dropped.
         AreaStore(Rc::clone(self)).flush().await;
         runs.iter().map(|(_, run)| u64::from(run.pages()) * PAGE_BYTES as u64).sum()
     }
@@ -184,17 +200,17 @@ impl Area {
         let with_worth = runs.iter().map(|&(block, run)| (self.worth(block, run), block, run));
         let mut hot: Vec<(u8, BlockId, Run)> =
             with_worth.filter(|(worth, ..)| *worth > 0).collect();
-        // What spares most questions to the origin for each byte that is written.
+        // Prefer the records that save the most origin requests per byte written.
         hot.sort_unstable_by_key(|(worth, _, run)| (run.data_bytes / u32::from(*worth), run.place));
         let segment_bytes = u64::from(self.place.segment_bytes);
         let mut bytes_left =
             (segment_bytes / CARRIED_DIVISOR).min(segment_bytes.saturating_sub(protected_bytes));
         for (_, block, run) in hot {
-            // Carried already, as the neighbour of another.
+            // The record may already have been carried over as another's neighbour.
             let is_still_there =
                 self.index.borrow().runs(block).iter().any(|it| it.place == run.place);
             let range = self.with_neighbours(block, run);
-            // With the header's page.
+            // Includes one page for the header.
             let bytes = range.len() + PAGE_BYTES as u64;
             if bytes <= bytes_left && is_still_there {
                 bytes_left -= bytes;
@@ -236,7 +252,8 @@ impl Area {
         }
     }
 
-    /// Writes bytes of a block anew, as one record. Whatever fails on the way, they are only kept no more.
+    /// Rewrites a range of a block as one record. On any failure, the data is simply no longer
+    /// cached.
     async fn carry(self: &Rc<Self>, block: BlockId, range: ByteRange, uses: u8) {
         let mut pieces = Vec::new();
         let mut header = None;
@@ -268,7 +285,7 @@ impl Area {
         };
         loop {
             match self.append(&mut offer) {
-                // Of those that make room this is one: only writes in flight help it.
+                // This task is the one that reclaims, so it can wait only for writes in flight.
                 Offered::Busy if self.writes_are_in_flight() => self.changed.next().await,
                 Offered::Busy | Offered::Refused => return,
                 Offered::Taken | Offered::Held => break,
@@ -277,7 +294,8 @@ impl Area {
         self.count(|counts| counts.carried_bytes += range.len());
     }
 
-    /// The bytes of a record and of those that touch it, as far as one record may hold them.
+    /// The range of a record, extended by adjacent and overlapping records up to the maximum record
+    /// size.
     fn with_neighbours(&self, block: BlockId, run: Run) -> ByteRange {
         let index = self.index.borrow();
         let mut whole = run.range();
@@ -296,7 +314,7 @@ impl Area {
     }
 }
 
-/// The planted fault: a segment is reused while a read of it is in flight.
+/// Fault injection: a segment is reused while a read of it is in flight.
 fn is_reused_early() -> bool {
     crate::mutation::DiskMutation::SegmentReusedEarly.is_planted()
 }

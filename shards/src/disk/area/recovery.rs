@@ -11,21 +11,21 @@ use super::join::join_all;
 use super::{Area, AreaStore};
 use crate::disk::format::{PAGE_BYTES, Place, Run, ScannedSegment, SegmentHeader};
 
-/// Segments that are looked at at once: as many as one device answers at a time.
+/// Concurrent segment scans. One device serves about this many reads at a time.
 const SCANS_MAX: usize = 16;
 
-/// What was found, so far or at all.
+/// The progress or result of recovery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// Segments that were looked at.
+    /// Segments examined.
     pub looked_at: u32,
     /// Segments with records.
     pub segments: u32,
-    /// Of those, such as had to be read through, for they were not sealed.
+    /// Segments with records that were not sealed, and so had to be scanned in full.
     pub unsealed: u32,
-    /// Such as could not be read, or whose head or summary was damaged.
+    /// Segments that were unreadable, or had a damaged header or summary.
     pub damaged: u32,
-    /// Records that can be found.
+    /// Records that were indexed.
     pub records: u64,
 }
 
@@ -52,7 +52,8 @@ struct Recovery {
 }
 
 impl AreaStore {
-    /// Looks at all segments; blocks can be found as it goes on, and are kept when it has ended. Once.
+    /// Rebuilds the index. Blocks become readable as it proceeds, and writes are accepted once it
+    /// has finished. Call it once.
     pub async fn recover(&self) -> Recovered {
         let recovery = Recovery {
             waiting: RefCell::new(self.0.read_segment_headers().await),
@@ -81,12 +82,11 @@ impl AreaStore {
         self.recovered()
     }
 
-    /// Whether the start has found all that there is.
     pub fn is_recovered(&self) -> bool {
         self.0.is_recovered.get()
     }
 
-    /// What the start has found so far.
+    /// The progress of recovery so far.
     pub fn recovered(&self) -> Recovered {
         self.0.recovered.get()
     }
@@ -161,7 +161,8 @@ impl Area {
         }
         let mut records = 0;
         for entry in scanned.entries.iter().rev() {
-            // One more than this record, or reclaim would empty a whole segment straight after recovery.
+            // Leave room for one more record, or reclaim would evict a whole segment straight after
+            // recovery.
             if !self.index_fits(2) {
                 recovery.is_full.set(true);
                 break;

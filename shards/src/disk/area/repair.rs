@@ -1,5 +1,5 @@
-//! Seals the segments that a crash left open. Otherwise every later start would read each of them through,
-//! until it is reclaimed.
+//! Seals the segments that a crash left open. Otherwise every later startup would scan each of them
+//! in full, until it is reclaimed.
 
 use std::rc::Rc;
 
@@ -19,7 +19,8 @@ impl Area {
     ) {
         let (Ok(life), Err(fault)) = (scanned.header, scanned.summary) else { return };
         let (pages, is_last) = self.segments.borrow().part_of(source, segment);
-        // A summary would hide for good the records that a passing read error hid from this scan.
+        // A summary would permanently hide the records that a transient read error hid from this
+        // scan.
         let mut faults = scanned.faults.iter().map(|it| it.fault).chain([fault]);
         if !is_last || faults.any(|fault| fault == ScanFault::Unread) {
             return;

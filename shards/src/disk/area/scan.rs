@@ -1,5 +1,5 @@
-//! Looks at one segment: gives a scan of it the bytes that it asks for. Where it has to be read through, more than was
-//! asked for is read at once, by one scan at a time, so that the memory for it has a bound.
+//! Performs the reads for a [`SegmentScan`]. An unsealed segment is scanned in full with
+//! read-ahead. Only one scan per area reads ahead at a time, which bounds the memory.
 
 use std::io;
 use std::rc::Rc;
@@ -12,9 +12,10 @@ use crate::disk::format::{
 };
 use crate::io::buffer::Buffer;
 
-/// Bytes of a read at most; who asks for as many reads a segment through.
+/// The largest read of a scan. A read of this size means that the scan is reading the whole
+/// segment.
 const PIECE_PAGES: u32 = 128;
-/// Pieces that are read at once where a segment is read through: as many hide the time between a read and the next.
+/// Concurrent reads during a full scan. This many hide the latency between reads.
 const PIECES_AHEAD: u32 = 4;
 
 /// Pages of a segment that were read together.
@@ -24,14 +25,14 @@ struct Window {
 }
 
 impl Window {
-    /// Some of its pages, if it has all of them.
+    /// The requested pages, if the window has all of them.
     fn pages(&self, first: u32, pages: u32) -> Option<&[u8]> {
         let start = first.checked_sub(self.first)? as usize * PAGE_BYTES;
         self.bytes.get(start..start + pages as usize * PAGE_BYTES)
     }
 }
 
-/// The right to read far ahead, of which an area has one.
+/// The exclusive permission to read ahead in an area.
 struct ReadThrough<'a>(&'a Area);
 
 impl<'a> ReadThrough<'a> {
@@ -115,7 +116,7 @@ impl Area {
         }
     }
 
-    /// The pages from `first` on, as far ahead as may be and as they can be read without a gap.
+    /// Reads ahead from page `first`. The window ends at the first failed read.
     async fn read_window(&self, segment: u32, first: u32, class: IoClass) -> Window {
         let end = self.segments.borrow().place(segment).area.segment_bytes / PAGE_BYTES as u32;
         let end = end.min(first + PIECES_AHEAD * PIECE_PAGES);

@@ -1,11 +1,25 @@
-//! What is known of an area's segments: which are free, which one is open, which are sealed, from when; and who still
-//! reads or writes one. No I/O, and no choice of what to keep.
+//! The state of an area's segments, and the order in which they are reclaimed. This module does no
+//! I/O and does not decide which records to keep; `reclaim` does.
 //!
-//! Sealed segments wait in two queues, as blocks do in S3-FIFO. A new segment that was not worth keeping makes room for
-//! the next, so a scan passes through a third of the area. The requeued segments take their turns only if that third
-//! shrinks, or if data has to be fetched again, which shows that the third is too small. The same two events, and no
-//! others, make records lose their uses: they advance the *epoch*. If the data had just left the new segments, the turns
-//! go on until as much of the requeued segments has been emptied.
+//! Sealed segments wait in two FIFO queues, as blocks do in S3-FIFO: *new* segments, and *requeued*
+//! ones that reclaim has kept at least once. In a single queue, a scan would age the hot segments.
+//! The victim is normally the oldest new segment, so a scan passes through the new queue and
+//! displaces nothing else.
+//!
+//! A requeued segment gets a *turn* as the victim only when the requeued segments are in the way:
+//!
+//! - The new queue has shrunk to a third of the sealed segments. With less, old partitions would
+//!   push out a new one before its second read.
+//! - Data had to be fetched from the origin a second time. Each segment's worth of it gives one
+//!   turn.
+//!
+//! These two events, and no others, advance the *epoch*. A record loses one use when its segment
+//! has a turn in a later epoch than before.
+//!
+//! If the refetched data was recently evicted from the new queue (see `ghosts`), the turns continue
+//! until as many bytes of requeued segments have been freed. With single turns alone, a new working
+//! set would be fetched four times before it displaced an old one. Other refetches must not have
+//! this effect, because every scan has many.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -17,21 +31,21 @@ use crate::disk::format::{
 };
 use crate::store::BlockId;
 
-/// Free segments that are left to what reclaim carries over.
+/// Free segments that only carry-over may open.
 const RESERVED: usize = 1;
-/// New segments are reclaimed first while they are one part in so many of all. It is the newcomers' share in memory.
+/// New segments are reclaimed first while they are more than a third of the sealed ones. The memory
+/// cache gives new blocks the same share.
 const NEW_DIVISOR: usize = 3;
-/// An epoch ends when reused data has asked for one part in so many of the area. That is less than a round of the
-/// requeued segments at their most, so such a round always takes a use.
+/// An epoch lasts until `demand_bytes` has grown by the area's size divided by this. That is less
+/// than one pass over the requeued segments at their maximum, so such a pass always costs a use.
 const EPOCH_DIVISOR: u64 = 2;
 
-/// What a segment is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SegmentUse {
-    /// Not looked at since the start.
+    /// Not recovered yet.
     Unknown,
     Free,
-    /// Records of this life lie in it: it is open, sealed, or about to be free.
+    /// Holds records of this generation. The segment is open, sealed or being reclaimed.
     Used(Generation),
 }
 
@@ -41,35 +55,34 @@ pub(super) struct OpenSegment {
     /// Among this shard's segments. On a pooled device, the header has another number.
     pub(super) number: u32,
     pub(super) life: SegmentHeader,
-    /// The first page that no record has.
+    /// The first unused page.
     pub(super) next_page: u32,
     pub(super) entries: Vec<SummaryEntry>,
 }
 
-/// The segments of one area.
 pub(super) struct Segments {
     place: AreaPlace,
     share: Option<PoolShare>,
     uses: Vec<SegmentUse>,
-    /// Operations in flight on each.
+    /// Operations in flight on each segment.
     pins: Vec<u32>,
     free: VecDeque<u32>,
-    /// Sealed segments that have not had a turn, the oldest first.
+    /// Sealed segments that have not had a turn, oldest first.
     new: VecDeque<u32>,
-    /// Those that were kept at their last turn.
+    /// Segments that were kept at their last turn.
     requeued: VecDeque<u32>,
-    /// Each segment's worth of these gives a requeued segment a turn.
+    /// Each segment's worth of refetched bytes gives one requeued segment a turn.
     refetched_bytes: u64,
     ghosts: Ghosts,
-    /// Each segment's worth of these has a requeued segment emptied.
+    /// Each segment's worth of refetched ghosts frees one requeued segment.
     ghost_bytes: u64,
-    /// Which queue the segment that is being emptied came from.
+    /// Which queue the current victim came from.
     is_taken_from_new: bool,
-    /// The room that reused data has asked for since the start.
+    /// The space that reused data has demanded since startup. It determines the epoch.
     demand_bytes: u64,
     /// For each segment, the epoch in which it was sealed or had its last turn.
     epochs: Vec<u64>,
-    /// For each segment, `seals` after its own seal; 0 if that was before the start.
+    /// For each segment, the value of `seals` after it was sealed, or 0 if that was before startup.
     sealed_at: Vec<u64>,
     /// Segments sealed since the start.
     seals: u64,
@@ -78,7 +91,7 @@ pub(super) struct Segments {
 }
 
 impl OpenSegment {
-    /// Whether a record of `pages` pages fits before the summary that will know it.
+    /// Whether a record of `pages` pages fits, together with the summary that will list it.
     fn has_room(&self, pages: u32, segment_bytes: u32) -> bool {
         let summary_pages = pages_of(Summary::bytes_of(self.entries.len() + 1)) as u32;
         self.next_page + pages + summary_pages <= segment_bytes / PAGE_BYTES as u32
@@ -86,7 +99,6 @@ impl OpenSegment {
 }
 
 impl Segments {
-    /// Segments of an area of which nothing is known yet.
     pub(super) fn new(place: AreaPlace, share: Option<PoolShare>) -> Segments {
         let count = (place.length / u64::from(place.segment_bytes)) as usize;
         Segments {
@@ -110,22 +122,20 @@ impl Segments {
         }
     }
 
-    /// How many there are.
     pub(super) fn count(&self) -> u32 {
         self.uses.len() as u32
     }
 
-    /// How many can be opened.
     pub(super) fn free(&self) -> usize {
         self.free.len()
     }
 
-    /// Where a page of a segment lies on the device.
+    /// The device offset of a page of a segment.
     pub(super) fn offset(&self, segment: u32, page: u32) -> u64 {
         self.place(segment).offset() + u64::from(page) * PAGE_BYTES as u64
     }
 
-    /// Where one of this shard's segments lies, or an inherited one.
+    /// The position of one of this shard's segments, or of an inherited one.
     #[inline]
     pub(super) fn place(&self, segment: u32) -> SegmentPlace {
         match &self.share {
@@ -143,7 +153,7 @@ impl Segments {
         (pages, is_last)
     }
 
-    /// The life that a segment is in, if it holds records.
+    /// The segment's header in its current generation, if it holds records.
     pub(super) fn life(&self, segment: u32) -> Option<SegmentHeader> {
         if segment >= INHERITED {
             return Some(self.share.as_ref()?.pool.inherited(segment).header);
@@ -159,7 +169,7 @@ impl Segments {
         SegmentHeader { device: area.device, area: area.number, number, generation }
     }
 
-    /// Notes what was found in a segment at the start.
+    /// Records what recovery found in a segment.
     pub(super) fn found(&mut self, segment: u32, generation: Option<Generation>) {
         self.uses[segment as usize] = match generation {
             Some(generation) => SegmentUse::Used(generation),
@@ -167,8 +177,8 @@ impl Segments {
         };
     }
 
-    /// All segments have been looked at. Lives are counted on from the highest that can have been: a segment that
-    /// cannot be read may have had a later one than all that can.
+    /// Ends recovery. Generations resume above the highest readable one plus the segment count,
+    /// because an unreadable segment may be newer than all readable ones.
     pub(super) fn all_found(&mut self) {
         let mut used: Vec<(Generation, u32)> = Vec::new();
         for (number, use_) in (0..).zip(&self.uses) {
@@ -188,7 +198,8 @@ impl Segments {
         self.open.as_ref().is_some_and(|open| open.has_room(pages, self.place.segment_bytes))
     }
 
-    /// Opens a free segment in a new life; `false` where none is free, but for carry-over.
+    /// Opens a free segment with a new generation. Returns false if none is available. Only
+    /// carry-over may use the reserve.
     pub(super) fn open_next(&mut self, is_carry_over: bool) -> bool {
         let reserved = if is_carry_over { 0 } else { RESERVED };
         if self.free.len() <= reserved {
@@ -203,7 +214,7 @@ impl Segments {
         true
     }
 
-    /// Ends the open segment, which becomes the youngest of the sealed.
+    /// Seals the open segment, and appends it to the new queue.
     pub(super) fn seal(&mut self) -> Option<OpenSegment> {
         let open = self.open.take()?;
         self.new.push_back(open.number);
@@ -226,13 +237,13 @@ impl Segments {
         self.seals
     }
 
-    /// Whether the segment that is emptied next was already sealed when [`Segments::seals`] had this value.
+    /// Whether the next victim was already sealed when [`Segments::seals`] had this value.
     pub(super) fn oldest_precedes(&self, seals: u64) -> bool {
         let queue = if self.is_turn_of_requeued() { &self.requeued } else { &self.new };
         queue.front().is_some_and(|&next| self.sealed_at[next as usize] <= seals)
     }
 
-    /// Takes the segment whose turn it is, to be emptied or requeued.
+    /// Takes the next victim, which the caller must release or requeue.
     pub(super) fn take_oldest(&mut self) -> Option<u32> {
         self.is_taken_from_new = !self.is_turn_of_requeued();
         if self.is_taken_from_new {
@@ -258,12 +269,13 @@ impl Segments {
         !self.requeued.is_empty() && (is_new_short || is_due)
     }
 
-    /// Keeps the segment that was taken. A restart forgets that.
+    /// Appends the victim to the requeued segments. After a restart, all segments count as new.
     pub(super) fn requeue(&mut self, segment: u32) {
         self.requeued.push_back(segment);
     }
 
-    /// Notes bytes that were fetched for the second time. They are worth at most one round of the requeued segments.
+    /// Records bytes that were fetched a second time. They buy at most one pass over the requeued
+    /// segments.
     pub(super) fn note_refetched(&mut self, block: BlockId, bytes: u64) {
         let round_bytes = self.requeued.len() as u64 * u64::from(self.place.segment_bytes);
         self.refetched_bytes = round_bytes.min(self.refetched_bytes + bytes);
@@ -273,14 +285,14 @@ impl Segments {
         }
     }
 
-    /// Notes a block that has lost a record with the segment that was taken.
+    /// Records that a block lost a record with the current victim.
     pub(super) fn note_evicted(&mut self, block: BlockId) {
         if self.is_taken_from_new {
             self.ghosts.add(block, self.seals);
         }
     }
 
-    /// An emptied segment can be opened again. Nobody reads or writes it.
+    /// Frees the victim, which must not be pinned.
     pub(super) fn release(&mut self, segment: u32) {
         assert!(!self.is_pinned(segment), "a segment is not reused under an operation");
         self.uses[segment as usize] = SegmentUse::Free;
@@ -290,14 +302,14 @@ impl Segments {
         }
     }
 
-    /// An operation on a segment begins. Inherited segments are not pinned.
+    /// Marks the start of an operation on a segment. Inherited segments are not pinned.
     pub(super) fn pin(&mut self, segment: u32) {
         if segment < INHERITED {
             self.pins[segment as usize] += 1;
         }
     }
 
-    /// It has ended; whether it was the last.
+    /// Marks the end of an operation. Returns whether it was the last one.
     pub(super) fn unpin(&mut self, segment: u32) -> bool {
         if segment >= INHERITED {
             return false;
@@ -307,7 +319,6 @@ impl Segments {
         *pins == 0
     }
 
-    /// Whether an operation on a segment is in flight.
     pub(super) fn is_pinned(&self, segment: u32) -> bool {
         self.pins[segment as usize] > 0
     }

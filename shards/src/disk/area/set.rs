@@ -1,6 +1,8 @@
-//! The areas that hold one class of a shard's blocks: one per device, and one more each time that a device grew.
-//! A lookup consults every index, so no block has a fixed area, and areas can come and go between starts.
-//! New blocks are dealt out in proportion to the areas' sizes, to those that work.
+//! The areas that hold one class of a shard's blocks: one per device, and one more each time that a
+//! device grew.
+//!
+//! A lookup consults every area's index, so no block has a fixed area, and adding space moves no
+//! data. New blocks are distributed among the healthy areas in proportion to their sizes.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -13,7 +15,7 @@ use super::{AreaCounts, AreaStore, AreaUsage, IoClass};
 use crate::policy::protection::Protections;
 use crate::store::BlockId;
 
-/// How long an area may make no room before the others take its writes.
+/// How long an area may fail to free space before the others take its writes.
 const STALL_TIME: Duration = Duration::from_secs(2);
 
 /// One or more areas, numbered from zero.
@@ -27,7 +29,8 @@ pub struct AreaSet {
 struct Member {
     area: AreaStore,
     device: usize,
-    /// Bytes dealt to it, as a multiple of its size. Unlike a hash, this gives even a few blocks exact shares.
+    /// Bytes assigned to the area, as a multiple of its size. Unlike a hash, this distributes even
+    /// a few blocks exactly.
     dealt: Cell<f64>,
     is_stalled: Rc<Cell<bool>>,
     /// Read timeouts that have been followed by a probe.
@@ -35,7 +38,7 @@ struct Member {
     is_probing: Rc<Cell<bool>>,
 }
 
-/// How well an area can take a write; the best first.
+/// How well an area can take a write, best first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fitness {
     HasRoom,
@@ -44,8 +47,9 @@ enum Fitness {
 }
 
 impl Member {
-    /// After a read has timed out, none follows until a probe has ended. An abandoned read holds its cache memory for as
-    /// long as the device hangs, so retries would use up the memory that the other devices need.
+    /// After a read timeout, the area is not read until a probe completes. An abandoned read holds
+    /// its cache memory for as long as the device hangs, so retries would use up the memory that
+    /// the other devices need.
     fn is_responsive(&self) -> bool {
         let timeouts = self.area.0.counts.get().read_timeouts;
         if self.probed_timeouts.replace(timeouts) != timeouts && !self.is_probing.replace(true) {
@@ -72,10 +76,10 @@ impl Member {
 }
 
 impl AreaSet {
-    /// Takes each area with the number of its device.
+    /// Creates a set from areas, each with the number of its device.
     ///
     /// # Panics
-    /// If there is none.
+    /// If there are no areas.
     pub fn new(areas: impl IntoIterator<Item = (usize, AreaStore)>) -> AreaSet {
         let member = |(device, area)| Member {
             area,
@@ -96,12 +100,10 @@ impl AreaSet {
         AreaSet { members, bytes, protections, shares }
     }
 
-    /// The area with this number.
     pub fn get(&self, number: usize) -> &AreaStore {
         &self.members[number].area
     }
 
-    /// All areas, in order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &AreaStore> {
         self.members.iter().map(|member| &member.area)
     }
@@ -116,7 +118,7 @@ impl AreaSet {
         self.bytes
     }
 
-    /// The part of that which holds records when the areas are full.
+    /// The bytes that hold records when all areas are full.
     pub fn usable_bytes(&self) -> u64 {
         self.iter().map(|area| area.0.usable_bytes()).sum()
     }
@@ -143,7 +145,8 @@ impl AreaSet {
 
     /// The area that a block hashes to, weighted by size.
     pub fn hashed(&self, block: BlockId) -> usize {
-        // The version is a digest. Steps of the golden ratio spread an object's blocks evenly.
+        // The version is already a hash. Steps of the golden ratio spread an object's blocks
+        // evenly.
         let step = u64::from(block.index).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let hash = (u128::from_le_bytes(block.version) as u64).wrapping_add(step);
         let mut offset = ((u128::from(hash) * u128::from(self.bytes)) >> 64) as u64;
@@ -157,7 +160,8 @@ impl AreaSet {
         self.iter().position(contains).expect("the offset is below the sum of the sizes")
     }
 
-    /// The area for new bytes of a block. One that has others of its bytes comes first, so that reclaim can merge them.
+    /// Chooses the area for new bytes of a block. An area that already has part of the block is
+    /// preferred, so that reclaim can merge the records.
     pub fn choose(&self, block: BlockId) -> usize {
         let count = self.members.len();
         if count == 1 {
@@ -172,7 +176,7 @@ impl AreaSet {
             // The bits of positive floats sort as their values do.
             (!has_block, fitness, member.dealt.get().to_bits())
         };
-        // Ties differ by block, or all shards would begin with the same device.
+        // Break ties by block, or all shards would begin with the same device.
         let first = self.hashed(block);
         let numbers = (first..first + count).map(|number| number % count);
         numbers.min_by_key(|number| rank(*number)).unwrap_or(first)

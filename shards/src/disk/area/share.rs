@@ -1,12 +1,13 @@
-//! Applies the limits of `policy::share` on the device. The index knows each block's share, and the areas of a set are
-//! counted together, because a block has no fixed area.
+//! Applies the limits of `policy::share` on the device. The index knows each block's share, and the
+//! areas of a set are counted together, because a block has no fixed area.
 //!
-//! **Guarantees.** While a share is within its guarantee, its records count as protected: they bypass admission, and
-//! `reclaim` keeps them. Above it, they are like any others.
+//! **Guarantees.** While a share is within its guarantee, its records count as protected: they
+//! bypass admission, and `reclaim` keeps them. Above it, they are like any others.
 //!
-//! **Maximums.** A share at its maximum is refused further writes. Forgetting its old records instead would not help the
-//! others, since every write to a log pushes out their segments. So that new data can still replace old, a share that has
-//! been refused loses a small part of its least read records a minute later.
+//! **Maximums.** A share at its maximum is refused further writes. Dropping its old records instead
+//! would not help the other shares, because every write to a log evicts their segments. So that new
+//! data can still replace old, a share that was refused loses a small part of its least read
+//! records a minute later. This is a *renewal*.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
@@ -19,16 +20,17 @@ use super::{Area, AreaSet};
 use crate::policy::share::{ShareId, ShareLimits, ShareUsage};
 use crate::store::BlockId;
 
-/// From a refused write to the renewal, at least.
+/// The minimum time from a refused write to the renewal.
 const RENEWAL_DELAY: Duration = Duration::from_mins(1);
-/// It is also so many times as long as the last trimming took, which may have read the summary of every segment.
+/// The delay is also at least this multiple of the duration of the last trim, which may have read
+/// every segment's summary.
 const REST_FACTOR: u32 = 20;
-/// A renewal frees one part in so many of a share's maximum.
+/// A renewal frees a share's maximum divided by this.
 const RENEWAL_DIVISOR: u64 = 32;
 /// A round of trimming takes one use from each record that it spares, and a record has at most three.
 const TRIM_ROUNDS: usize = 4;
 
-/// What the areas of a set know of their shares.
+/// The share state that the areas of a set have in common.
 #[derive(Default)]
 pub(super) struct SetShares {
     areas: Vec<Weak<Area>>,
@@ -70,7 +72,7 @@ impl SetShares {
 
     fn is_guaranteed(&self, share: ShareId) -> bool {
         let guaranteed_bytes = self.limits.borrow().guaranteed_bytes(share, self.capacity_bytes);
-        // Without what is being written, or a record would count twice while reclaim carries it over.
+        // Excludes writes in flight, or a record would count twice while reclaim carries it over.
         let indexed = self.areas().map(|area| area.index.borrow().share_bytes().of(share));
         guaranteed_bytes > 0 && indexed.sum::<u64>() <= guaranteed_bytes
     }
@@ -87,7 +89,7 @@ impl SetShares {
         self.limits.borrow().max_bytes(share, self.capacity_bytes)
     }
 
-    /// Whether a share may write so many more bytes.
+    /// Whether a share may write `bytes` more. A refusal is recorded for the next renewal.
     fn has_room(&self, share: ShareId, bytes: u64) -> bool {
         let has_room =
             self.max_bytes(share).is_none_or(|max| self.held_bytes(share) + bytes <= max);
@@ -120,7 +122,8 @@ impl SetShares {
         self.limits.borrow().shares().filter_map(target).collect()
     }
 
-    /// Forgets records until the shares have reached their targets: the least read first, and among those the oldest.
+    /// Drops records until the shares reach their targets: the least read first, and among those
+    /// the oldest.
     async fn trim(&self, mut targets: Vec<(ShareId, u64)>) {
         for area in std::iter::repeat_with(|| self.areas()).take(TRIM_ROUNDS).flatten() {
             let segments = area.segments.borrow().with_records();
@@ -154,17 +157,18 @@ impl AreaSet {
         self.protections.borrow_mut().set_pinned_bytes_max(pinned_bytes_max);
     }
 
-    /// Moves the records of a block to a share. Records from another shard count stay outside of all shares.
+    /// Moves the records of a block to a share. Inherited records belong to no share.
     pub fn set_share(&self, block: BlockId, share: ShareId) {
         self.iter().for_each(|area| area.0.index.borrow_mut().set_share(block, share));
     }
 
-    /// Whether a share is within its guarantee, so that its data is to be written without asking the admission policy.
+    /// Whether a share is within its guarantee, so that its data bypasses the admission policy.
     pub fn is_guaranteed(&self, share: ShareId) -> bool {
         self.shares.is_guaranteed(share)
     }
 
-    /// Whether a share is below its maximum. Writes are refused otherwise, so this only spares the effort of one.
+    /// Whether a share is below its maximum. Writes check this too, so calling it only saves
+    /// preparing one.
     pub fn has_room_in(&self, share: ShareId) -> bool {
         self.shares.has_room(share, 1)
     }
@@ -176,8 +180,8 @@ impl AreaSet {
         self.iter().for_each(|area| area.0.reclaim_soon());
     }
 
-    /// Starts to forget what shares hold above their maximums, and confines protection to what guarantees leave. Call
-    /// it about once a second.
+    /// Starts to evict what shares hold above their maximums, and limits protection to the space
+    /// that guarantees leave. Call it about once a second.
     pub fn trim_shares(&self, now: Monotonic) {
         self.protections.borrow_mut().set_guaranteed_bytes(self.shares.guaranteed_held_bytes());
         if self.shares.is_trimming.get() || !self.is_recovered() {
@@ -197,7 +201,6 @@ impl AreaSet {
         }
     }
 
-    /// What the shares hold.
     pub fn share_usage(&self) -> ShareUsage {
         let mut usage = ShareUsage {
             capacity_bytes: self.shares.capacity_bytes,

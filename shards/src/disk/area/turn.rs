@@ -1,5 +1,6 @@
-//! Turns at a shard's device. A class of work begins only while fewer operations are in flight than it may add to,
-//! and nothing of a higher class waits; but each class may always have one in flight, so that none starves.
+//! Priority scheduling of a shard's operations on a device. An operation starts only if the total
+//! in flight is below its class's limit and no higher class is waiting. Each class may always have
+//! one operation in flight, so that none starves.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -7,27 +8,27 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-/// Who asks, the most urgent first.
+/// The priority of an operation, highest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoClass {
-    /// What a client waits for until it is durable.
+    /// A write whose durability a client waits for.
     DurableAppend,
-    /// What a client reads.
+    /// A read for a client.
     Read,
-    /// What was fetched from the origin and is to be kept.
+    /// A write of data that was fetched from the origin.
     Fill,
-    /// What reclaim moves.
+    /// A read for reclaim.
     CarryOver,
-    /// What nobody has asked for yet.
+    /// Work for data that no client has requested yet.
     Prefetch,
 }
 
 const CLASSES: usize = 5;
-/// Operations in flight at which a class begins no more. The deepest queue that one NVMe queue gains from is about 64;
-/// background work leaves most of it to readers.
+/// The total in flight at which each class stops starting operations. One NVMe queue gains nothing
+/// beyond a depth of about 64, and background work leaves most of that to readers.
 const IN_FLIGHT_MAX: [usize; CLASSES] = [64, 64, 16, 8, 4];
 
-/// The queue of one shard's device; clones are the same one.
+/// A handle to one shard's queue for a device. Clones share the queue.
 #[derive(Clone, Default)]
 pub struct IoQueue(Rc<State>);
 
@@ -43,7 +44,7 @@ struct Waiter {
     waker: RefCell<Option<Waker>>,
 }
 
-/// The right to one operation, until it is dropped.
+/// A permit for one operation, which is released on drop.
 pub struct IoTurn {
     queue: IoQueue,
     class: IoClass,
@@ -93,7 +94,7 @@ impl IoQueue {
         self.0.in_flight.set(in_flight);
     }
 
-    /// Gives turns to those who may begin now, the most urgent first.
+    /// Grants turns to the waiters that may start now, highest priority first.
     fn pass_on(&self) {
         for place in 0..CLASSES {
             while self.may_begin(place) {
@@ -113,7 +114,8 @@ impl Drop for IoTurn {
     }
 }
 
-/// Who gives up waiting leaves the line, or passes on the turn that it was given in the meantime.
+/// On cancellation, removes the waiter from the queue, or releases the turn that it was granted
+/// meanwhile.
 struct Leaving<'a> {
     queue: &'a IoQueue,
     class: IoClass,

@@ -1,6 +1,9 @@
-//! Appends: records are gathered in a buffer and written when it is full, or after a short while. Nobody waits here:
-//! what finds no buffer or no segment is not kept. A record can be found once it is written, not before; what is
-//! read from the device is checked, so nothing needs to be durable.
+//! Appends records. They are gathered in a buffer, which is written when it is full or after a
+//! short delay.
+//!
+//! An append never waits: without a free buffer or segment, it is rejected. A record enters the
+//! index only after its write completes. Nothing is synced, because every read is verified. After a
+//! failed write the area pauses, but is never abandoned, because faults are often transient.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,51 +20,51 @@ use crate::io::gather::GatherList;
 use crate::policy::share::{ShareBytes, ShareId};
 use crate::store::{BlockId, Lease};
 
-/// Data of a record at most: with its header it fills one operation.
+/// Limit on a record's data, so that the record and its header fit into one write.
 pub const RECORD_DATA_BYTES_MAX: u32 = 448 << 10;
-/// Bytes of one write: what devices and the kernel take as one operation.
+/// The largest write that devices and the kernel handle as one operation.
 const BUFFER_BYTES: usize = 512 << 10;
-/// How long a record waits for others to be written with.
+/// How long a record waits for others to share its write.
 const GATHER_TIME: Duration = Duration::from_millis(50);
-/// After a write that failed, nothing is kept for so long; twice as long each time.
+/// Writes pause for this long after a failure. The pause doubles with each further failure.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// What became of bytes that were to be kept.
+/// The result of offering bytes to an area.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Offered {
-    /// They will be written soon.
+    /// The bytes will be written soon.
     Taken,
-    /// They are there already.
+    /// The bytes are already stored.
     Held,
-    /// There is no buffer or segment now; there will be when [`AreaStore::room`] ends.
+    /// No buffer or segment is free. Retry after [`AreaStore::room`].
     Busy,
-    /// They are not kept: no memory, no room at all, or the device fails.
+    /// The bytes will not be stored, because memory or space is exhausted or the device is failing.
     Refused,
 }
 
-/// What is on its way to the device.
+/// The state of buffered and in-flight writes.
 #[derive(Default)]
 pub(super) struct Writer {
     gathering: Option<Gathering>,
     pool: Vec<Buffer>,
-    /// Buffers that exist, and that there may be: one that is filled, and those that are being written.
+    /// Allocated buffers: the one being filled, those being written, and those in `pool`.
     buffers: usize,
     buffers_max: usize,
-    /// The segments that buffers and summaries are being written to, one for each.
+    /// The segment of each write in flight.
     writing: Vec<u32>,
     /// Records that were gathered, and are not in the index yet.
     unindexed: u64,
-    /// What those take of the device, by share.
+    /// The device space of those records, by share.
     unindexed_bytes: ShareBytes,
-    /// Gatherings begun.
+    /// Number of write batches started.
     begun: u64,
     paused_until: Option<Monotonic>,
     /// Pauses since the last write that succeeded.
     pauses: u32,
 }
 
-/// Records that will be written together, one behind the other.
+/// Consecutive records that will be written in one operation.
 struct Gathering {
     number: u64,
     bytes: GatherList,
@@ -77,18 +80,18 @@ struct Gathered {
     share: ShareId,
 }
 
-/// A run of a block that is to be kept.
+/// A run of a block to be stored.
 pub(super) struct Offer<'a> {
     pub(super) block: BlockId,
     pub(super) identity: &'a [u8],
-    /// Where in the block it begins: at a page.
+    /// Page-aligned offset in the block.
     pub(super) first_byte: u32,
-    /// Its first bytes, whole pages that are written from where they are.
+    /// The first bytes: whole pages that are written without a copy.
     pub(super) leases: Vec<Lease>,
     /// The rest, which is copied.
     pub(super) pieces: &'a [&'a [u8]],
     pub(super) share: ShareId,
-    /// For a record that is carried over, the reads that it keeps.
+    /// For a record that is carried over, its remaining uses.
     pub(super) carried_uses: Option<u8>,
 }
 
@@ -120,7 +123,6 @@ impl Writer {
         (self.buffers * BUFFER_BYTES) as u64
     }
 
-    /// Records that may come to the index when what is on its way has been written.
     pub(super) fn unindexed(&self) -> u64 {
         self.unindexed
     }
@@ -129,7 +131,7 @@ impl Writer {
         self.unindexed_bytes.of(share)
     }
 
-    /// The write of these records has ended.
+    /// Accounts for the end of a write, whether or not it succeeded.
     fn note_ended(&mut self, records: &[Gathered]) {
         self.unindexed -= records.len() as u64;
         for Gathered { run, share, .. } in records {
@@ -137,7 +139,7 @@ impl Writer {
         }
     }
 
-    /// An empty buffer, if there is one to be had.
+    /// Takes an empty buffer, if the limit allows.
     fn take_buffer(&mut self) -> Option<Buffer> {
         if let Some(buffer) = self.pool.pop() {
             return Some(buffer);
@@ -154,7 +156,7 @@ impl Writer {
     }
 
     fn note_failure(&mut self, now: Monotonic) {
-        // Of those that were under way together the first has said it.
+        // Writes that were in flight together count as one failure.
         if self.paused_until.is_some_and(|until| now < until) {
             return;
         }
@@ -203,19 +205,21 @@ impl AreaStore {
         offered
     }
 
-    /// Waits until what was [`Offered::Busy`] may be taken; at once where nothing is under way that makes room.
+    /// Waits until an offer that was [`Offered::Busy`] may succeed. Returns at once if nothing in
+    /// progress would free space.
     pub async fn room(&self) {
         if self.0.is_making_room() {
             self.0.changed.next().await;
         }
     }
 
-    /// Something that was to be kept is not: it was refused, or lost before there was room for it.
+    /// Counts data that was admitted but not stored, because it was refused or was lost while it
+    /// waited.
     pub fn note_lost(&self) {
         self.0.count(|counts| counts.refused += 1);
     }
 
-    /// Writes what was gathered, and waits until nothing is on its way any more.
+    /// Writes the gathered records, and waits for all writes in flight.
     pub async fn flush(&self) {
         self.0.submit();
         while !self.0.writer.borrow().writing.is_empty() {
@@ -223,7 +227,7 @@ impl AreaStore {
         }
     }
 
-    /// Writes what was gathered and seals its segment, so that the next start need not read it through.
+    /// Flushes and seals the open segment, so that the next startup need not scan it in full.
     pub async fn close(&self) {
         self.0.submit();
         self.0.seal();
@@ -253,7 +257,8 @@ impl Area {
         Offered::Taken
     }
 
-    /// Has the buffer that is being filled have room for a record of `pages` pages.
+    /// Ensures that the current buffer has room for a record of `pages` pages. Returns false if no
+    /// buffer is free.
     fn buffer_room(self: &Rc<Self>, pages: u32) -> bool {
         let has_room = {
             let writer = self.writer.borrow();
@@ -267,8 +272,8 @@ impl Area {
         self.gather()
     }
 
-    /// Whether something is under way that ends with a free buffer or segment; before the device is known, what tells
-    /// which segments are free.
+    /// Whether a write, reclaim or recovery is in progress, any of which may free a buffer or a
+    /// segment.
     fn is_making_room(&self) -> bool {
         !self.is_recovered.get() || self.writes_are_in_flight() || self.is_reclaiming.get()
     }
@@ -278,7 +283,6 @@ impl Area {
         !writer.writing.is_empty() || writer.gathering.is_some()
     }
 
-    /// Whether something is on its way to a segment.
     pub(super) fn is_being_written(&self, segment: u32) -> bool {
         self.writer.borrow().writing.contains(&segment)
     }
@@ -292,7 +296,8 @@ impl Area {
         self.writer.borrow().paused_until.is_some_and(|until| self.reactor.clock().now() < until)
     }
 
-    /// Has the open segment have room for a record of `pages` pages.
+    /// Ensures that the open segment has room for a record of `pages` pages. Returns false if no
+    /// segment can be opened.
     fn open_room(self: &Rc<Self>, pages: u32, is_carry_over: bool) -> bool {
         if self.segments.borrow().has_room(pages) {
             return true;
@@ -308,7 +313,7 @@ impl Area {
         is_open
     }
 
-    /// Begins a buffer at the open segment's end.
+    /// Starts a buffer at the end of the open segment. Returns false if no buffer is free.
     fn gather(self: &Rc<Self>) -> bool {
         let mut writer = self.writer.borrow_mut();
         let Some(mut buffer) = writer.take_buffer() else { return false };
@@ -340,7 +345,7 @@ impl Area {
         true
     }
 
-    /// Puts a record, for which there is room, behind what was gathered.
+    /// Appends a record to the current buffer, which must have room for it.
     fn put(&self, offer: &mut Offer<'_>) {
         let mut writer = self.writer.borrow_mut();
         let gathering = writer.gathering.as_mut().expect("there is room in it");
@@ -384,7 +389,7 @@ impl Area {
         writer.unindexed_bytes.add(offer.share, u64::from(pages) * PAGE_BYTES as u64);
     }
 
-    /// Writes what was gathered.
+    /// Starts to write the gathered records.
     pub(super) fn submit(self: &Rc<Self>) {
         let Some(gathering) = self.writer.borrow_mut().gathering.take() else { return };
         let pin = self.begin_write(gathering.segment);
@@ -428,7 +433,7 @@ impl Area {
         });
     }
 
-    /// Writes a whole buffer; whether the device took it.
+    /// Returns whether all bytes were written, and the buffer.
     async fn write(&self, list: GatherList, offset: u64) -> (bool, Buffer) {
         let _turn = self.queue.turn(IoClass::Fill).await;
         let (written, buffer) = self.reactor.write_at(&self.file, list, offset).await;
@@ -457,7 +462,7 @@ impl Area {
         self.changed.raise();
     }
 
-    /// What was written can be found from now on.
+    /// Makes written records visible to lookups.
     fn index_records(&self, records: Vec<Gathered>, life: SegmentHeader) {
         let mut index = self.index.borrow_mut();
         let mut headers = self.headers.borrow_mut();

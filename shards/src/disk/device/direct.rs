@@ -1,5 +1,6 @@
-//! `O_DIRECT`, where it works. That a file can be opened with it says little, so the superblock is written and read
-//! back with it; and some filesystems take the flag and use the page cache all the same, which only their kind tells.
+//! Enables `O_DIRECT` if it works. Accepting the flag proves little, so the superblock is written
+//! and read back with it. Some filesystems accept the flag and still use the page cache, which only
+//! their type reveals.
 
 use std::fs::File;
 use std::io;
@@ -12,15 +13,15 @@ use crate::disk::format::{Layout, PAGE_BYTES, Superblock};
 use crate::io::buffer::Buffer;
 use crate::sys;
 
-/// Filesystems that take `O_DIRECT` and keep the bytes in memory or may do so, by the magic of their kind.
+/// Filesystems that accept `O_DIRECT` but may keep the data in memory, by magic number.
 const PRETENDERS: [(u64, &str); 3] = [
     (0x0102_1994, "tmpfs, which stores it in memory"),
     (0x8584_58f6, "ramfs, which stores it in memory"),
     (0x794c_7630, "overlayfs, which may copy it; use a volume or a bind mount instead"),
 ];
 
-/// How a file on the filesystem of `file` is read and written, as far as the filesystem's kind tells. A block device
-/// only has its name there.
+/// The access mode that the type of `file`'s filesystem implies. For a block device, the filesystem
+/// of its device node is irrelevant.
 pub(super) fn of_filesystem(file: &File, kind: Kind) -> Access {
     if kind == Kind::BlockDevice {
         return Access::Direct;
@@ -32,7 +33,7 @@ pub(super) fn of_filesystem(file: &File, kind: Kind) -> Access {
     }
 }
 
-/// Turns `O_DIRECT` on, where the filesystem has it.
+/// Enables `O_DIRECT` if the filesystem supports it.
 pub(super) fn turn_on(file: &File, kind: Kind) -> Access {
     let access = of_filesystem(file, kind);
     if !access.is_direct() {
@@ -46,8 +47,8 @@ pub(super) fn turn_on(file: &File, kind: Kind) -> Access {
     }
 }
 
-/// Writes the superblock's copies and reads them back, with `O_DIRECT` if that works; says whether it did. The file is
-/// left as it was written.
+/// Writes both copies of the superblock and reads them back, with `O_DIRECT` if that works. Returns
+/// the mode that worked, and leaves the file in that mode.
 pub(super) fn write_head(
     file: &File,
     kind: Kind,
@@ -66,8 +67,7 @@ pub(super) fn write_head(
     Ok(Access::Buffered(format!("O_DIRECT I/O fails on its filesystem ({cause})")))
 }
 
-/// One copy after the other, each durable before the next is begun: of a superblock that is written again, one is whole
-/// at any time.
+/// Each copy is durable before the next is written, so that one copy is always intact.
 fn write_copies(file: &File, layout: &Layout) -> io::Result<()> {
     let mut copy = Buffer::aligned(Superblock::COPY_BYTES, PAGE_BYTES);
     copy.extend_from_slice(&layout.encode());

@@ -1,5 +1,6 @@
-//! What was on a block device before it was laid out is of no use: it is told so, as far as its areas go, so that it
-//! need not carry it about. Only then: a cache that is full has nothing to give back. A file's place is kept.
+//! Discards a block device's areas when it is formatted, so that the drive need not preserve the
+//! old content. There are no later discards, because they can block reads and a full cache has no
+//! free space. Files are never discarded, so that they stay preallocated.
 
 use std::fs::File;
 
@@ -7,8 +8,8 @@ use super::target::Kind;
 use crate::disk::format::{HEAD_BYTES, Superblock};
 use crate::sys;
 
-/// Discards the areas of a device whose superblock was just written under a new id, which nothing before was bound to:
-/// however far it comes, nothing is believed that was there. Whether it did; what cannot be done is not needed.
+/// Discards the areas after the superblock was written with a new ID. Old data cannot verify under
+/// that ID, so a failed or partial discard is harmless. Returns whether it succeeded.
 pub(super) fn discard_areas(file: &File, kind: Kind, superblock: &Superblock) -> bool {
     if kind != Kind::BlockDevice {
         return false;

@@ -1,5 +1,5 @@
-//! Why a cache device cannot be used, and what to change. A node never starts without any of the devices that it was
-//! given, since that would surprise whoever gave them.
+//! Why a cache device cannot be used, and what the operator should change.
+//! [`DeviceProblem::may_be_failure`] decides whether a node may start without the device.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,17 +10,16 @@ use crate::disk::format::{AreaKind, FORMAT_VERSION, Unreadable};
 
 const CURE_OF_NO_ROOM: &str = "Free some space, lower the disk budgets, or choose another path.";
 
-/// A device that cannot be used: a sentence without its end. See [`DeviceError::cure`].
+/// An unusable device. The message has no final full stop, and [`DeviceError::cure`] gives the
+/// remedy.
 #[derive(Debug, thiserror::Error)]
 #[error("the cache device {} {problem}", path.display())]
 pub struct DeviceError {
-    /// The directory, file or block device that was looked at.
+    /// The directory, file or block device.
     pub path: PathBuf,
-    /// What is the matter with it.
     pub problem: DeviceProblem,
 }
 
-/// What is the matter with a device.
 #[derive(Debug, thiserror::Error)]
 pub enum DeviceProblem {
     /// A budget is too small for the shards.
@@ -29,70 +28,53 @@ pub enum DeviceProblem {
          {bytes_min} ({} MiB)",
         budget_name(*kind), bytes_min.div_ceil(MIB)
     )]
-    BudgetTooSmall {
-        /// Of which areas.
-        kind: AreaKind,
-        /// How many shards share it.
-        shards: u16,
-        /// What it is.
-        bytes: u64,
-        /// The least that works.
-        bytes_min: u64,
-    },
-    /// Its table has no room for the areas of all shards.
+    BudgetTooSmall { kind: AreaKind, shards: u16, bytes: u64, bytes_min: u64 },
+    /// The superblock's table has no room for the areas of all shards.
     #[error("supports at most {shards_max} shards, but {shards} are configured")]
-    TooManyShards {
-        /// Those wanted.
-        shards: u16,
-        /// The most that it has room for.
-        shards_max: u16,
-    },
-    /// Nothing is there.
+    TooManyShards { shards: u16, shards_max: u16 },
+    /// The path does not exist.
     #[error("does not exist")]
     Missing,
-    /// Something else is there.
+    /// The path is not a suitable directory, file or block device.
     #[error("is neither a directory nor a block device")]
     Unsuitable,
-    /// The operating system did not let it be used.
+    /// A system call failed.
     #[error("cannot be {tried}: {cause}")]
     Failed {
-        /// What was tried, as in "cannot be opened".
+        /// The operation, as in "cannot be opened".
         tried: &'static str,
-        /// What the kernel answered.
         cause: io::Error,
     },
-    /// Another process has it.
+    /// Another process has the device locked or mounted.
     #[error("is in use by another process, or is mounted")]
     InUse,
     /// The filesystem has too little room left for the file.
     #[error("needs {} MiB more, but its filesystem has {} MiB free", missing_bytes.div_ceil(MIB), free_bytes / MIB)]
     NoRoom {
-        /// What the file needs beside what it has already.
+        /// The space that the file needs in addition to what it already has.
         missing_bytes: u64,
-        /// What there is.
         free_bytes: u64,
     },
     /// The block device is smaller than its areas.
     #[error("has {has_bytes} bytes, but the disk budgets need {wanted_bytes}")]
     TooSmall {
-        /// Its size.
         has_bytes: u64,
-        /// What the budgets come to.
+        /// The size that the budgets require.
         wanted_bytes: u64,
     },
-    /// The block device holds something that this program has not written.
+    /// The block device holds data that Nilas did not write.
     #[error("contains other data: its first MiB is neither blank nor a Nilas header")]
     Foreign,
-    /// The file in the directory is not one that this program has made.
+    /// The file in the directory was not created by Nilas.
     #[error("contains other data: it does not start with a Nilas header")]
     ForeignFile,
-    /// A newer program laid it out, perhaps for what exists nowhere else.
+    /// A newer version formatted the device, and may have stored the only copy of some data on it.
     #[error("has format version {0}, but this program supports version {known}", known = FORMAT_VERSION)]
     Newer(u16),
-    /// It was laid out by a program that knows more, perhaps for what exists nowhere else.
+    /// The device has an unknown kind of area, which may hold the only copy of some data.
     #[error("has an area of kind {0}, which this program does not support")]
     UnknownArea(u16),
-    /// It has no superblock that could be shown.
+    /// The device has no readable superblock.
     #[error("has no valid superblock: {0}")]
     NoSuperblock(Unreadable),
     /// It has the ID of another of the node's devices.
@@ -118,7 +100,7 @@ impl DeviceProblem {
 }
 
 impl DeviceError {
-    /// What to change, a sentence.
+    /// A sentence that tells the operator what to change.
     pub fn cure(&self) -> String {
         let path = self.path.display();
         match &self.problem {
@@ -179,7 +161,7 @@ impl DeviceError {
     }
 }
 
-/// Makes a problem of what the kernel answered when something was tried.
+/// Wraps the error of the operation `tried`.
 pub(super) fn failed(tried: &'static str) -> impl Fn(io::Error) -> DeviceProblem {
     move |cause| DeviceProblem::Failed { tried, cause }
 }

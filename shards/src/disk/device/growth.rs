@@ -1,5 +1,6 @@
-//! Larger budgets for a device that is formatted already. Its areas stay where they are, and each shard gets a further
-//! data or metadata area at the device's end. A journal is one ring, so it keeps its size.
+//! Applies larger budgets to a formatted device. Its areas stay in place, and each shard gets an
+//! additional data or metadata area at the end of the device. A journal is one ring, so it keeps
+//! its size.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -8,7 +9,7 @@ use super::DevicePlan;
 use super::layout::KINDS;
 use crate::disk::format::{AREAS_MAX, Area, AreaKind, Layout, Ledger, PAGE_BYTES, Superblock};
 
-/// Segments of an added area at least: two are kept free and one is open.
+/// An added area needs two free segments, an open one, and at least one more.
 const ADDED_SEGMENTS_MIN: u64 = 4;
 
 impl DevicePlan {
@@ -32,7 +33,7 @@ impl DevicePlan {
 
     /// Bytes of a budget that a layout leaves unused, and that only a reformat would use.
     pub fn unused_bytes(&self, layout: &Superblock, kind: AreaKind) -> u64 {
-        // By the shard count that it was formatted for, since that decided the rounding.
+        // Use the shard count that the device was formatted for, since that decided the rounding.
         let shards = Layout::from(layout.clone()).shards().max(1);
         let spare = DevicePlan { shards, ..self.clone() }.spare_bytes_per_shard(layout, kind);
         spare.unwrap_or(0) * u64::from(shards)
@@ -49,8 +50,8 @@ impl DevicePlan {
     }
 }
 
-/// Whether a journal was given up in the last run, as a full one is. Its shard's data is lost then, so a reformat for a
-/// larger journal costs little.
+/// Whether a journal was voided in the last run, as a full one is. Its shard's data is then lost
+/// anyway, so a reformat for a larger journal costs little.
 pub(super) fn has_void_journal(file: &File, layout: &Superblock) -> bool {
     let is_void = |(number, area): (u16, &Area)| {
         let ledger = |page: u32| {

@@ -1,5 +1,6 @@
-//! What is on a device already, and what becomes of it: kept, where its layout suits the plan (see `growth`); laid out
-//! anew, where it is ours and does not; never touched, where it is somebody else's or a newer program's.
+//! Decides what happens to a device's existing content. It is kept if its layout suits the plan
+//! (see `growth`), and reformatted if it is a Nilas cache with another layout. A device that holds
+//! foreign data, or was formatted by a newer version, is never modified.
 
 use std::fmt;
 use std::fs::File;
@@ -11,46 +12,30 @@ use super::target::Kind;
 use super::{DevicePlan, DeviceProblem, growth};
 use crate::disk::format::{AreaKind, HEAD_BYTES, Layout, Superblock, Unreadable};
 
-/// Whether what was on the device is kept.
+/// Whether a device's existing content is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content {
-    /// It is taken as it is.
     Kept,
-    /// It is laid out anew, and empty.
+    /// The device is formatted, and so is empty.
     Fresh(Fresh),
 }
 
-/// Why a device is laid out anew.
+/// Why a device is formatted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fresh {
-    /// There was nothing.
+    /// The device was blank.
     New,
-    /// Its superblock, both copies, is damaged or of an older version.
+    /// Both copies of the superblock are damaged or from an older format version.
     Unreadable(Unreadable),
-    /// It ends before its last area does.
+    /// The device ends before its last area does.
     Short,
-    /// It was laid out for another number of shards.
-    Shards {
-        /// What it was laid out for.
-        had: u16,
-        /// What runs now.
-        wanted: u16,
-    },
-    /// Its segments have another length.
-    Segments {
-        /// Bytes of its segments.
-        had: u32,
-        /// What the budgets lead to.
-        wanted: u32,
-    },
-    /// Its blocks have another length.
-    Blocks {
-        /// Bytes of its blocks.
-        had: u32,
-        /// Bytes of a block now.
-        wanted: u32,
-    },
-    /// Its areas have other lengths.
+    /// The shard count changed.
+    Shards { had: u16, wanted: u16 },
+    /// The segment size, in bytes, changed.
+    Segments { had: u32, wanted: u32 },
+    /// The block size, in bytes, changed.
+    Blocks { had: u32, wanted: u32 },
+    /// The sizes of the areas changed.
     Budgets,
 }
 
@@ -74,14 +59,14 @@ impl fmt::Display for Fresh {
     }
 }
 
-/// What becomes of a device's content.
+/// The decision about a device's content.
 pub(super) struct Verdict {
     pub(super) content: Content,
-    /// The layout that the device then has.
+    /// The resulting layout.
     pub(super) layout: Layout,
     /// Bytes that are added to a device that is kept.
     pub(super) grown_bytes: u64,
-    /// Whether a copy of a superblock that is kept cannot be read, or has another layout.
+    /// Whether one copy of a kept superblock is unreadable or differs from the other.
     pub(super) is_mended: bool,
 }
 
@@ -146,7 +131,7 @@ fn kept_or_pooled(
     plan.pool(found).ok_or(Fresh::Budgets)
 }
 
-/// The same for a device that has separate areas for each of the plan's shards.
+/// Like [`kept_or_pooled`], for a device that has separate areas for each of the plan's shards.
 fn kept_layout(
     file: &File,
     plan: &DevicePlan,
@@ -164,13 +149,13 @@ fn kept_layout(
     }
 }
 
-/// The superblock of a device that is only looked at.
+/// Reads the superblock for inspection.
 pub(super) fn read(file: &File) -> Result<Superblock, DeviceProblem> {
     let (head, _) = read_head(file)?;
     decode(&head).map(|layout| layout.superblock).map_err(refusal)
 }
 
-/// Why a device is not used whose superblock cannot be.
+/// The error for a superblock that cannot be used.
 fn refusal(why: Unreadable) -> DeviceProblem {
     match why {
         Unreadable::UnknownArea(kind) => DeviceProblem::UnknownArea(kind),
@@ -179,7 +164,7 @@ fn refusal(why: Unreadable) -> DeviceProblem {
     }
 }
 
-/// The head as far as it is there, and the bytes of the whole device.
+/// Returns as much of the head as exists, and the size of the device.
 fn read_head(mut file: &File) -> Result<(Vec<u8>, u64), DeviceProblem> {
     let device_bytes = file.seek(SeekFrom::End(0)).map_err(failed("measured"))?;
     let mut head = Vec::with_capacity(HEAD_BYTES as usize);
@@ -203,7 +188,7 @@ fn copies(head: &[u8]) -> [&[u8]; 2] {
     Superblock::COPIES_AT.map(|at| head.get(at as usize..).unwrap_or_default())
 }
 
-/// The first thing in which a layout is not the one that is wanted.
+/// The first difference between two layouts.
 fn difference(found: &Superblock, wanted: &Superblock) -> Option<Fresh> {
     let (had, now) = (found.block_bytes, wanted.block_bytes);
     if had != now {

@@ -1,5 +1,5 @@
-//! How a plan's budgets become areas: one of each kind a shard, whole segments, nothing above a budget. The head, one
-//! segment, comes out of the data budget. Pure; nothing here knows a path.
+//! Converts a plan's budgets to areas: one of each kind per shard, in whole segments, and within
+//! each budget. The head that holds the superblock is charged to the data budget. No I/O.
 
 use nilas_base::MIB;
 
@@ -8,26 +8,26 @@ use crate::disk::format::{
     AREAS_MAX, AreaKind, DeviceId, HEAD_BYTES, SEGMENT_BYTES_MIN, Superblock,
 };
 
-/// In the order in which a shard's areas lie.
+/// The order of a shard's areas on the device.
 pub(super) const KINDS: [AreaKind; 3] = [AreaKind::Mappings, AreaKind::Metadata, AreaKind::Data];
 /// Shards that a device's table has room for.
 pub const SHARDS_MAX: u16 = (AREAS_MAX / KINDS.len()) as u16;
-/// Segments are no longer than this: one is read through at start when it was not sealed, and reclaimed as a whole.
+/// Segments are limited because an unsealed one is scanned in full at startup, and each is
+/// reclaimed as a whole.
 const SEGMENT_BYTES_MAX: u64 = 64 * MIB;
-/// Blocks that a segment is as long as, at least: it holds some records of a quarter of a block, and wastes little at
-/// its end.
+/// A segment of two blocks holds several records of a quarter of a block, and wastes little at its
+/// end.
 const BLOCKS_PER_SEGMENT_MIN: u64 = 2;
-/// The longest block.
 const BLOCK_BYTES_MAX: u64 = 8 * MIB;
 
-/// Segments of an area: what it is given by choosing segments short enough, and without which it is of no use.
+/// The number of segments in an area: the target that determines the segment size, and the minimum.
 struct Segments {
     wanted: u64,
     least: u64,
 }
 
-/// Reclaim frees whole segments: of sixteen, one that is being filled and one that is being emptied are little.
-/// A log of mappings needs its ledger, what is live, and room to write that anew.
+/// Reclaim frees whole segments, so with sixteen, one being filled and one being emptied waste
+/// little. A journal needs its ledger, the live entries, and room to rewrite them.
 fn segments(kind: AreaKind) -> Segments {
     match kind {
         AreaKind::Data | AreaKind::Metadata => Segments { wanted: 16, least: 8 },
@@ -35,21 +35,21 @@ fn segments(kind: AreaKind) -> Segments {
     }
 }
 
-/// The least budget that areas of a kind can be cut from, for so many shards and blocks of such a length.
+/// The minimum budget for the areas of one kind.
 ///
 /// # Panics
-/// Where a block is longer than 8 MiB.
+/// If `block_bytes` exceeds 8 MiB.
 pub fn area_budget_min(kind: AreaKind, shards: u16, block_bytes: u64) -> u64 {
     let segment = segment_bytes_min(block_bytes);
     head_bytes(kind, segment) + u64::from(shards) * segments(kind).least * segment
 }
 
 impl DevicePlan {
-    /// The device's layout, for a device of this id: the longest segments that leave every area as many as it wants, or
-    /// else the shortest.
+    /// Computes the layout with the largest segments that give every area its target number, or
+    /// else with the smallest segments.
     ///
     /// # Errors
-    /// A budget is too small for the shards, or they are too many.
+    /// If a budget is too small for the shards, or there are too many shards.
     pub(super) fn lay_out(&self, device: DeviceId) -> Result<Superblock, DeviceProblem> {
         self.check()?;
         let shortest = segment_bytes_min(self.block_bytes);
@@ -101,7 +101,7 @@ impl DevicePlan {
     }
 }
 
-/// What the head takes of a budget.
+/// The part of a budget that the head takes.
 fn head_bytes(kind: AreaKind, segment_bytes: u64) -> u64 {
     match kind {
         AreaKind::Data => HEAD_BYTES.next_multiple_of(segment_bytes),
@@ -143,7 +143,7 @@ mod tests {
         assert_eq!(segment_mib(&usual(8)), 8);
         assert_eq!(segment_mib(&usual(16)), 4);
         assert_eq!(segment_mib(&plan(2, 1024 * GIB, 100 * GIB, 10 * GIB)), 64);
-        // Sixteen segments of metadata are not to be had, so there are eight of the shortest.
+        // Sixteen metadata segments do not fit, so there are eight of the smallest size.
         assert_eq!(segment_mib(&plan(1, 10 * GIB, 32 * MIB, 256 * MIB)), 4);
     }
 
@@ -179,7 +179,7 @@ mod tests {
             parts in [0.0..1.0, 0.0..1.0, 0.0..1.0],
             block in 0..4_u32,
         ) -> DevicePlan {
-            // Every order of magnitude is as likely.
+            // Every order of magnitude is equally likely.
             let bytes = |at: usize| {
                 (1 << budgets[at]) + ((1_u64 << budgets[at]) as f64 * parts[at]) as u64
             };
@@ -207,7 +207,7 @@ mod tests {
                 for kind in KINDS {
                     let place = superblock.place(kind, shard).expect("every shard has each");
                     prop_assert!(place.length >= segments(kind).least * segment);
-                    // No more is left over than one segment could not be made of for each shard.
+                    // Less than one segment per shard is left unused.
                     let unused = plan.budget_bytes(kind) - bytes_of(&superblock, kind);
                     prop_assert!(unused < (u64::from(plan.shards) + 1) * segment);
                 }

@@ -1,5 +1,5 @@
-//! A real block device, on a loop device where one can be made: what was on it is discarded when it is laid out, and
-//! nothing when it is kept.
+//! Tests a real block device, if a loop device can be created. Its content is discarded when it is
+//! formatted, and not when it is kept.
 
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -12,7 +12,7 @@ use super::{Content, DevicePlan, Fresh, open_device};
 
 const DEVICE_BYTES: u64 = 64 * MIB;
 
-/// A loop device over a file of a test; let go when it is dropped.
+/// A loop device over a temporary file, which is detached on drop.
 struct Loop {
     device: PathBuf,
     image: PathBuf,
@@ -20,7 +20,8 @@ struct Loop {
 }
 
 impl Loop {
-    /// One that is full of bytes behind a blank head; nothing where this machine makes none.
+    /// A device with a blank head, followed by data. `None` if this machine cannot create loop
+    /// devices.
     fn full() -> Option<Loop> {
         let folder = tempfile::tempdir().expect("a temporary directory can be made");
         let image = folder.path().join("image");
@@ -53,7 +54,7 @@ impl Drop for Loop {
     }
 }
 
-/// Bytes of the disk that a file takes.
+/// The disk space that is allocated to a file.
 fn place_bytes(path: &Path) -> u64 {
     fs::metadata(path).expect("it is there").blocks() * 512
 }
@@ -68,7 +69,7 @@ fn what_was_on_a_block_device_is_discarded_when_it_is_laid_out_and_never_later()
     assert_eq!(opened.content, Content::Fresh(Fresh::New));
     let areas = opened.superblock.device_bytes - MIB;
     if !opened.is_discarded {
-        // Its filesystem punches no holes.
+        // The filesystem cannot punch holes.
         return;
     }
     opened.file.as_std().expect("it is a real one").sync_all().expect("it can be synced");

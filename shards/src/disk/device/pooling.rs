@@ -1,5 +1,8 @@
-//! Formats and grows pooled devices. A device is pooled if its shard count changes, or if its table or its budgets have no
-//! room for separate areas for each shard.
+//! Formats and grows pooled devices. A device is pooled if its shard count changes, or if its table
+//! or its budgets have no room for separate areas for each shard.
+//!
+//! Fixed partitions would avoid pooling, but each would cost an open segment and a journal, and
+//! they would tie a device to the number of cores that it was formatted for.
 
 use nilas_base::MIB;
 
@@ -17,7 +20,8 @@ pub(super) enum Pooling {
     Forbidden,
 }
 
-/// The least budget with which [`open_shared_device`](super::open_shared_device) accepts so many shards.
+/// The minimum budget with which [`open_shared_device`](super::open_shared_device) accepts `shards`
+/// shards.
 pub fn shared_budget_min(kind: AreaKind, shards: u16, block_bytes: u64) -> u64 {
     let bytes_per_shard = match kind {
         AreaKind::Data => 8 * MIB,
@@ -57,7 +61,8 @@ impl DevicePlan {
         let table = &mut pooled.superblock;
         for kind in KINDS {
             let length = self.for_one_shard().spare_bytes_per_shard(table, kind)?;
-            // What only the rounding for each shard left over is not claimed: the disk may have no room for it.
+            // Space that only per-shard rounding left over is not claimed, because the disk may
+            // have no room for it.
             let shards =
                 found.superblock.areas.iter().map(|area| u64::from(area.shard) + 1).max()?;
             let is_rounding = length < shards * u64::from(table.segment_bytes);

@@ -1,5 +1,5 @@
-//! A device's place on the disk. All of a file is taken at once, so that a full disk is found at start and not by a
-//! write; a block device has its place, and only must be large enough.
+//! Allocates a device's disk space. A file is preallocated in full, so that a full disk is detected
+//! at startup and not by a later write. A block device only has to be large enough.
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
@@ -10,10 +10,10 @@ use super::error::failed;
 use super::target::Kind;
 use crate::sys;
 
-/// What the kernel counts a file's place in.
+/// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 
-/// Gives the device its place; whether it has all of it now, which a filesystem without `fallocate` does not give.
+/// Allocates the device's space. Returns false if the filesystem does not support `fallocate`.
 pub(super) fn take(file: &File, kind: Kind, bytes: u64) -> Result<bool, DeviceProblem> {
     check(file, kind, bytes)?;
     if kind == Kind::BlockDevice {
@@ -24,7 +24,7 @@ pub(super) fn take(file: &File, kind: Kind, bytes: u64) -> Result<bool, DevicePr
         Ok(()) => true,
         Err(cause) if cause.kind() == io::ErrorKind::Unsupported => false,
         Err(cause) => {
-            // What was taken of the disk before it was full is given back; the old content stays.
+            // Release the partial allocation. The old content stays.
             let _ = file.set_len(length);
             return Err(failed("preallocated")(cause));
         }
@@ -35,9 +35,9 @@ pub(super) fn take(file: &File, kind: Kind, bytes: u64) -> Result<bool, DevicePr
     Ok(is_preallocated)
 }
 
-/// Whether there is room: beside what a file has already, or in all of a block device. Asked before anything is taken,
-/// so that a disk is not filled, even for a moment, to find out that it is too small. A directory stands for a file
-/// that is to be made in it.
+/// Checks that the filesystem or block device has enough space. This runs before allocating, so
+/// that a disk that is too small is never filled, even briefly. `file` may be the directory in
+/// which the file will be created.
 pub(super) fn check(file: &File, kind: Kind, bytes: u64) -> Result<(), DeviceProblem> {
     if kind == Kind::BlockDevice {
         let mut device = file;

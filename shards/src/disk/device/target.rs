@@ -1,5 +1,6 @@
-//! What a path leads to: the cache's file in a directory, or a block device. It is opened under a lock, so that no two
-//! nodes write one device. A block device is also opened exclusively, which the kernel refuses while it is mounted.
+//! Resolves a path to the cache file in a directory, or to a block device. The device is opened
+//! under a lock, so that two nodes cannot write to it. A block device is also opened with `O_EXCL`,
+//! which the kernel refuses while it is mounted.
 
 use std::fs::{File, FileType, OpenOptions, TryLockError};
 use std::io;
@@ -14,19 +15,15 @@ use crate::sys;
 
 /// The cache's file in its directory.
 pub const FILE_NAME: &str = "nilas.cache";
-/// Its bytes are those of objects: for this user alone.
+/// The file holds object data, so only its owner may read it.
 const FILE_MODE: u32 = 0o600;
 
-/// What is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// A file of our own.
     File,
-    /// Somebody's block device, which has a size of its own.
     BlockDevice,
 }
 
-/// Where the device is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) path: PathBuf,
@@ -34,7 +31,7 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// What a node's path leads to.
+    /// Resolves a configured path.
     pub(super) fn find(path: &Path) -> Result<Target, DeviceError> {
         let target = |path: PathBuf, kind| Ok(Target { path, kind });
         match file_type(path)? {
@@ -44,7 +41,7 @@ impl Target {
         }
     }
 
-    /// The same, or a file that is named itself.
+    /// Like [`Target::find`], but `path` may also name the file itself.
     pub(super) fn find_to_read(path: &Path) -> Result<Target, DeviceError> {
         if file_type(path)?.is_file() {
             return Ok(Target { path: path.to_owned(), kind: Kind::File });
@@ -56,17 +53,17 @@ impl Target {
         DeviceError { path: self.path.clone(), problem }
     }
 
-    /// Opens it for reading and writing, makes the file where there is none, and locks it.
+    /// Opens and locks the device for reading and writing, creating the file if necessary.
     pub(super) fn open(&self) -> Result<File, DeviceProblem> {
         let is_file = self.kind == Kind::File;
         self.open_with(OpenOptions::new().create(is_file)).map_err(|problem| match problem {
-            // The directory is there, and lets no file be made in it.
+            // The directory exists, but does not allow files to be created.
             DeviceProblem::Missing if is_file => failed("made")(io::ErrorKind::NotFound.into()),
             other => other,
         })
     }
 
-    /// The same, but `None` where there is no file and one could be made.
+    /// Like [`Target::open`], but returns `None` instead of creating a file that could be created.
     pub(super) fn open_existing(&self) -> Result<Option<File>, DeviceProblem> {
         match self.open_with(&mut OpenOptions::new()) {
             Err(DeviceProblem::Missing) if self.kind == Kind::File => {
@@ -78,7 +75,7 @@ impl Target {
         }
     }
 
-    /// The directory that the file lies in.
+    /// Opens the file's directory.
     pub(super) fn folder(&self) -> Result<File, DeviceProblem> {
         File::open(self.path.parent().expect("it is a file in a directory"))
             .map_err(failed("accessed"))

@@ -1,5 +1,5 @@
-//! Opening, keeping, laying out anew and refusing, on files of a temporary directory; what is true of block devices
-//! alone is tried on a file that is treated as one.
+//! Tests opening, keeping, reformatting and refusing devices, using files in a temporary directory.
+//! Rules for block devices are tested on a file that is treated as one.
 
 use std::fs;
 use std::os::fd::AsRawFd;
@@ -20,7 +20,7 @@ fn folder() -> TempDir {
     tempdir().expect("a temporary directory can be made")
 }
 
-/// The least for one shard, twice that for two: small blocks, so that a segment has one MiB.
+/// The minimum plan for `shards` shards, with blocks small enough for 1 MiB segments.
 fn plan(path: &Path, shards: u16) -> DevicePlan {
     let budget = |kind| area_budget_min(kind, shards, MIB / 4);
     DevicePlan {
@@ -43,7 +43,7 @@ fn refusal(plan: &DevicePlan) -> DeviceProblem {
     error.problem
 }
 
-/// Opens it with a plan, lets it be spoilt, and opens it with the other plan.
+/// Opens a device with `before`, applies `spoil`, and opens it again with `after`.
 fn reopened(before: &DevicePlan, spoil: impl FnOnce(&fs::File), after: &DevicePlan) -> OpenDevice {
     let first = open(before);
     let id = first.superblock.device;
@@ -60,7 +60,7 @@ fn reopened(before: &DevicePlan, spoil: impl FnOnce(&fs::File), after: &DevicePl
     second
 }
 
-/// Through the page cache, so that any bytes can be read and written.
+/// Opens a file without `O_DIRECT`, so that unaligned I/O works.
 fn plain(path: &Path) -> fs::File {
     fs::File::options().read(true).write(true).open(path).expect("it was made")
 }
@@ -71,7 +71,7 @@ fn flip(file: &fs::File, at: u64) {
     file.write_all_at(&[byte[0] ^ 1], at).expect("it is open");
 }
 
-/// Flips a bit in both copies of the superblock, so many bytes from their beginning.
+/// Flips a bit at the same offset in both copies of the superblock.
 fn flip_both(file: &fs::File, place: u64) {
     for at in Superblock::COPIES_AT {
         flip(file, at + place);
@@ -183,7 +183,8 @@ fn a_newer_version_of_the_format_is_refused_and_left_as_it_is() {
     let folder = folder();
     let plan = plan(folder.path(), 1);
     let path = open(&plan).path;
-    // One more in the version's upper byte. What else is newer cannot be known, so that no checksum is looked at.
+    // Increments the version's upper byte. A newer format may differ in any way, so its checksum is
+    // not verified.
     flip_both(&plain(&path), 8 + 1);
     for other_copy in [0, 1] {
         let before = fs::read(&path).expect("it is there");
@@ -191,7 +192,7 @@ fn a_newer_version_of_the_format_is_refused_and_left_as_it_is() {
         let error = check_device(&plan).expect_err("it is of a newer program");
         assert!(error.cure().contains("newer version"), "{}", error.cure());
         assert!(fs::read(&path).expect("it is there") == before);
-        // Where one copy is damaged, the other speaks for itself.
+        // If one copy is damaged, the other decides.
         flip(&plain(&path), Superblock::COPIES_AT[other_copy]);
         assert!(matches!(refusal(&plan), DeviceProblem::Newer(257)), "{other_copy}");
         flip(&plain(&path), Superblock::COPIES_AT[other_copy]);
@@ -220,7 +221,7 @@ fn a_truncated_file_is_an_empty_cache_of_full_length() {
     let plan = plan(folder.path(), 1);
     for (length, why) in [
         (3 * MIB, Fresh::Short),
-        // The second copy is gone, the first is whole or not.
+        // The second copy is cut off, and the first may be too.
         (Superblock::COPY_BYTES as u64, Fresh::Short),
         (100, Fresh::Unreadable(Unreadable::Checksum)),
         (0, Fresh::New),
@@ -247,7 +248,7 @@ fn a_file_with_holes_gets_its_place_before_it_is_kept() {
     assert!(device.is_preallocated && facts.blocks() * 512 >= facts.len(), "{facts:?}");
 }
 
-/// A superblock with an area that a newer program has laid out.
+/// Writes a superblock with an area from a newer version.
 fn write_unknown_area(file: &fs::File, superblock: &Superblock) {
     for at in Superblock::COPIES_AT {
         file.write_all_at(&superblock.encode_with_kind(9), at).expect("it is open");
@@ -295,7 +296,7 @@ fn a_device_that_is_let_go_of_in_a_moment_is_waited_for() {
         std::thread::park_timeout(std::time::Duration::from_millis(300));
         drop(first);
     });
-    // As after the process that had it was killed.
+    // This is what happens after the previous process was killed.
     open(&plan);
     letting_go.join().expect("it does not panic");
 }
@@ -361,7 +362,7 @@ fn a_check_tells_what_a_start_would_do_and_makes_nothing() {
     assert!(fs::read(folder.path().join("nilas.cache")).expect("it was made") == before);
 }
 
-/// The flags of an open file as the kernel has them.
+/// Whether the kernel reports `O_DIRECT` for an open file.
 fn kernel_says_direct(file: &fs::File) -> bool {
     let facts = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))
         .expect("the file is open");
@@ -391,7 +392,7 @@ fn a_filesystem_in_memory_is_not_taken_for_direct() {
 
 #[test]
 fn a_block_device_is_not_judged_by_the_filesystem_that_has_its_name() {
-    // As /dev is one in memory.
+    // Like /dev, this filesystem is in memory.
     let file = tempfile::tempfile_in("/dev/shm").expect("Linux has a filesystem in memory");
     assert_eq!(direct::of_filesystem(&file, Kind::BlockDevice), Access::Direct);
     assert!(!direct::of_filesystem(&file, Kind::File).is_direct());
@@ -414,7 +415,7 @@ fn only_a_device_is_shown_as_one() {
     }
 }
 
-/// A file that is treated as a block device is: it has a size of its own, and may be somebody's.
+/// A file that is treated as a block device: it has a fixed size, and may hold foreign data.
 struct RawDevice {
     target: Target,
     plan: DevicePlan,
@@ -455,7 +456,7 @@ fn a_blank_block_device_is_laid_out_and_then_kept() {
 
 #[test]
 fn a_block_device_that_holds_something_else_is_never_touched() {
-    // Such as a filesystem, which begins at its second KiB.
+    // For example a filesystem, whose superblock begins at 1 KiB.
     let mut content = vec![0; 4096];
     content[1080] = 0x53;
     let raw = RawDevice::of(30 * MIB, &content);

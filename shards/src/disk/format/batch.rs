@@ -1,6 +1,6 @@
-//! Batches: what a journal writes at once, some entries that are its owner's alone to understand. Batches have
-//! consecutive numbers, and each names the checksum of the one before it: so a chain of them is whole, or it is seen
-//! where it is not.
+//! A batch is the unit in which a journal writes its opaque entries. Batches are numbered
+//! consecutively, and each holds the checksum of the previous one, so that a gap or a stale batch
+//! in the chain is detected.
 
 use super::field::{FieldReader, FieldWriter};
 use super::page::{PAGE_BYTES, is_sealed, pages_of, seal};
@@ -9,19 +9,18 @@ use super::{DeviceId, FORMAT_VERSION, Generation, NUMBER_MAX, Unreadable};
 const MAGIC: [u8; 4] = *b"NBAT";
 const CHECKSUM_PLACE: usize = 8;
 const FIXED_BYTES: usize = 76;
-/// What an entry takes beside its bytes.
+/// The length prefix of an entry.
 const LENGTH_BYTES: usize = 2;
-/// Bytes of an entry at most.
 pub const ENTRY_BYTES_MAX: usize = 16 << 10;
-/// Pages of a batch at most, in any area.
+/// Limit for any area. Small areas have a lower one.
 pub const BATCH_PAGES_MAX: usize = 32;
 
-/// Bytes of a batch that holds the longest entry: every area takes those.
+/// The size of a batch with one entry of the maximum length. Every area must allow it.
 pub(super) const fn batch_bytes_min() -> usize {
     FIXED_BYTES + LENGTH_BYTES + ENTRY_BYTES_MAX
 }
 
-/// Entries of a batch, one behind the other as they are written: the length of each, then its bytes.
+/// The encoded entries of a batch: each is a length, followed by its bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entries {
     bytes: Vec<u8>,
@@ -29,10 +28,10 @@ pub struct Entries {
 }
 
 impl Entries {
-    /// Appends one, if a batch of `pages_max` then still has room for all.
+    /// Appends an entry. Returns false if the batch would exceed `pages_max` pages.
     ///
     /// # Panics
-    /// Where it is longer than [`ENTRY_BYTES_MAX`].
+    /// If the entry is longer than [`ENTRY_BYTES_MAX`].
     pub fn push(&mut self, entry: &[u8], pages_max: u32) -> bool {
         assert!(entry.len() <= ENTRY_BYTES_MAX, "an entry of {} bytes", entry.len());
         let bytes = self.bytes.len() + Entries::bytes_of(entry.len());
@@ -45,23 +44,22 @@ impl Entries {
         true
     }
 
-    /// What an entry of so many bytes takes.
+    /// The encoded size of an entry.
     pub const fn bytes_of(entry_bytes: usize) -> usize {
         LENGTH_BYTES + entry_bytes
     }
 
-    /// What they take together.
+    /// The encoded size of all entries.
     pub fn bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// How many there are.
     pub fn count(&self) -> u32 {
         self.count
     }
 }
 
-/// What a batch says of itself.
+/// The header of a batch.
 ///
 /// | bytes | field |
 /// |---|---|
@@ -70,49 +68,46 @@ impl Entries {
 /// | 2 | number of the area in the superblock's table |
 /// | 4 | checksum of the whole batch |
 /// | 16 | the device's id |
-/// | 16 | whose entries these are |
-/// | 4 | where it lies: page of the area |
+/// | 16 | ID of the owner |
+/// | 4 | its own page in the area |
 /// | 4 | number of entries |
 /// | 4 | bytes of the entries, with their lengths |
 /// | 8 | number of the batch |
-/// | 8 | generation: in which opening of the journal it was written |
+/// | 8 | generation of the journal |
 /// | 4 | checksum of the batch before it |
 /// | … | entries: the length of each in 2 bytes, then its bytes |
 ///
-/// The last page is filled up with zeros. What tells whose it is comes first and at the same bytes as in a ledger, so
-/// that remains of another device are told from damage.
+/// The last page is padded with zeros. The identifying fields come first, at the same offsets as in
+/// a ledger, so that leftovers from another device can be distinguished from damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// The device.
     pub device: DeviceId,
     /// The area's number in the superblock's table.
     pub area: u16,
-    /// Whose entries these are.
+    /// The ID of the journal's owner.
     pub owner: [u8; 16],
-    /// Where it lies: page of the area.
+    /// The batch's first page in the area.
     pub page: u32,
-    /// Its number, from 1 on.
+    /// Starts at 1.
     pub number: u64,
-    /// The opening of the journal that wrote it.
+    /// The generation of the journal when the batch was written.
     pub generation: Generation,
     /// Checksum of the batch before it.
     pub previous: u32,
 }
 
-/// A whole batch, as it was read.
+/// A decoded and verified batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Batch<'a> {
-    /// What it says of itself.
     pub header: BatchHeader,
-    /// Its checksum.
     pub checksum: u32,
-    /// Its pages.
+    /// Length in pages.
     pub pages: u32,
     entries: &'a [u8],
 }
 
 impl BatchHeader {
-    /// The batch as it is written, whole pages, and its checksum.
+    /// Returns the batch as whole pages, and its checksum.
     pub fn encode(&self, entries: &Entries) -> (Vec<u8>, u32) {
         let mut bytes = vec![0; pages_of(FIXED_BYTES + entries.bytes()) * PAGE_BYTES];
         let mut fields = FieldWriter::new(&mut bytes);
@@ -128,15 +123,17 @@ impl BatchHeader {
 }
 
 impl<'a> Batch<'a> {
-    /// Whether a page begins as a batch of this device does, of this version; whether it is whole is not looked at.
+    /// Whether a page starts like a batch of this device and format version. The checksum is not
+    /// verified.
     pub fn is_begun(page: &[u8], device: DeviceId) -> bool {
         is_begun(page, MAGIC, device)
     }
 
-    /// How many pages a batch has that begins with this page. A guess until it is decoded.
+    /// The length in pages that a batch's first page declares. It is unverified until the batch is
+    /// decoded.
     ///
     /// # Errors
-    /// Where no batch begins so.
+    /// If the page does not start a batch.
     pub fn pages_told_by(first_page: &[u8]) -> Result<u32, Unreadable> {
         if first_page.len() < PAGE_BYTES || first_page[..MAGIC.len()] != MAGIC {
             return Err(Unreadable::Foreign);
@@ -151,10 +148,10 @@ impl<'a> Batch<'a> {
         if pages <= BATCH_PAGES_MAX { Ok(pages as u32) } else { Err(Unreadable::Impossible) }
     }
 
-    /// Reads the batch of `area` on `device` that begins at `page`, from its first byte on.
+    /// Decodes the batch at `page` of `area` on `device`. `bytes` must start at that page.
     ///
     /// # Errors
-    /// Where there is no whole batch of that place.
+    /// If there is no intact batch that was written for that position.
     pub fn decode(
         bytes: &'a [u8],
         device: DeviceId,
@@ -185,7 +182,6 @@ impl<'a> Batch<'a> {
         Ok(Batch { header, checksum, pages, entries })
     }
 
-    /// Its entries, in order.
     pub fn entries(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let mut rest = self.entries;
         std::iter::from_fn(move || {
@@ -196,7 +192,8 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// Whether a page begins with a magic, this version, and the device's id where batches and ledgers have it.
+/// Whether a page has this magic, format version and device ID, at the offsets that batches and
+/// ledgers share.
 pub(super) fn is_begun(page: &[u8], magic: [u8; 4], device: DeviceId) -> bool {
     page.len() >= PAGE_BYTES
         && page[..4] == magic
@@ -208,13 +205,13 @@ fn checksum_of(bytes: &[u8]) -> u32 {
     FieldReader::new(&bytes[CHECKSUM_PLACE..]).u32()
 }
 
-/// The first entry and what is behind it; none at the end, and where an entry is longer than what is left.
+/// Splits off the first entry. Returns `None` at the end, or if the entry is truncated.
 fn split_entry(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk::<LENGTH_BYTES>()?;
     rest.split_at_checked(usize::from(u16::from_le_bytes(*length)))
 }
 
-/// Whether these bytes are so many entries of possible lengths, to the last byte.
+/// Whether `bytes` are exactly `count` entries of valid lengths.
 fn are_possible(mut bytes: &[u8], count: u32) -> bool {
     let mut found = 0;
     while let Some((entry, behind)) = split_entry(bytes) {

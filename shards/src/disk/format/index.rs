@@ -1,8 +1,8 @@
-//! The index: which records hold which bytes of which block. It is rebuilt from segments and kept in memory; it
-//! believes nothing and reads nothing, so what it says is where to look, not what is there.
+//! The in-memory index of which records hold which bytes of each block. It is rebuilt from the
+//! segments at startup. It is only a hint, because a record is verified when it is read.
 //!
-//! A block has few records at most. What it holds is their union; where two overlap, either is right, for both are
-//! of the same version.
+//! A block has a few records at most, and its cached bytes are their union. Overlapping records
+//! have the same content, because they belong to the same version of the object.
 
 use arrayvec::ArrayVec;
 use nilas_base::{ByteRange, HashMap};
@@ -11,40 +11,37 @@ use super::page::{PAGE_BYTES, pages_of};
 use crate::policy::share::{ShareBytes, ShareId};
 use crate::store::BlockId;
 
-/// Records of one block at most: of more, the shortest is forgotten. The longest block in records of the greatest
-/// length, and one more for a piece that was filled at another time; reclaim merges pieces.
+/// Beyond this, a block's shortest record is dropped. It allows for the largest block in records of
+/// the maximum size, plus one piece that was filled separately. Reclaim merges pieces.
 pub const RECORDS_PER_BLOCK_MAX: usize = 20;
-/// Memory of a block with one record, tables included, about: a key, a run, and what a table of two thirds wastes.
+/// Approximate memory for a block with one record: a key, a run, and the slack of a table that is
+/// two thirds full.
 const BLOCK_BYTES: u64 = 72;
-/// What a block with several records takes beside that and the records: an allocation.
+/// The allocation overhead of a block with several records.
 const SEVERAL_BYTES: u64 = 16;
-/// Each of them.
 const RUN_BYTES: u64 = size_of::<Run>() as u64;
 const _: () = assert!(SEVERAL_BYTES + 2 * RUN_BYTES <= DiskIndex::RECORD_BYTES_MAX);
-/// Uses of a record that are told apart.
+/// A record's use count saturates here.
 const USES_MAX: u8 = 3;
 
-/// Where a record lies in its area.
+/// A record's position in its area.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place {
-    /// The segment's number.
     pub segment: u32,
-    /// Pages from its beginning.
+    /// Counted from the start of the segment.
     pub page: u32,
 }
 
-/// A record as the index has it.
+/// The index entry of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run {
-    /// Where it lies.
     pub place: Place,
-    /// Where in its block it begins.
+    /// Offset in the block.
     pub first_byte: u32,
     /// Bytes of the block that it holds.
     pub data_bytes: u32,
-    /// Pages of its header.
     pub header_pages: u16,
-    /// How often it was read, up to a few, less the reads that reclaim has taken away.
+    /// A saturating count of reads, which reclaim decrements.
     pub uses: u8,
 }
 
@@ -93,25 +90,25 @@ impl Runs {
     }
 }
 
-/// Records that a new one has made needless.
+/// Records that an insertion removed from the index.
 pub type Superseded = ArrayVec<Run, RECORDS_PER_BLOCK_MAX>;
 
 /// The index of one area.
 #[derive(Clone, Debug, Default)]
 pub struct DiskIndex {
     blocks: HashMap<BlockId, Runs>,
-    /// Blocks with more than one record, and the records of those.
+    /// The number of blocks with more than one record. `several_runs` counts their records.
     several: u64,
     several_runs: u64,
     share_bytes: ShareBytes,
 }
 
 impl DiskIndex {
-    /// What one record more takes of memory at most, bytes: the first of a block, or the one with which it has
-    /// several.
+    /// The most memory that one more record can take, whether it is a block's first or second.
     pub const RECORD_BYTES_MAX: u64 = BLOCK_BYTES;
 
-    /// Makes room for so many blocks at once, which would else be made in steps, each longer than a reader should wait.
+    /// Reserves capacity for `blocks` blocks. Growing in steps would stall readers during each
+    /// rehash.
     pub fn expect(&mut self, blocks: u64, bytes_max: u64) {
         let blocks = blocks.min(bytes_max / BLOCK_BYTES);
         self.blocks.reserve(
@@ -119,11 +116,11 @@ impl DiskIndex {
         );
     }
 
-    /// Adds a record; gives those that it makes needless: all whose bytes it has too, and the shortest where there
-    /// would be more than [`RECORDS_PER_BLOCK_MAX`], be it the new one.
+    /// Adds a record, and returns those that it removes: all that it covers, and the shortest if
+    /// the block would exceed [`RECORDS_PER_BLOCK_MAX`]. The shortest may be the new record.
     pub fn insert(&mut self, block: BlockId, run: Run) -> Superseded {
         let mut superseded = Superseded::new();
-        // Nearly all: looked for once, and not three times.
+        // The common case takes one lookup instead of three.
         if self.blocks.try_insert(block, Runs::One(run, ShareId::NONE)).is_ok() {
             return superseded;
         }
@@ -142,9 +139,11 @@ impl DiskIndex {
         superseded
     }
 
-    /// Adds a record that was found, not written; `age` orders records by when they were. In whatever order they are
-    /// found, one stays only where it has bytes that no later ones have: these were written because it could not be
-    /// read, and it would be damaged again at every start. Says whether this one stays.
+    /// Adds a record during recovery, in any order. `age` orders records by write time. Returns
+    /// whether the record stays.
+    ///
+    /// A record stays only if newer ones do not cover it. They may have been written because it was
+    /// damaged, and it would otherwise return at every startup.
     pub fn insert_found<A: Ord>(
         &mut self,
         block: BlockId,
@@ -178,7 +177,7 @@ impl DiskIndex {
         self.blocks.get(&block).map_or(&[], Runs::as_slice)
     }
 
-    /// Forgets the record at a place; whether it was known.
+    /// Removes the record at `place`. Returns whether it existed.
     pub fn remove(&mut self, block: BlockId, place: Place) -> bool {
         let runs = self.runs(block);
         let kept: ArrayVec<Run, RECORDS_PER_BLOCK_MAX> =
@@ -190,7 +189,7 @@ impl DiskIndex {
         was_known
     }
 
-    /// Forgets a block; gives its records.
+    /// Removes a block, and returns its records.
     pub fn remove_block(&mut self, block: BlockId) -> Superseded {
         let runs = self.runs(block).iter().copied().collect();
         self.put(block, &[]);
@@ -204,17 +203,16 @@ impl DiskIndex {
         }
     }
 
-    /// Blocks with a record.
+    /// The number of blocks.
     pub fn len(&self) -> usize {
         self.blocks.len()
     }
 
-    /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.blocks.is_empty()
     }
 
-    /// Counts a use of a record that a read was led to.
+    /// Counts a read of a record.
     pub fn note_use(&mut self, block: BlockId, place: Place) {
         if let Some(run) = self.run_mut(block, place) {
             run.uses = (run.uses + 1).min(USES_MAX);
@@ -242,7 +240,7 @@ impl DiskIndex {
         held.map(|held| held.start - wanted.start).min().unwrap_or(wanted.len())
     }
 
-    /// What the index takes of memory, bytes, about.
+    /// Approximate memory use.
     pub fn memory_bytes(&self) -> u64 {
         let several = self.several * SEVERAL_BYTES + self.several_runs * RUN_BYTES;
         self.blocks.len() as u64 * BLOCK_BYTES + several
@@ -269,7 +267,7 @@ impl DiskIndex {
         self.share_bytes.add(new, bytes);
     }
 
-    /// What the records of each share take of the device.
+    /// The device space that each share's records take.
     pub(crate) fn share_bytes(&self) -> &ShareBytes {
         &self.share_bytes
     }
@@ -299,7 +297,7 @@ fn device_bytes(runs: &[Run]) -> u64 {
     runs.iter().map(|run| u64::from(run.pages()) * PAGE_BYTES as u64).sum()
 }
 
-/// Of more than a block may have, the shortest goes.
+/// Removes the shortest record if there are too many.
 fn forget_shortest(runs: &mut ArrayVec<Run, { RECORDS_PER_BLOCK_MAX + 1 }>) -> Option<Run> {
     if runs.len() <= RECORDS_PER_BLOCK_MAX {
         return None;
@@ -334,7 +332,7 @@ mod tests {
         BlockId { version: [1; 16], index }
     }
 
-    /// A run of pages `first..last`, which lies at `number`.
+    /// A run of pages `first..last`, at a place derived from `number`.
     fn run(number: u32, first: u32, last: u32) -> Run {
         Run {
             place: Place { segment: number, page: 1 },
@@ -374,7 +372,7 @@ mod tests {
 
     #[test]
     fn of_records_that_are_found_the_later_stays_in_whatever_order() {
-        // Where they lie says nothing of when they were written.
+        // Position does not imply write order.
         let written = [run(7, 0, 4), run(9, 3, 6), run(3, 0, 2), run(8, 2, 4), run(5, 1, 2)];
         let age = |place: Place| written.iter().position(|it| it.place == place);
         for first in 0..written.len() {
@@ -469,7 +467,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against a list of all records that were neither given back nor removed.
+        /// The model is a list of all records that were neither superseded nor removed.
         #[test]
         fn the_index_knows_every_record_that_it_has_not_given_back(steps in vec(step(), 1..120)) {
             let mut index = DiskIndex::default();

@@ -29,7 +29,6 @@ pub(crate) const JOURNAL_BYTES: Range<u64> = (256 << 10)..(1 << 42);
 /// A superblock, and how its areas are assigned to shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
-    /// The areas.
     pub superblock: Superblock,
     pooling: Option<Pooling>,
 }
@@ -62,7 +61,7 @@ enum Journals {
     InAreas,
     /// Merged into one in the data pool, while the journal pool is rewritten.
     Staged { offset: u64, bytes: u64 },
-    /// One after the other in the journal pool.
+    /// Stored consecutively in the journal pool.
     Divided { bytes: u64 },
 }
 

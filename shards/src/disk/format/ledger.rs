@@ -1,5 +1,6 @@
-//! The ledger of a journal: which of its batches count, and which of them must be there. What it names has been made
-//! durable before it was written, so a batch of its that is missing was lost.
+//! A journal's ledger is its commit record. It names the first live batch and the last durable one.
+//! Those batches are synced before the ledger is written, so a missing one means that data was
+//! lost.
 
 use super::batch::is_begun;
 use super::field::{FieldReader, FieldWriter};
@@ -9,7 +10,8 @@ use super::{DeviceId, FORMAT_VERSION, Generation, NUMBER_MAX, Unreadable};
 const MAGIC: [u8; 4] = *b"NLDG";
 const CHECKSUM_PLACE: usize = 8;
 
-/// A ledger: one page, written to two places. Of several the latest counts, by generation and then sequence.
+/// One page, which is written to two places. The latest ledger, by generation and then sequence, is
+/// authoritative.
 ///
 /// | bytes | field |
 /// |---|---|
@@ -18,54 +20,56 @@ const CHECKSUM_PLACE: usize = 8;
 /// | 2 | number of the area in the superblock's table |
 /// | 4 | checksum of the page |
 /// | 16 | the device's id |
-/// | 16 | whose journal it is |
-/// | 4 | where it lies: page of the area |
-/// | 4 | 0, or 1 where no batch counts any more |
-/// | 8 | generation: the opening of the journal that wrote it |
-/// | 8 | sequence: ledgers of the journal before it |
-/// | 8 | number of the first batch that counts |
-/// | 8 | number of the last batch that must be there |
-/// | 4 | page of the first |
-/// | 4 | checksum of the last |
+/// | 16 | ID of the owner |
+/// | 4 | its own page in the area |
+/// | 4 | 1 if the journal is void, or else 0 |
+/// | 8 | generation of the journal |
+/// | 8 | sequence: the number of earlier ledgers |
+/// | 8 | number of the first live batch |
+/// | 8 | number of the last durable batch |
+/// | 4 | page of the first live batch |
+/// | 4 | checksum of the last durable batch |
 ///
-/// All is in the first 512 bytes, so no device tears it. The checksum of the last batch vouches for all before it,
-/// since each names that of the one before.
+/// All fields are in the first 512 bytes, so a write cannot be torn. The checksum of the last batch
+/// covers all earlier ones, because each batch holds the checksum of its predecessor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ledger {
-    /// The device.
     pub device: DeviceId,
     /// The area's number in the superblock's table.
     pub area: u16,
-    /// Whose journal it is.
+    /// The ID of the journal's owner.
     pub owner: [u8; 16],
-    /// The opening of the journal that wrote it. Batches behind the last durable one are of the same.
+    /// The generation that wrote the ledger. Batches after the last durable one must have the same
+    /// generation.
     pub generation: Generation,
-    /// Ledgers before it.
+    /// The number of earlier ledgers.
     pub sequence: u64,
-    /// Number of the first batch that counts; the one behind `durable` where there is none yet.
+    /// The number of the first live batch, or `durable + 1` if there is none yet.
     pub first: u64,
-    /// Where that one begins, or will.
+    /// The page at which batch `first` begins, or will begin.
     pub first_page: u32,
-    /// Number of the last batch that must be there; the one before `first` where there is none.
+    /// The number of the last durable batch, or `first - 1` if there is none.
     pub durable: u64,
-    /// Its checksum.
+    /// The checksum of batch `durable`.
     pub durable_checksum: u32,
-    /// Whether no batch counts: the journal could not be written, so what it held is outdated, or it was damaged.
+    /// Whether all batches are invalid, because the journal was damaged or could not be written and
+    /// is now stale.
     pub is_void: bool,
 }
 
 impl Ledger {
-    /// Whether a page begins as a ledger of this device does, of this version; whether it is whole is not looked at.
+    /// Whether a page starts like a ledger of this device and format version. The checksum is not
+    /// verified.
     pub fn is_begun(page: &[u8], device: DeviceId) -> bool {
         is_begun(page, MAGIC, device)
     }
 
-    /// Its age among others of the same area.
+    /// Orders the ledgers of an area. The greatest is the latest.
     pub fn age(&self) -> (Generation, u64) {
         (self.generation, self.sequence)
     }
 
-    /// The copy that lies at `page`.
+    /// Encodes the copy for `page`.
     pub fn encode(&self, page: u32) -> Vec<u8> {
         let mut bytes = vec![0; PAGE_BYTES];
         let mut fields = FieldWriter::new(&mut bytes);
@@ -78,10 +82,10 @@ impl Ledger {
         bytes
     }
 
-    /// Reads the copy at `page` of `area` on `device`.
+    /// Decodes the copy at `page` of `area` on `device`.
     ///
     /// # Errors
-    /// Where there is no whole ledger of that place.
+    /// If there is no intact ledger that was written for that position.
     pub fn decode(
         bytes: &[u8],
         device: DeviceId,

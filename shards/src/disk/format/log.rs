@@ -1,5 +1,6 @@
-//! How an area of mappings is divided: ledgers in its first and its last pages, and between them a ring of pages that
-//! batches fill one after the other. All follows from the area's length, so it is written nowhere and cannot be wrong.
+//! The layout of a journal's area: ledgers in the first and last pages, and between them a ring of
+//! pages that batches fill in order. The layout is derived from the area's length, so it is not
+//! stored and cannot be corrupted.
 
 use std::ops::Range;
 
@@ -8,12 +9,12 @@ use super::page::{PAGE_BYTES, pages_of};
 
 /// Pages of ledgers at each end of the area.
 const LEDGERS: u32 = 2;
-/// Pages of an area at least.
 const AREA_PAGES_MIN: u64 = 48;
-/// A batch takes this part of the ring at most, for as much may be lost where the ring begins anew.
+/// A batch takes at most the ring divided by this, because as much can be wasted where the ring
+/// wraps.
 const BATCH_SHARE: u32 = 8;
 
-/// The division of an area; places are pages from its beginning.
+/// The layout of an area, in pages from its start.
 ///
 /// | pages | what |
 /// |---|---|
@@ -21,57 +22,54 @@ const BATCH_SHARE: u32 = 8;
 /// | … | the ring |
 /// | 2 | copies of the ledgers |
 ///
-/// A ledger's two copies are in different segments where the area has more than one. It overwrites the last but one,
-/// so that power that fails while it is written leaves the last. Where a batch ends, the next begins; where the rest
-/// of the ring is shorter than the longest batch, it begins at the ring's first page instead.
+/// A ledger's two copies are in different segments if the area has more than one. Each ledger
+/// overwrites the one before the previous, so that a power failure during the write leaves the
+/// previous one intact. Batches are contiguous, but wrap to the ring's first page when the rest of
+/// the ring is shorter than the longest batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogShape {
     area_pages: u32,
 }
 
 impl LogShape {
-    /// That of an area of so many bytes.
+    /// The layout of an area of `area_bytes` bytes.
     ///
     /// # Panics
-    /// Where it is shorter than any area that is laid out, or longer than pages can be counted.
+    /// If the area has fewer than 48 pages, or 2³¹ or more.
     pub fn new(area_bytes: u64) -> LogShape {
         let pages = area_bytes / PAGE_BYTES as u64;
         assert!((AREA_PAGES_MIN..1 << 31).contains(&pages), "an area of {area_bytes} bytes");
         LogShape { area_pages: pages as u32 }
     }
 
-    /// Pages of the whole area.
     pub fn area_pages(self) -> u32 {
         self.area_pages
     }
 
-    /// Where the two copies of the ledger with this number are.
+    /// The pages of the two copies of the ledger with this sequence number.
     pub fn ledger_pages(self, sequence: u64) -> [u32; 2] {
         let which = (sequence % u64::from(LEDGERS)) as u32;
         [which, self.ring_end() + which]
     }
 
-    /// The ring's first page.
     pub fn ring_start(self) -> u32 {
         LEDGERS
     }
 
-    /// The page behind the ring's last.
+    /// The page after the ring's last.
     pub fn ring_end(self) -> u32 {
         self.area_pages - LEDGERS
     }
 
-    /// Pages of the ring.
     pub fn ring_pages(self) -> u32 {
         self.ring_end() - self.ring_start()
     }
 
-    /// The ring, from a page of it on and once round.
+    /// One full pass over the ring, starting at `page`.
     pub fn lap(self, page: u32) -> [Range<u32>; 2] {
         [page..self.ring_end(), self.ring_start()..page]
     }
 
-    /// Pages of a batch at most.
     pub fn batch_pages_max(self) -> u32 {
         let longest_entry = pages_of(super::batch::batch_bytes_min()) as u32;
         (self.ring_pages() / BATCH_SHARE).clamp(longest_entry, BATCH_PAGES_MAX as u32)
@@ -83,14 +81,14 @@ impl LogShape {
             && u64::from(page) + u64::from(self.batch_pages_max()) <= u64::from(self.ring_end())
     }
 
-    /// Where the batch begins that follows one of `pages` at `page`, where one may begin; and by how many pages of
-    /// the ring that is further on.
+    /// The first page of the batch that follows a batch of `pages` pages at `page`, and its
+    /// distance from `page` along the ring.
     pub fn following(self, page: u32, pages: u32) -> (u32, u32) {
         let end = page + pages;
         if self.may_begin(end) { (end, pages) } else { (self.ring_start(), self.ring_end() - page) }
     }
 
-    /// Pages from one place in the ring to another that is not the same, going forward.
+    /// The forward distance between two pages of the ring. Equal pages are a full ring apart.
     pub fn distance(self, from: u32, to: u32) -> u32 {
         if from < to { to - from } else { self.ring_pages() - (from - to) }
     }

@@ -1,4 +1,4 @@
-//! Pages: the unit of what a device reads and writes, and of what has a checksum.
+//! Pages, which are the unit of device I/O and of checksums.
 
 use crc_fast::{CrcAlgorithm, Digest};
 
@@ -7,31 +7,29 @@ use super::field::FieldWriter;
 use super::segment::SEED_BYTES;
 use crate::store::BlockId;
 
-/// Bytes of a page: no device in use writes less at once, and `O_DIRECT` asks for nothing finer.
+/// No common device has a larger sector, so this size satisfies `O_DIRECT`.
 pub const PAGE_BYTES: usize = 4096;
 
-/// Pages that hold so many bytes.
+/// The number of pages needed for `bytes` bytes.
 pub const fn pages_of(bytes: usize) -> usize {
     bytes.div_ceil(PAGE_BYTES)
 }
 
-/// What the checksums of a record's pages are bound to: whose bytes they are, and in which life of which segment. The
-/// number of the page in its record is the third.
+/// The context that a record's page checksums cover: the block, and the segment and its generation.
+/// Each checksum also covers the page's index in the record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageSeed {
-    /// The block.
     pub block: BlockId,
-    /// The segment in its life.
     pub life: SegmentHeader,
 }
 
 impl PageSeed {
-    /// CRC-32C of a page of the record, which has the number `page` among those of its data.
+    /// The CRC-32C of the record's data page with index `page`.
     pub fn checksum(&self, page: u32, bytes: &[u8]) -> u32 {
         self.checksums().of(page, bytes)
     }
 
-    /// The same for many pages: what they are bound to in common is reckoned once.
+    /// Hashes the seed once, for the checksums of many pages.
     pub(super) fn checksums(&self) -> PageChecksums {
         let mut common = Digest::new(CrcAlgorithm::Crc32Iscsi);
         if !is_unbound() {
@@ -63,7 +61,8 @@ impl PageChecksums {
     }
 }
 
-/// CRC-32C of a structure behind its seed, with its own checksum, four bytes at `place`, counted as zeros.
+/// The CRC-32C of `seed` and a structure, whose own four-byte checksum at offset `place` counts as
+/// zeros.
 fn structure_checksum(seed: &[u8], bytes: &[u8], place: usize) -> u32 {
     let (before, rest) = bytes.split_at(place);
     let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
@@ -76,28 +75,28 @@ fn structure_checksum(seed: &[u8], bytes: &[u8], place: usize) -> u32 {
     digest.finalize() as u32
 }
 
-/// Writes the checksum of a structure to its place.
+/// Stores a structure's checksum at offset `place`.
 pub(super) fn seal(bytes: &mut [u8], place: usize) {
     seal_bound(&[], bytes, place);
 }
 
-/// Whether the checksum at its place holds.
+/// Verifies the checksum at offset `place`.
 pub(super) fn is_sealed(bytes: &[u8], place: usize) -> bool {
     is_sealed_bound(&[], bytes, place)
 }
 
-/// Writes the checksum of a structure to its place, bound to a seed that does not stand in it.
+/// Like [`seal`], but the checksum also covers `seed`, which is not stored.
 pub(super) fn seal_bound(seed: &[u8], bytes: &mut [u8], place: usize) {
     let checksum = structure_checksum(seed, bytes, place);
     bytes[place..place + 4].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// Whether the checksum at its place holds with that seed.
+/// Verifies a checksum from [`seal_bound`].
 pub(super) fn is_sealed_bound(seed: &[u8], bytes: &[u8], place: usize) -> bool {
     bytes[place..place + 4] == structure_checksum(seed, bytes, place).to_le_bytes()
 }
 
-/// The planted fault.
+/// Fault injection: checksums ignore their seed.
 pub(super) fn is_unbound() -> bool {
     crate::mutation::DiskMutation::ChecksumUnbound.is_planted()
 }

@@ -1,5 +1,5 @@
-//! Records: a run of one block's bytes, with all that is needed to believe it. A record is written once, whole, and
-//! never changed; it goes when its segment is reused.
+//! A record holds a run of one block's bytes, and everything that is needed to verify them. It is
+//! written once and never changed, and disappears when its segment is reused.
 
 use super::field::{FieldReader, FieldWriter};
 use super::page::{PAGE_BYTES, PageSeed, is_sealed_bound, is_unbound, pages_of, seal_bound};
@@ -10,19 +10,17 @@ use crate::store::BlockId;
 const MAGIC: [u8; 4] = *b"NREC";
 const CHECKSUM_PLACE: usize = 8;
 const FIXED_BYTES: usize = 66;
-/// Bytes of a run at most: the longest block.
+/// The size of the largest block.
 const DATA_BYTES_MAX: usize = 8 << 20;
-/// Bytes of a full identity at most: a key has 1,024, a bucket 63; an ETag and an origin are short.
+/// A key has at most 1,024 bytes and a bucket 63. An ETag and an origin are short.
 pub const IDENTITY_BYTES_MAX: usize = 2048;
-/// Pages of a header at most.
 pub(super) const HEADER_PAGES_MAX: usize = header_pages(IDENTITY_BYTES_MAX, DATA_BYTES_MAX);
-/// Bytes of a record at most.
 pub const RECORD_BYTES_MAX: usize = record_bytes(IDENTITY_BYTES_MAX, DATA_BYTES_MAX);
 
-/// What an allocator adds to a header in memory, about.
+/// Approximate allocator overhead of a header in memory.
 const ALLOCATIONS_BYTES: u64 = 96;
 
-/// Pages of a record's header, by the bytes of its identity and of its data.
+/// The length of a record's header in pages.
 pub const fn header_pages(identity_bytes: usize, data_bytes: usize) -> usize {
     pages_of(FIXED_BYTES + 4 * pages_of(data_bytes) + identity_bytes)
 }
@@ -32,16 +30,16 @@ pub const fn record_bytes(identity_bytes: usize, data_bytes: usize) -> usize {
     (header_pages(identity_bytes, data_bytes) + pages_of(data_bytes)) * PAGE_BYTES
 }
 
-/// What a record says of itself.
+/// The header of a record.
 ///
 /// | bytes | field |
 /// |---|---|
 /// | 4 | magic |
 /// | 2 | version of the format |
 /// | 2 | pages of this header |
-/// | 4 | checksum of the whole header, bound to segment, life and page |
+/// | 4 | checksum of the whole header, seeded with segment, generation and page |
 /// | 16 | the device's id |
-/// | 4 | where in its block the run begins |
+/// | 4 | offset of the run in its block |
 /// | 4 | bytes of the run |
 /// | 4 | number of the block in its object |
 /// | 8 | the segment's generation |
@@ -50,39 +48,37 @@ pub const fn record_bytes(identity_bytes: usize, data_bytes: usize) -> usize {
 /// | 4 each | checksums of the pages of data |
 /// | … | the full identity |
 ///
-/// The data follow from the next page on, the last page filled up with zeros. The length of the header comes early, so
-/// that its first page says how much more of it there is. The identity comes last, because it alone has no length
-/// that the other fields decide; to the shard it is only bytes, which its owner compares.
+/// The data starts on the next page, and its last page is padded with zeros. The header's length
+/// comes early, so that the first page says how much more to read. The identity comes last, because
+/// it is the only field of arbitrary length. The shard treats it as opaque bytes.
 ///
-/// The device's id stands there whole, because a record must not be believed that a client wrote into its own bytes: a
-/// checksum that was bound to the id and no more would be guessed once in 2³² pages.
+/// The header contains the device's whole random ID, so that a client cannot forge a record inside
+/// an object's data. If only the checksum covered the ID, one forged page in 2³² would pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordHeader {
-    /// The segment that it was written in, in its life.
+    /// The segment and generation in which the record was written.
     pub life: SegmentHeader,
-    /// The block.
     pub block: BlockId,
-    /// The full identity of which the block has the hash.
+    /// The object's full identity, of which `block` has the hash.
     pub identity: Box<[u8]>,
-    /// Where in the block the run begins: at a page.
+    /// Page-aligned offset in the block.
     pub first_byte: u32,
-    /// Bytes of the run.
     pub data_bytes: u32,
-    /// The checksums of its pages.
+    /// One for each page of data.
     pub page_checksums: Box<[u32]>,
 }
 
 impl RecordHeader {
-    /// The header of a record with these bytes.
+    /// Creates the header for `data`.
     ///
     /// # Panics
-    /// Where there is no byte, or there are more than a block has, or the run does not begin at a page, or the
-    /// identity is too long.
+    /// If `data` is empty or larger than a block, `first_byte` is not page-aligned, or `identity`
+    /// is too long.
     pub fn new(seed: PageSeed, identity: &[u8], first_byte: u32, data: &[u8]) -> RecordHeader {
         RecordHeader::of_pieces(seed, identity, first_byte, &[data])
     }
 
-    /// The same of bytes in pieces, all but the last of which are whole pages.
+    /// Like [`RecordHeader::new`], for data in pieces. All but the last must be whole pages.
     pub fn of_pieces(
         seed: PageSeed,
         identity: &[u8],
@@ -109,10 +105,10 @@ impl RecordHeader {
         }
     }
 
-    /// The record that begins at `page` of its segment: header, data, and what fills its last page up.
+    /// Encodes the record for `page` of its segment: header, data and padding.
     ///
     /// # Panics
-    /// Where the data are not as long as the header says.
+    /// If the length of `data` differs from the header's.
     pub fn encode(&self, page: u32, data: &[u8]) -> Vec<u8> {
         assert_eq!(data.len(), self.data_bytes as usize, "the data that the header was made of");
         let header_bytes = self.pages() * PAGE_BYTES;
@@ -122,7 +118,8 @@ impl RecordHeader {
         bytes
     }
 
-    /// The header alone, into as many zeroed pages as it has, from `page` of its segment on.
+    /// Encodes only the header, for `page` of its segment. `bytes` must be zeroed and hold all its
+    /// pages.
     pub fn encode_into(&self, page: u32, bytes: &mut [u8]) {
         let header_pages = self.pages();
         let mut fields = FieldWriter::new(bytes);
@@ -141,16 +138,17 @@ impl RecordHeader {
         seal_bound(&seed(self.life, page), bytes, CHECKSUM_PLACE);
     }
 
-    /// Memory that it holds, bytes, about.
+    /// Approximate memory use.
     pub fn memory_bytes(&self) -> u64 {
         let held = size_of::<RecordHeader>() + self.identity.len() + 4 * self.page_checksums.len();
         held as u64 + ALLOCATIONS_BYTES
     }
 
-    /// How many pages a header has that begins with this page. A guess until the header is decoded.
+    /// The length in pages that a header's first page declares. It is unverified until the header
+    /// is decoded.
     ///
     /// # Errors
-    /// Where no header begins so.
+    /// If the page does not start a header.
     pub fn pages_told_by(first_page: &[u8]) -> Result<usize, Unreadable> {
         if first_page.len() < PAGE_BYTES || first_page[..MAGIC.len()] != MAGIC {
             return Err(Unreadable::Foreign);
@@ -167,10 +165,10 @@ impl RecordHeader {
         }
     }
 
-    /// Reads the header that begins at `page` of a segment in its present life, from its first byte on.
+    /// Decodes the header at `page` of the segment `life`. `bytes` must start at that page.
     ///
     /// # Errors
-    /// Where it is no whole header of that place and life.
+    /// If there is no intact header that was written for that position and generation.
     pub fn decode(
         bytes: &[u8],
         life: SegmentHeader,
@@ -180,7 +178,7 @@ impl RecordHeader {
         let bytes = bytes.get(..header_bytes).ok_or(Unreadable::Checksum)?;
         let mut fields = FieldReader::new(&bytes[CHECKSUM_PLACE + 4..]);
         let device = DeviceId(fields.array());
-        // What another device's life left, or a client made up, is not even damage.
+        // Leftovers from an earlier format, and forgeries by clients, do not count as damage.
         if device != life.device && !is_unbound() {
             return Err(Unreadable::Misplaced);
         }
@@ -208,17 +206,16 @@ impl RecordHeader {
         Ok(RecordHeader { life, block, identity, first_byte, data_bytes, page_checksums })
     }
 
-    /// Pages of this header.
     pub fn pages(&self) -> usize {
         header_pages(self.identity.len(), self.data_bytes as usize)
     }
 
-    /// Whether `bytes` are the record's page with this number, counted from its first page of data.
+    /// Verifies the data page with index `page`.
     pub fn page_is_right(&self, page: u32, bytes: &[u8]) -> bool {
         self.pages_are_right(page, std::iter::once(bytes))
     }
 
-    /// Whether `pages` are the record's from this one on.
+    /// Verifies consecutive data pages, starting at index `first`.
     pub fn pages_are_right<'a>(&self, first: u32, pages: impl Iterator<Item = &'a [u8]>) -> bool {
         if crate::mutation::DiskMutation::ChecksumUnread.is_planted() {
             return true;
@@ -226,7 +223,8 @@ impl RecordHeader {
         let checksums = PageSeed { block: self.block, life: self.life }.checksums();
         let mut pages = (first..).zip(pages).peekable();
         while let Some((page, bytes)) = pages.next() {
-            // The checksum reads a page in several streams, which the processor does not foresee.
+            // The checksum reads a page in several streams, which the hardware prefetcher does not
+            // predict.
             if let Some((_, next)) = pages.peek() {
                 crate::sys::prefetch::prefetch(next);
             }
@@ -238,14 +236,14 @@ impl RecordHeader {
     }
 }
 
-/// What the checksum of a header that begins at `page` is bound to.
+/// The checksum seed of a header that begins at `page`.
 fn seed(life: SegmentHeader, page: u32) -> [u8; SEED_BYTES + 4] {
     let mut seed = [0; SEED_BYTES + 4];
     FieldWriter::new(&mut seed).bytes(&life.seed()).u32(page);
     seed
 }
 
-/// The checksums of all pages, the last filled up with zeros.
+/// The checksums of all pages. The last page is padded with zeros.
 fn page_checksums(seed: PageSeed, pieces: &[&[u8]]) -> Box<[u32]> {
     let checksums = seed.checksums();
     let checksum = |(number, piece): (u32, &[u8])| {

@@ -1,6 +1,8 @@
-//! Finds the records of one segment: in its summary where it is sealed, from header to header where it is not. It
-//! does no I/O: it asks for a part of the segment, is given the bytes or that they cannot be read, and asks for the
-//! next. What it finds is where to look, not what is there: no page of data is checked here.
+//! Finds the records of one segment: from its summary if it is sealed, and otherwise by following
+//! the record headers.
+//!
+//! The scan is a state machine without I/O. Each step requests a range, and the caller supplies the
+//! bytes or a read error. Data pages are not verified here.
 
 use super::page::{PAGE_BYTES, pages_of};
 use super::record::HEADER_PAGES_MAX;
@@ -9,31 +11,31 @@ use super::{AreaPlace, RecordHeader, SegmentHeader, Summary, SummaryEntry, Unrea
 #[cfg(test)]
 mod tests;
 
-/// Bytes of a read at most.
 const PIECE_BYTES: usize = 512 << 10;
-/// Bytes that are read behind a record that was longer than what had been read: the next may be as long, and only its
-/// header is needed.
+/// The size of the read after a record that extends past the previous read. The next record may be
+/// as long, and only its header is needed.
 const HOP_BYTES: usize = 64 << 10;
-/// Of a segment, this part at its end is read at once where nobody knows better: a summary of records of 36 KiB on
-/// average is in it whole. Reading more of each would take longer than to ask a second time for the few.
+/// By default, the segment's size divided by this is read from its end. That holds the whole
+/// summary if records average 36 KiB. Reading more of every segment would take longer than a second
+/// read for a few.
 const TAIL_DIVISOR: usize = 1024;
 
-// A header that a piece cuts is read again from its beginning, and must fit then.
+// A header that spans two reads is read again from its start, and must then fit.
 const _: () = assert!(HEADER_PAGES_MAX * PAGE_BYTES <= HOP_BYTES);
 
-/// Why a part of a segment tells nothing.
+/// Why a part of a segment could not be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScanFault {
-    /// The device does not give it.
+    /// The read failed.
     #[error("the device read failed")]
     Unread,
-    /// It is not what should be there.
+    /// The bytes are invalid.
     #[error(transparent)]
     Wrong(#[from] Unreadable),
 }
 
 impl ScanFault {
-    /// Whether there is just nothing of the segment's present life: a blank place, or what a former life left.
+    /// Whether the space is merely unused in this generation: it is blank, or holds older data.
     pub fn is_nothing(self) -> bool {
         let nothings = [Unreadable::Foreign, Unreadable::Misplaced];
         matches!(self, ScanFault::Wrong(why) if nothings.contains(&why))
@@ -43,26 +45,25 @@ impl ScanFault {
 /// Pages of a segment that may have held a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageFault {
-    /// The first, counted from the segment's beginning.
+    /// Counted from the start of the segment.
     pub page: u32,
-    /// How many.
     pub pages: u32,
-    /// What is wrong with them.
     pub fault: ScanFault,
 }
 
 /// What a segment holds, as far as can be seen without reading its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScannedSegment {
-    /// Its first page. Without it nothing of the segment is believed.
+    /// Without a valid header, nothing in the segment is used.
     pub header: Result<SegmentHeader, ScanFault>,
-    /// Whether its summary was there; if not, it was read through. See [`ScannedSegment::summary_is_broken`].
+    /// An error means that the segment was scanned in full. See
+    /// [`ScannedSegment::summary_is_broken`].
     pub summary: Result<(), ScanFault>,
     /// Its records, in order.
     pub entries: Vec<SummaryEntry>,
-    /// What began as a record and is none, or could not be read; only where it was read through.
+    /// Damaged headers and unreadable pages. Only a full scan reports them.
     pub faults: Vec<PageFault>,
-    /// The first page behind the last record.
+    /// The first page after the last record.
     pub pages_end: u32,
 }
 
@@ -72,57 +73,58 @@ impl ScannedSegment {
         ScannedSegment { header, summary, entries: Vec::new(), faults: Vec::new(), pages_end: 1 }
     }
 
-    /// Whether it was sealed, so that its records are those of its summary.
+    /// Whether the records came from a valid summary.
     pub fn is_sealed(&self) -> bool {
         self.summary.is_ok()
     }
 
-    /// Whether it was sealed, or about to be, and its summary is damaged or torn. Its records were found all the same.
+    /// Whether the summary is damaged, torn or unreadable. The records were then found by a full
+    /// scan.
     pub fn summary_is_broken(&self) -> bool {
         self.header.is_ok() && self.summary.is_err_and(|fault| !fault.is_nothing())
     }
 }
 
-/// What a scan wants.
+/// What the caller of a scan must do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ScanStep {
-    /// Bytes of the segment, for the next step.
+    /// Read this range, and pass the result to the next step.
     Read {
-        /// Where they begin, counted from the segment's beginning: at a page.
+        /// Page-aligned, from the start of the segment.
         offset: u64,
-        /// How many: whole pages, 512 KiB at most.
+        /// Whole pages, and at most 512 KiB.
         bytes: usize,
     },
-    /// Nothing more.
+    /// The scan is complete.
     Done(ScannedSegment),
 }
 
-/// A segment that is being read. A sealed one takes two reads, or a few more where it has thousands of records; a
-/// blank one takes one.
+/// A scan in progress. A blank segment takes one read. A sealed segment takes two, or a few more if
+/// it has thousands of records.
 #[derive(Debug)]
 pub struct SegmentScan {
     place: AreaPlace,
     number: u32,
     stage: Stage,
-    /// Bytes of the segment's end that are read at once.
+    /// The size of the first read from the segment's end.
     tail_bytes: usize,
-    /// The first page that was asked for, and how many.
+    /// The first page and the page count of the pending read.
     asked: (u32, u32),
     found: ScannedSegment,
 }
 
-/// What was asked for.
+/// What the pending read is for.
 #[derive(Debug)]
 enum Stage {
     New,
     Header,
     Tail,
-    /// The summary, which the tail did not hold whole; read so far.
+    /// A summary that is longer than the tail. `read` holds the part read so far.
     Summary {
         read: Vec<u8>,
         bytes: usize,
     },
-    /// The records from this page on, one after the other.
+    /// Record headers, from this page on.
     Records {
         page: u32,
     },
@@ -130,25 +132,26 @@ enum Stage {
 }
 
 impl SegmentScan {
-    /// Of the segment `number` of an area.
+    /// Starts a scan of segment `number` of an area.
     pub fn new(place: AreaPlace, number: u32) -> SegmentScan {
         let found = ScannedSegment::without_header(ScanFault::Unread);
         let tail_bytes = place.segment_bytes as usize / TAIL_DIVISOR;
         SegmentScan { place, number, stage: Stage::New, tail_bytes, asked: (0, 0), found }
     }
 
-    /// The same, by one who has seen a summary of so many bytes in the segment's area: the next may be as long.
+    /// Sizes the first read from the segment's end for a summary of `summary_bytes`, as seen in
+    /// another segment of the area.
     #[must_use]
     pub fn expecting(self, summary_bytes: usize) -> SegmentScan {
         let tail_bytes = self.tail_bytes.max(summary_bytes.min(PIECE_BYTES));
         SegmentScan { tail_bytes, ..self }
     }
 
-    /// Takes what the step before asked for: its bytes, or that they cannot be read. The first step takes nothing.
-    /// Fewer bytes than were asked for count as none.
+    /// Takes the result of the previous step's read, or `None` for the first step. A short read
+    /// counts as an error.
     ///
     /// # Panics
-    /// Where it has been done.
+    /// If the scan is already complete.
     pub fn step(&mut self, read: Option<Result<&[u8], ()>>) -> ScanStep {
         let bytes = match read {
             Some(Ok(bytes)) if bytes.len() == self.asked.1 as usize * PAGE_BYTES => Ok(bytes),
@@ -177,7 +180,7 @@ impl SegmentScan {
         self.place.segment_bytes / PAGE_BYTES as u32
     }
 
-    /// Asks for so many bytes from a page on, or for what the segment has of them.
+    /// Requests `bytes` bytes from `page` on, up to the end of the segment.
     fn ask(&mut self, page: u32, bytes: usize, stage: Stage) -> Stage {
         let pages = pages_of(bytes) as u32;
         self.asked = (page, pages.min(self.segment_pages() - page));
@@ -209,12 +212,13 @@ impl SegmentScan {
         }
     }
 
-    /// How long the summary is that ends with `tail`, if it may be the present life's.
+    /// The length of the summary that ends with `tail`, unless it is from an earlier generation.
     fn summary_bytes(&self, tail: &[u8]) -> Result<usize, Unreadable> {
         let bytes = Summary::bytes_told_by(tail, self.place.segment_bytes);
         let present = self.found.header.ok().map(|header| header.generation);
         match bytes {
-            // A former life may have been a larger segment, with more records than this one can hold.
+            // An earlier generation may have been a larger segment, with more records than this one
+            // can hold.
             Ok(_) | Err(Unreadable::Impossible) if Summary::life_told_by(tail) < present => {
                 Err(Unreadable::Misplaced)
             }
@@ -264,7 +268,7 @@ impl SegmentScan {
         self.ask(1, PIECE_BYTES, Stage::Records { page: 1 })
     }
 
-    /// Takes the pages from `first` on.
+    /// Processes the pages that were read from `first` on.
     fn take_records(&mut self, piece: Result<&[u8], ScanFault>, first: u32) -> Stage {
         let end = first + self.asked.1;
         let next = match piece {
@@ -281,7 +285,7 @@ impl SegmentScan {
         self.ask(next, bytes, Stage::Records { page: next })
     }
 
-    /// Finds the records that begin in a piece; gives the page to go on from.
+    /// Finds the records that begin in a piece. Returns the page at which to continue.
     fn records_of(&mut self, piece: &[u8], first: u32) -> u32 {
         let end = first + pages_of(piece.len()) as u32;
         let mut page = first;

@@ -1,7 +1,8 @@
-//! Segments: equal parts of an area, filled from front to back and reused whole. The first page says which segment
-//! it is and in which life; records follow; the last pages of a sealed one are its summary, so that it need not be
-//! read through when the index is rebuilt. A segment without a summary is read through, as far as its records are
-//! of its life.
+//! Segments are the equal parts of an area, which are filled sequentially and reused as a whole.
+//!
+//! The first page identifies the segment and its generation, and records follow it. A sealed
+//! segment ends with a summary of its records, so that recovery need not read all of it. Without a
+//! summary, the segment is scanned for records of its generation.
 
 use super::field::{FieldReader, FieldWriter};
 use super::page::{PAGE_BYTES, is_sealed, is_sealed_bound, pages_of, seal, seal_bound};
@@ -13,15 +14,16 @@ pub(super) const CHECKSUM_PLACE: usize = 8;
 const SUMMARY_MAGIC: [u8; 4] = *b"NSUM";
 const ENTRY_BYTES: usize = 36;
 const FOOT_BYTES: usize = 32;
-/// Bytes that a checksum of what lies in a segment begins with.
+/// Length of the seed of the checksums in a segment.
 pub(super) const SEED_BYTES: usize = 30;
-/// The summary's checksum, counted from its foot's beginning.
+/// Offset of the checksum in the summary's footer.
 const FOOT_CHECKSUM_PLACE: usize = 8;
-/// The generation, counted from there too.
+/// Offset of the generation in the summary's footer.
 const FOOT_GENERATION_PLACE: usize = 16;
 
-/// Which segment it is, and in which life. The checksums of all that lies in it are bound to that. Clients, whose bytes
-/// a former life may have left there, know all of it but the device's id.
+/// Identifies a segment and its generation. One such use of a segment is called a `life` in the
+/// code. Every checksum in the segment covers these fields. A client, whose data may remain from an
+/// earlier generation, can guess all of them except the device ID.
 ///
 /// | bytes | field |
 /// |---|---|
@@ -34,45 +36,39 @@ const FOOT_GENERATION_PLACE: usize = 16;
 /// | 16 | the device's id |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
-    /// The device.
     pub device: DeviceId,
     /// The area's number in the superblock's table.
     pub area: u16,
     /// The segment's number in its area.
     pub number: u32,
-    /// Its life.
     pub generation: Generation,
 }
 
-/// A record as a summary has it: enough to find it, not to believe it.
+/// A summary's entry for one record. It is enough to find the record, but not to verify it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SummaryEntry {
-    /// Whose bytes.
     pub block: BlockId,
     /// Where the record begins, in pages from the segment's beginning.
     pub page: u32,
-    /// Where in the block its run begins.
+    /// Offset in the block.
     pub first_byte: u32,
-    /// Bytes of the run.
     pub data_bytes: u32,
-    /// Pages of its header.
     pub header_pages: u32,
 }
 
-/// What a sealed segment holds.
+/// The list of records at the end of a sealed segment.
 ///
-/// A summary is its entries, 36 bytes each, and at its very end 32 bytes that say how many there are: there, because
-/// only the segment's end is known to who has not read it.
+/// It consists of 36 bytes per entry, and a 32-byte footer with their number. The footer comes
+/// last, because a reader knows only where the segment ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
-    /// The segment in its life.
     pub life: SegmentHeader,
     /// Its records, in order.
     pub entries: Vec<SummaryEntry>,
 }
 
 impl SegmentHeader {
-    /// The segment's first page.
+    /// Encodes the segment's first page.
     pub fn encode(&self) -> Vec<u8> {
         let mut page = vec![0; PAGE_BYTES];
         let mut fields = FieldWriter::new(&mut page);
@@ -82,7 +78,7 @@ impl SegmentHeader {
         page
     }
 
-    /// What the checksums of what lies in the segment are bound to.
+    /// The seed of the checksums in this segment.
     pub(super) fn seed(&self) -> [u8; SEED_BYTES] {
         let mut seed = [0; SEED_BYTES];
         let mut fields = FieldWriter::new(&mut seed);
@@ -90,10 +86,10 @@ impl SegmentHeader {
         seed
     }
 
-    /// Reads the first page of the segment `number` of `area` on `device`.
+    /// Decodes the first page of segment `number` of `area` on `device`.
     ///
     /// # Errors
-    /// Where it is not that segment's.
+    /// If the page is not a valid header of that segment.
     pub fn decode(
         page: &[u8],
         device: DeviceId,
@@ -105,10 +101,10 @@ impl SegmentHeader {
         if is_there { Ok(header) } else { Err(Unreadable::Misplaced) }
     }
 
-    /// Reads a segment's first page, whichever segment it is of: for those who want to know what lies in a wrong place.
+    /// Decodes a segment header without checking its position, for diagnosing misplaced data.
     ///
     /// # Errors
-    /// Where it is no segment's.
+    /// If the page is not a valid segment header.
     pub fn told_by(page: &[u8]) -> Result<SegmentHeader, Unreadable> {
         if page.len() < PAGE_BYTES || page[..MAGIC.len()] != MAGIC {
             return Err(Unreadable::Foreign);
@@ -136,19 +132,19 @@ impl SummaryEntry {
         self.header_pages + pages_of(self.data_bytes as usize) as u32
     }
 
-    /// The first page behind it.
+    /// The first page after the record.
     pub fn pages_end(&self) -> u32 {
         self.page + self.pages()
     }
 }
 
 impl Summary {
-    /// Bytes of a summary of so many records: whole pages.
+    /// The size of a summary of `records` records, rounded up to whole pages.
     pub const fn bytes_of(records: usize) -> usize {
         pages_of(records * ENTRY_BYTES + FOOT_BYTES) * PAGE_BYTES
     }
 
-    /// The segment's last bytes.
+    /// Encodes the segment's last pages.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![0; Summary::bytes_of(self.entries.len())];
         let foot_at = bytes.len() - FOOT_BYTES;
@@ -164,10 +160,11 @@ impl Summary {
         bytes
     }
 
-    /// How many bytes of the segment's end its summary has, by the segment's last page. A guess until it is decoded.
+    /// The summary size that a segment's last page declares. It is unverified until the summary is
+    /// decoded.
     ///
     /// # Errors
-    /// Where no summary ends so.
+    /// If the page does not end a summary.
     pub fn bytes_told_by(last_page: &[u8], segment_bytes: u32) -> Result<usize, Unreadable> {
         let foot = last_page.last_chunk::<FOOT_BYTES>().ok_or(Unreadable::Foreign)?;
         if foot[..SUMMARY_MAGIC.len()] != SUMMARY_MAGIC {
@@ -188,18 +185,19 @@ impl Summary {
         }
     }
 
-    /// The life whose summary ends with this page. A guess until it is decoded: it tells a former life's summary even
-    /// where records of the present one have overwritten the rest of it.
+    /// The unverified generation in a summary's last page. It identifies an earlier generation's
+    /// summary even if newer records have overwritten the rest of it.
     pub fn life_told_by(last_page: &[u8]) -> Option<Generation> {
         let foot = last_page.last_chunk::<FOOT_BYTES>()?;
         let is_summary = foot[..SUMMARY_MAGIC.len()] == SUMMARY_MAGIC;
         is_summary.then(|| Generation(FieldReader::new(&foot[FOOT_GENERATION_PLACE..]).u64()))
     }
 
-    /// Reads the summary that ends a segment of `segment_bytes` in its present life; `bytes` are the segment's last ones, as many as [`Summary::bytes_told_by`] says or more.
+    /// Decodes the summary of the segment `life`. `bytes` are the end of the segment, and at least
+    /// as long as [`Summary::bytes_told_by`] returns.
     ///
     /// # Errors
-    /// Where it is no whole summary of that life.
+    /// If there is no intact summary of that generation.
     pub fn decode(
         bytes: &[u8],
         segment_bytes: u32,
@@ -226,7 +224,7 @@ impl Summary {
         if is_possible { Ok(summary) } else { Err(Unreadable::Impossible) }
     }
 
-    /// Whether the records lie in order and apart, behind the first page and before `pages_end`.
+    /// Whether the records are in order, disjoint, and between the first page and `pages_end`.
     fn is_possible(&self, pages_end: usize) -> bool {
         let mut free_from = 1_u64;
         for entry in &self.entries {
@@ -250,7 +248,7 @@ fn decode_entry(fields: &mut FieldReader<'_>) -> SummaryEntry {
     SummaryEntry { block, page, first_byte, data_bytes, header_pages }
 }
 
-/// The planted fault.
+/// Fault injection: a summary's checksum is ignored.
 fn is_believed_unchecked() -> bool {
     crate::mutation::DiskMutation::SummaryUnchecked.is_planted()
 }

@@ -6,7 +6,8 @@ use super::page::seal;
 use super::segment::CHECKSUM_PLACE;
 use super::{AreaPlace, PAGE_BYTES, SegmentHeader, Unreadable};
 
-/// Where a segment's first page has its size (4 bytes) and the shard count (2). Both are zero unless the device was pooled.
+/// The offset, in a segment's first page, of its size (4 bytes) and the shard count (2). Both are
+/// zero unless the device was pooled.
 const STAMP_PLACE: usize = 40;
 
 /// Where a segment of some size lies, or could lie.
@@ -14,17 +15,16 @@ const STAMP_PLACE: usize = 40;
 pub struct SegmentPlace {
     /// Its area, as divided into segments of that size.
     pub area: AreaPlace,
-    /// Its number among those.
+    /// The segment's number in `area`.
     pub number: u32,
 }
 
 impl SegmentPlace {
-    /// Segment `number` of an area.
     pub fn new(area: AreaPlace, number: u32) -> SegmentPlace {
         SegmentPlace { area, number }
     }
 
-    /// Where it begins on the device.
+    /// The offset on the device.
     pub fn offset(&self) -> u64 {
         self.area.offset + u64::from(self.number) * u64::from(self.area.segment_bytes)
     }
@@ -45,7 +45,8 @@ impl SegmentPlace {
         first..first + slot.area.segment_bytes / PAGE_BYTES as u32
     }
 
-    /// Reads its first page. Returns the shard count that it was written with too, or 0 if the device was not pooled then.
+    /// Decodes the segment's first page. Also returns the shard count that it was written with, or
+    /// 0 if the device was not pooled then.
     ///
     /// # Errors
     /// If no segment of this size begins here.

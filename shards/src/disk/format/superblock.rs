@@ -1,5 +1,5 @@
-//! The superblock: whose device it is, how long its segments are, and the table of its areas. It is written when a
-//! device is laid out and never changed, twice, so that a page that goes bad costs nothing.
+//! The superblock holds the device's ID, its segment size and the table of its areas. It is stored
+//! twice, so that one bad page loses nothing.
 
 use super::field::{FieldReader, FieldWriter};
 use super::layout::{Layout, POOLED_KIND};
@@ -10,17 +10,15 @@ const MAGIC: [u8; 8] = *b"NILASDEV";
 pub(super) const CHECKSUM_PLACE: usize = 12;
 pub(super) const FIXED_BYTES: usize = 48;
 const AREA_BYTES: usize = 24;
-/// Bytes of one copy.
 const COPY_BYTES: usize = 2 * PAGE_BYTES;
 /// Bytes before the first area: two copies, and room for what a later version may need.
 pub const HEAD_BYTES: u64 = 1 << 20;
-/// Where the copies begin. They are far apart, so that they share no unit of a device's that may go bad as a whole.
+/// The offsets of the copies. They are far apart, so that one failed unit of the device cannot take
+/// both.
 const COPIES_AT: [u64; 2] = [0, HEAD_BYTES / 2];
-/// Areas of a device at most.
 pub const AREAS_MAX: usize = (COPY_BYTES - FIXED_BYTES) / AREA_BYTES;
-/// Segments are powers of two from this length.
+/// Segment sizes are powers of two, from this to [`SEGMENT_BYTES_MAX`].
 pub const SEGMENT_BYTES_MIN: u32 = 1 << 20;
-/// To this length.
 pub const SEGMENT_BYTES_MAX: u32 = 1 << 30;
 
 /// What an area holds.
@@ -34,16 +32,14 @@ pub enum AreaKind {
     Mappings,
 }
 
-/// A part of the device that one shard alone writes.
+/// A part of the device that only one shard writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Area {
-    /// What it holds.
     pub kind: AreaKind,
-    /// Whose it is.
     pub shard: u16,
-    /// Where it begins, bytes from the device's beginning.
+    /// In bytes from the start of the device.
     pub offset: u64,
-    /// Its bytes: a whole number of segments.
+    /// In bytes, and a whole number of segments.
     pub length: u64,
 }
 
@@ -61,19 +57,19 @@ pub struct Area {
 /// | 4 | bytes of a data block |
 /// | 24 each | areas: kind, shard, version of the area's own format, zeros, offset, length |
 ///
-/// Magic and version come first, so that another program's device is told before anything is believed; the number of
-/// areas before the checksum only because it fits there.
+/// The magic and version come first, so that a foreign device is recognised before any other field
+/// is used. The number of areas precedes the checksum only because it fits there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Superblock {
-    /// Whose device it is.
     pub device: DeviceId,
     /// Bytes of the device that are in use, the head included.
     pub device_bytes: u64,
     /// Bytes of a segment, in all areas.
     pub segment_bytes: u32,
-    /// Bytes of a block of the data areas: a record of another length is of no block that is asked for.
+    /// The block size of the data areas. Records that were written with another size would match no
+    /// lookup.
     pub block_bytes: u32,
-    /// The areas, in order of their places.
+    /// Sorted by offset.
     pub areas: Vec<Area>,
 }
 
@@ -97,17 +93,16 @@ impl AreaKind {
 }
 
 impl Superblock {
-    /// Where its two copies go, bytes from the device's beginning; each is as long as what [`Superblock::encode`]
-    /// gives.
+    /// The offsets of the two copies. Each has the length of [`Superblock::encode`]'s result.
     pub const COPIES_AT: [u64; 2] = COPIES_AT;
-    /// Bytes of a copy.
     pub const COPY_BYTES: usize = COPY_BYTES;
 
-    /// The areas of `wanted` (kind, shard, bytes), one behind the other, each rounded down to whole segments but
-    /// given one at least.
+    /// Places the areas in `wanted` (kind, shard, bytes) consecutively. Each is rounded down to
+    /// whole segments, but gets at least one.
     ///
     /// # Panics
-    /// Where a segment's length is no power of two within its limits, or there are more than [`AREAS_MAX`] areas.
+    /// If `segment_bytes` is not a power of two within the limits, or there are more than
+    /// [`AREAS_MAX`] areas.
     pub fn lay_out(
         device: DeviceId,
         segment_bytes: u32,
@@ -128,21 +123,21 @@ impl Superblock {
         Superblock { device, device_bytes: offset, segment_bytes, block_bytes, areas }
     }
 
-    /// Where the area of a kind lies that a shard writes, if it has one.
+    /// The position of a shard's first area of a kind.
     pub fn place(&self, kind: AreaKind, shard: u16) -> Option<AreaPlace> {
         let is_it = |area: &Area| area.kind == kind && area.shard == shard;
         let number = self.areas.iter().position(is_it)?;
         self.place_of(number as u16)
     }
 
-    /// Where the area with this number in the table lies, if there are as many.
+    /// The position of the area with this number in the table.
     pub fn place_of(&self, number: u16) -> Option<AreaPlace> {
         let Area { offset, length, .. } = *self.areas.get(usize::from(number))?;
         let (device, segment_bytes) = (self.device, self.segment_bytes);
         Some(AreaPlace { device, number, offset, length, segment_bytes })
     }
 
-    /// One copy, as it is written.
+    /// Encodes one copy.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![0; COPY_BYTES];
         let mut fields = FieldWriter::new(&mut bytes);
@@ -160,11 +155,11 @@ impl Superblock {
         bytes
     }
 
-    /// Reads a copy.
+    /// Decodes one copy.
     ///
     /// # Errors
-    /// What [is of a newer program](Unreadable::is_of_newer) is not to be overwritten; anything else is no superblock
-    /// of this one.
+    /// If the bytes are not a valid superblock. If [a newer version](Unreadable::is_of_newer) wrote
+    /// them, they must not be overwritten.
     pub fn decode(bytes: &[u8]) -> Result<Superblock, Unreadable> {
         let superblock = Layout::decode(bytes)?.superblock;
         if !is_segment_length(superblock.segment_bytes) {
@@ -178,7 +173,7 @@ impl Superblock {
         if !bytes.starts_with(&MAGIC) {
             return Err(Unreadable::Foreign);
         }
-        // One that was cut off is damaged, and ours.
+        // The magic matches, so a truncated superblock is damaged rather than foreign.
         let bytes = bytes.get(..COPY_BYTES).ok_or(Unreadable::Checksum)?;
         let mut fields = FieldReader::new(&bytes[MAGIC.len()..]);
         let (version, count) = (fields.u16(), usize::from(fields.u16()));
@@ -205,8 +200,8 @@ impl Superblock {
         Ok(superblock.into())
     }
 
-    /// The one that two copies tell of: the first that can be read, unless the other has an unknown area. Where neither
-    /// can, why: that a newer program wrote it comes before all else.
+    /// Returns the first readable copy, unless either has an unknown area. If neither is readable,
+    /// an error that indicates a newer version takes precedence.
     ///
     /// # Errors
     /// As [`Superblock::decode`].
@@ -222,7 +217,8 @@ impl Superblock {
         }
     }
 
-    /// Whether areas are whole segments behind the head, in order, apart, and within the device.
+    /// Whether the areas are whole segments, in order, disjoint, and between the head and the end
+    /// of the device.
     pub(super) fn is_possible(&self) -> bool {
         if !self.segment_bytes.is_power_of_two() {
             return false;
@@ -257,7 +253,7 @@ fn is_segment_length(bytes: u32) -> bool {
 
 #[cfg(test)]
 impl Superblock {
-    /// One copy as a program would write it that knows more, and has given the first area this kind.
+    /// Encodes a copy as a newer version might, with `kind` as the kind of the first area.
     pub(crate) fn encode_with_kind(&self, kind: u16) -> Vec<u8> {
         let mut bytes = self.encode();
         bytes[FIXED_BYTES..FIXED_BYTES + 2].copy_from_slice(&kind.to_le_bytes());

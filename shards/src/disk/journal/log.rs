@@ -1,29 +1,29 @@
-//! What a journal knows of its log: which batch was the last, where the next goes, and how much of the ring counts.
+//! Tracks the live part of a journal's ring: the first and last batch, and the position of the
+//! next.
 
 use crate::disk::format::LogShape;
 
-/// The part of the ring that counts, from the first batch that does to the place of the next.
+/// The live part of the ring, from the first live batch to the position of the next batch.
 #[derive(Clone, Debug)]
 pub(super) struct Log {
     shape: LogShape,
-    /// Number of the first batch that counts; one more than `last` where there is none.
+    /// The number of the first live batch, or `last + 1` if there is none.
     pub(super) first: u64,
-    /// Where it begins.
     pub(super) first_page: u32,
     /// Number of the last batch that was written.
     pub(super) last: u64,
-    /// Its checksum.
     pub(super) last_checksum: u32,
-    /// Where the next begins.
+    /// The page at which the next batch begins.
     pub(super) head: u32,
-    /// Pages of the ring that count.
+    /// Live pages.
     pub(super) used: u32,
-    /// The same when the last checkpoint had ended.
+    /// The value of `used` after the last checkpoint.
     used_at_checkpoint: u32,
 }
 
 impl Log {
-    /// An empty one: the batch `first` will begin at `page`, behind one with this checksum.
+    /// An empty log, in which batch `first` will begin at `page` and follow a batch with
+    /// `last_checksum`.
     pub(super) fn empty(shape: LogShape, first: u64, page: u32, last_checksum: u32) -> Log {
         Log {
             shape,
@@ -37,12 +37,12 @@ impl Log {
         }
     }
 
-    /// Whether a batch of so many pages would overwrite nothing that counts.
+    /// Whether a batch of `pages` pages would overwrite no live batch.
     pub(super) fn has_room(&self, pages: u32) -> bool {
         self.used + pages <= self.shape.ring_pages()
     }
 
-    /// Counts the batch that was written, or found, where the next was to begin.
+    /// Accounts for a batch that was written or found at `head`.
     pub(super) fn push(&mut self, pages: u32, checksum: u32) {
         let (head, moved) = self.shape.following(self.head, pages);
         self.head = head;
@@ -51,7 +51,7 @@ impl Log {
         self.last_checksum = checksum;
     }
 
-    /// Forgets the batches before `first`, which begins, or will, at `page`.
+    /// Drops the batches before `first`, which begins or will begin at `page`.
     pub(super) fn begin_at(&mut self, first: u64, page: u32) {
         self.first = first;
         self.first_page = page;
@@ -60,8 +60,8 @@ impl Log {
         self.used_at_checkpoint = self.used;
     }
 
-    /// Whether so much has come since the last checkpoint that another is due: more than half of the ring counts. One
-    /// that has just ended with as much is not due again at once.
+    /// A checkpoint is due when more than half of the ring is live. An eighth of the ring must also
+    /// be new, so that a large checkpoint does not trigger another at once.
     pub(super) fn wants_checkpoint(&self) -> bool {
         let ring = self.shape.ring_pages();
         self.used > ring / 2 && self.used - self.used_at_checkpoint >= ring / 8

@@ -18,7 +18,8 @@ use crate::io::buffer::Buffer;
 use crate::io::file::File;
 use crate::runtime::reactor::Reactor;
 
-/// Generations that the journals of one revision may use. What earlier revisions left in the pool is thus always older.
+/// Generations that the journals of one revision may use. Leftovers from earlier revisions are
+/// therefore always older.
 const GENERATIONS_PER_REVISION: u64 = 1 << 40;
 /// Segment headers that are read at once.
 const READS_IN_FLIGHT_MAX: u32 = 64;
@@ -138,7 +139,8 @@ impl OfflineJournals {
                 device,
                 area,
                 owner,
-                // Later than the batches', so that those of an interrupted attempt cannot continue the chain.
+                // Higher than the batches' generation, so that batches from an interrupted attempt
+                // cannot continue the chain.
                 generation: Generation(generation.0 + 1),
                 sequence,
                 first: log.first,

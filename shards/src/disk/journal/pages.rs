@@ -1,5 +1,5 @@
-//! Reads and writes of whole pages of a journal's area, from aligned buffers, as `O_DIRECT` asks for. What they mean is
-//! not known here.
+//! Page I/O in a journal's area, with the aligned buffers that `O_DIRECT` requires. This module
+//! does not interpret the pages.
 
 use std::io;
 use std::ops::Range;
@@ -9,24 +9,22 @@ use crate::io::buffer::Buffer;
 use crate::io::file::File;
 use crate::runtime::reactor::{self, Reactor};
 
-/// How often an operation is tried that ends within a page, or fails as a read: a device may do either once.
+/// Limit on attempts after a failed read or a transfer that ends within a page. Both can be
+/// transient.
 const TRIES_MAX: usize = 8;
 
-/// An area, by its pages.
 pub(super) struct AreaPages {
     pub(super) reactor: Reactor,
     pub(super) place: AreaPlace,
     pub(super) shape: LogShape,
     file: File,
-    /// The ranges of the device that it consists of.
+    /// The ranges of the device that make up the area.
     extents: Vec<Range<u64>>,
 }
 
-/// A read that was started.
+/// A read in flight.
 pub(super) struct Reading {
-    /// The first page.
     pub(super) page: u32,
-    /// How many.
     pub(super) pages: u32,
     reading: reactor::Reading,
 }
@@ -41,22 +39,22 @@ impl AreaPages {
         AreaPages { reactor, place, shape: LogShape::new(place.length), file, extents }
     }
 
-    /// Starts a read of contiguous pages, which goes on while nobody waits for it.
+    /// Starts a read of contiguous pages, which proceeds without being polled.
     pub(super) fn start_read(&self, page: u32, pages: u32) -> Reading {
         let buffer = Buffer::aligned(pages as usize * PAGE_BYTES, PAGE_BYTES);
         let reading = self.reactor.read_into(&self.file, vec![buffer], self.offset(page));
         Reading { page, pages, reading }
     }
 
-    /// What was read, which is less than was asked for where the rest cannot be read.
+    /// Waits for a read. The buffer is only partly filled if the rest is unreadable.
     pub(super) async fn finish_read(&self, reading: Reading) -> Buffer {
         let Reading { page, reading, .. } = reading;
         let (mut result, mut buffers) = reading.await;
         let mut buffer = buffers.pop().expect("it was given");
         let mut tries = 1;
         while buffer.room() > 0 && tries < TRIES_MAX {
-            // A read may end early for no reason. What does not fill a page is read again with all before it, since
-            // neither place nor memory would be aligned; so is what could not be read.
+            // A read may be short. After an error or a partial page, start again from the
+            // beginning, because the offset and the memory would not be aligned.
             if result.is_err() || !buffer.len().is_multiple_of(PAGE_BYTES) {
                 buffer.clear();
                 tries += 1;
@@ -79,7 +77,7 @@ impl AreaPages {
             buffer.extend_from_slice(piece);
             let offset = self.offset(page);
             let (count, _) = self.reactor.write_at(&self.file, buffer, offset).await;
-            // What does not fill a page is written again.
+            // A partially written page is written again.
             let whole = count? / PAGE_BYTES * PAGE_BYTES;
             written += whole;
             tries = if whole > 0 { 0 } else { tries + 1 };
@@ -90,8 +88,9 @@ impl AreaPages {
         Ok(())
     }
 
-    /// Sees that pages hold these bytes, as the device gives them back: a write can go to another place and be told as
-    /// done, and what lies in its own place then is whole and old. A read may go wrong too, and is tried again.
+    /// Reads pages back and compares them with `bytes`. A misdirected write reports success but
+    /// leaves valid old data in place, which could lose a tombstone. A mismatch is retried, because
+    /// the read may be at fault.
     pub(super) async fn prove(&self, mut page: u32, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let piece = self.contiguous_part(page, bytes);
@@ -113,7 +112,6 @@ impl AreaPages {
         Err(io::Error::from_raw_os_error(libc::EIO))
     }
 
-    /// Makes what was written durable.
     pub(super) async fn sync(&self) -> io::Result<()> {
         self.reactor.sync(&self.file).await
     }

@@ -1,27 +1,26 @@
-//! The entries that wait to be written, already divided into batches. It is bounded by bytes, and knows the number that
-//! each of its batches will have.
+//! The entries that wait to be written, already divided into batches. The queue is bounded in
+//! bytes, and assigns each batch its number.
 
 use std::collections::VecDeque;
 
 use crate::disk::format::Entries;
 
-/// Of the queue's bytes, this part is kept for entries that somebody waits for: those that nobody waits for may come
-/// at any rate, and would leave no room.
+/// The queue's capacity divided by this is reserved for durable appends, which other appends could
+/// otherwise starve.
 const KEPT_SHARE: usize = 4;
 
-/// Whether somebody waits for an entry to be durable.
+/// Whether the caller waits for an entry to be durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Urgency {
     Soon,
     Durable,
 }
 
-/// Batches to write, the first of them next.
 pub(super) struct Queue {
     batches: VecDeque<Entries>,
-    /// The number of the first of them, or of the next to be.
+    /// The number of the batch at the front, or of the next batch if the queue is empty.
     first: u64,
-    /// Whether the last takes no more entries.
+    /// Whether the last batch is closed to further entries.
     is_sealed: bool,
     bytes: usize,
     bytes_max: usize,
@@ -29,20 +28,20 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// An empty one whose first batch will have the number `first`.
+    /// An empty queue whose first batch will have the number `first`.
     pub(super) fn new(first: u64, bytes_max: usize, batch_pages_max: u32) -> Queue {
         let batches = VecDeque::new();
         Queue { batches, first, is_sealed: false, bytes: 0, bytes_max, batch_pages_max }
     }
 
-    /// Whether an entry of so many bytes may be pushed. The first may always.
+    /// Whether an entry of this size fits. An empty queue accepts any entry.
     pub(super) fn has_room(&self, entry_bytes: usize, urgency: Urgency) -> bool {
         let kept = if urgency == Urgency::Soon { self.bytes_max / KEPT_SHARE } else { 0 };
         let bytes = self.bytes + Entries::bytes_of(entry_bytes);
         self.batches.is_empty() || bytes <= self.bytes_max - kept
     }
 
-    /// Appends an entry. Whether there is room the caller has asked.
+    /// Appends an entry. The caller must have checked [`Queue::has_room`].
     pub(super) fn push(&mut self, entry: &[u8]) {
         self.bytes += Entries::bytes_of(entry.len());
         let pages_max = self.batch_pages_max;
@@ -56,8 +55,7 @@ impl Queue {
         self.is_sealed = false;
     }
 
-    /// What is pushed from now on is not in a batch with what was pushed before. Gives the number that its first
-    /// batch will have.
+    /// Closes the last batch, and returns the number of the next.
     pub(super) fn seal(&mut self) -> u64 {
         self.is_sealed = true;
         self.last() + 1
@@ -71,27 +69,24 @@ impl Queue {
         Some((self.first - 1, batch))
     }
 
-    /// The number of the last batch that was ever pushed to.
+    /// The number of the newest batch, even if it has already been taken.
     pub(super) fn last(&self) -> u64 {
         self.first + self.batches.len() as u64 - 1
     }
 
-    /// Whether there is nothing.
     pub(super) fn is_empty(&self) -> bool {
         self.batches.is_empty()
     }
 
-    /// Whether the first batch takes no more entries.
+    /// Whether the first batch is followed by another, and so is complete.
     pub(super) fn has_whole_batch(&self) -> bool {
         self.batches.len() > 1
     }
 
-    /// Bytes of all entries.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Forgets all.
     pub(super) fn clear(&mut self) {
         self.batches.clear();
         self.bytes = 0;

@@ -1,5 +1,10 @@
-//! What a journal holds when it is opened: the latest ledger, and the chain of batches that it names. A batch is taken
-//! if it is the next of the chain, and nothing is if one is missing that must be there; see `disk::Ledger`.
+//! Recovers a journal. It finds the latest ledger, and follows the chain of batches from the first
+//! one that the ledger names.
+//!
+//! Every batch up to the ledger's last durable one must be present, or the journal is damaged.
+//! Later batches were never acknowledged, so they are replayed for as long as they continue the
+//! chain. The generation in each batch distinguishes leftovers of earlier runs, which end the
+//! chain, from evidence that a later ledger was lost.
 
 use super::log::Log;
 use super::pages::AreaPages;
@@ -8,22 +13,23 @@ use super::stream::PageStream;
 use super::{Damage, Replay, Span};
 use crate::disk::format::{Batch, Generation, Ledger};
 
-/// Openings that may have left no batch to know them by, at most, where no ledger tells of them.
+/// Without a ledger, the generation skips this many values, because earlier opens may have left no
+/// batch that reveals theirs.
 const OPENINGS_UNSEEN_MAX: u64 = 1 << 32;
 /// Copies of a ledger.
 const COPIES: u32 = 2;
 
-/// What was found, and where to go on.
+/// The result of recovery, and the state from which the writer continues.
 pub(super) struct Found {
     pub(super) replay: Replay,
     pub(super) log: Log,
-    /// Later than that of anything in the area.
+    /// Higher than any generation in the area.
     pub(super) generation: Generation,
-    /// The next ledger's.
+    /// The sequence number of the next ledger.
     pub(super) sequence: u64,
 }
 
-/// Reads the journal of `owner`, who looks at its entries.
+/// Reads the journal of `owner`, passing each entry to `look`.
 pub(super) async fn read(area: &AreaPages, owner: [u8; 16], look: impl FnMut(&[u8])) -> Found {
     let Ledgers { latest, is_missing } = read_ledgers(area).await;
     let is_anothers = latest.is_some_and(|ledger| ledger.owner != owner);
@@ -57,12 +63,12 @@ pub(super) async fn read(area: &AreaPages, owner: [u8; 16], look: impl FnMut(&[u
     Found { replay, log, generation, sequence }
 }
 
-/// What the places of ledgers have.
+/// The result of reading the four ledger pages.
 struct Ledgers {
-    /// The latest that can be read.
+    /// The latest readable ledger.
     latest: Option<Ledger>,
-    /// Whether neither copy can be read of one that may be later. A crash does not do that, for no device tears what
-    /// a ledger says.
+    /// Whether both copies of a ledger are unreadable, so that it may have been the latest. A crash
+    /// cannot cause that, because a ledger fits into one sector.
     is_missing: bool,
 }
 
@@ -87,11 +93,11 @@ async fn read_ledgers(area: &AreaPages) -> Ledgers {
     Ledgers { latest, is_missing: unreadable.contains(&COPIES) }
 }
 
-/// What a look at every page of the area has found.
+/// The result of scanning every page of the area.
 struct Remains {
-    /// The highest that any batch has.
+    /// The highest generation of any batch.
     generation: Generation,
-    /// Whether a journal of this device was ever here.
+    /// Whether the area has any batch or ledger of this device.
     has_any: bool,
     is_incomplete: bool,
 }
@@ -134,12 +140,12 @@ async fn walk(
     }
 }
 
-/// The batches so far.
+/// The batches that were accepted so far.
 struct Chain<'a> {
     ledger: &'a Ledger,
     log: Log,
     generation: Generation,
-    /// The checksum of the last batch, where it is known.
+    /// The checksum of the last batch, if it is known.
     previous: Option<u32>,
     entries: u64,
 }
@@ -156,7 +162,7 @@ impl<'a> Chain<'a> {
         Span { first, first_page, last: self.log.last, entries: self.entries }
     }
 
-    /// Takes the batch that lies where the next one should, if it is that; whether it was.
+    /// Accepts the batch at the next position if it continues the chain. Returns whether it did.
     fn take(
         &mut self,
         batch: Option<Batch<'_>>,
@@ -175,7 +181,8 @@ impl<'a> Chain<'a> {
         Ok(true)
     }
 
-    /// Of a batch that the ledger vouches for: it is the next, or something is missing.
+    /// Checks a batch that the ledger declares durable. Anything but the next batch of the chain is
+    /// a gap.
     fn must_be_next(&self, batch: Option<Batch<'_>>) -> Result<bool, Damage> {
         let ledger = self.ledger;
         let is_it = |batch: &Batch<'_>| {
@@ -193,8 +200,9 @@ impl<'a> Chain<'a> {
         Err(Damage::Gap { number: self.log.last + 1 })
     }
 
-    /// Of what lies behind the last durable batch. It may be anything that is older than the ledger; what is of the
-    /// ledger's own generation was written behind it, and a later generation has a later ledger.
+    /// Checks a batch after the last durable one. A batch from an earlier generation or an earlier
+    /// pass over the ring ends the chain. Any other batch that does not continue the chain shows
+    /// that a later ledger was lost.
     fn may_be_next(&self, batch: Option<Batch<'_>>) -> Result<bool, Damage> {
         let Some(batch) = batch else { return Ok(false) };
         let (header, ledger) = (batch.header, self.ledger);

@@ -1,5 +1,6 @@
-//! What a journal held, read a second time: its owner looks at all of it before it may believe any, and keeps in memory
-//! only what all of it comes to. The chain is held together as at the first time; what has been damaged since ends it.
+//! The second pass over a recovered journal. The owner cannot rely on any entry until it has seen
+//! all of them, and keeps only a summary of the first pass in memory. The chain is verified again,
+//! and the pass stops at a batch that has been damaged since.
 
 use super::log::Log;
 use super::pages::AreaPages;
@@ -8,18 +9,15 @@ use super::stream::PageStream;
 /// The batches that were found when a journal was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// Number of the first.
+    /// The number of the first batch.
     pub(super) first: u64,
-    /// Where it begins.
     pub(super) first_page: u32,
-    /// Number of the last; one less than `first` where there is none.
+    /// The number of the last batch, or `first - 1` if there is none.
     pub(super) last: u64,
-    /// Entries in them.
     pub(super) entries: u64,
 }
 
 impl Span {
-    /// How many entries there are.
     pub fn entries(&self) -> u64 {
         self.entries
     }
@@ -31,7 +29,7 @@ pub struct Reread<'a> {
     owner: [u8; 16],
     log: Log,
     last: u64,
-    /// The checksum of the last batch, where it is known.
+    /// The checksum of the last batch, if it is known.
     previous: Option<u32>,
     sequence: InSequence,
 }
@@ -45,7 +43,7 @@ impl<'a> Reread<'a> {
         Reread { stream, owner, log, last, previous: None, sequence }
     }
 
-    /// Shows the entries of the next batch; whether there was one.
+    /// Passes the entries of the next batch to `look`. Returns false if there is no batch.
     pub async fn batch(&mut self, mut look: impl FnMut(&[u8])) -> bool {
         if self.log.last == self.last {
             return self.sequence.end(&mut look);
@@ -65,8 +63,8 @@ impl<'a> Reread<'a> {
     }
 }
 
-/// Hands entries on in the order in which they were appended; with the planted fault all of them the other way round, at
-/// the end.
+/// Passes entries on in append order. Under fault injection, it delivers them all in reverse at the
+/// end.
 #[derive(Default)]
 pub(super) struct InSequence {
     held: Vec<Box<[u8]>>,
@@ -81,7 +79,7 @@ impl InSequence {
         }
     }
 
-    /// Says whether there was anything left.
+    /// Delivers any withheld entries, and returns whether there were some.
     pub(super) fn end(&mut self, look: &mut impl FnMut(&[u8])) -> bool {
         let held = std::mem::take(&mut self.held);
         held.iter().rev().for_each(|entry| look(entry));

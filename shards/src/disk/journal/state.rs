@@ -1,43 +1,42 @@
-//! A journal between its writer and those who append: what is queued, written, durable and wanted. All is decided here
-//! at once; who waits for it is in `journal`, and what is done about it in `writer`.
+//! The state that a journal's appenders and its writer share: which batches are queued, written,
+//! durable and awaited. Nothing here waits or does I/O. `journal` does the waiting, and `writer`
+//! the I/O.
 
 use super::log::Log;
 use super::queue::{Queue, Urgency};
 use super::{JournalFailed, JournalUsage};
 use crate::disk::format::{BATCH_PAGES_MAX, ENTRY_BYTES_MAX, Entries, LogShape, PAGE_BYTES};
 
-/// Bytes of entries that wait to be written, at most; in a small area a quarter of its ring, so that what waits when
-/// a checkpoint is due still fits.
+/// Limit on queued entries. In a small area it is a quarter of the ring, so that the queue still
+/// fits when a checkpoint is due.
 const QUEUE_BYTES_MAX: usize = 8 * BATCH_PAGES_MAX * PAGE_BYTES;
 const QUEUE_SHARE: usize = 4;
 
-/// All that is known of a journal.
 pub(super) struct State {
     pub(super) queue: Queue,
     pub(super) log: Log,
     /// Number of the last batch that is known to be durable.
     pub(super) durable: u64,
-    /// Number of the last batch that somebody wants to be durable.
+    /// Number of the last batch whose durability a caller awaits.
     pub(super) wanted: u64,
     pub(super) checkpoint: Option<PendingCheckpoint>,
-    /// Checkpoints that were begun.
+    /// The ticket of the last checkpoint that began.
     begun: u64,
-    /// The last of them that has ended.
+    /// The ticket of the last checkpoint that finished.
     finished: u64,
-    /// Those who wait for room.
+    /// Number of tasks that wait for room in the queue.
     pub(super) waiting: usize,
     pub(super) has_failed: bool,
     pub(super) usage: JournalUsage,
 }
 
-/// A checkpoint that was begun.
 #[derive(Clone, Copy)]
 pub(super) struct PendingCheckpoint {
-    /// Which it is, counted from 1 on.
+    /// Identifies the checkpoint. Starts at 1.
     pub(super) ticket: u64,
     /// Number of its first batch.
     pub(super) first: u64,
-    /// Where that one lies, once it was written.
+    /// The page of batch `first`, once it is written.
     page: Option<u32>,
     /// Number of its last batch, once all its entries were appended.
     last: Option<u64>,
@@ -62,7 +61,7 @@ impl State {
         }
     }
 
-    /// Appends an entry if there is room for it; nothing where it must wait.
+    /// Appends an entry. Returns `None` if the caller must wait for room.
     pub(super) fn push(
         &mut self,
         entry: &[u8],
@@ -76,7 +75,7 @@ impl State {
         Some(result)
     }
 
-    /// Whether there is room; nothing where not yet.
+    /// Checks for room. Returns `None` if the caller must wait.
     pub(super) fn room(&self, bytes: usize, urgency: Urgency) -> Option<Result<(), JournalFailed>> {
         if self.has_failed {
             return Some(Err(JournalFailed));
@@ -84,7 +83,8 @@ impl State {
         self.queue.has_room(bytes, urgency).then_some(Ok(()))
     }
 
-    /// Whether a batch and all before it are durable; nothing where not yet.
+    /// Checks that a batch and all earlier ones are durable. Returns `None` if the caller must
+    /// wait.
     pub(super) fn settled(&self, number: u64) -> Option<Result<(), JournalFailed>> {
         if self.durable >= number {
             return Some(Ok(()));
@@ -97,7 +97,7 @@ impl State {
         !self.queue.is_empty() || self.is_urgent()
     }
 
-    /// Whether it should be written without waiting for more.
+    /// Whether the writer should start without waiting for more entries.
     pub(super) fn is_urgent(&self) -> bool {
         self.queue.has_whole_batch() || self.waiting > 0 || self.wants_commit()
     }
@@ -107,7 +107,7 @@ impl State {
         self.wanted > self.durable || self.checkpoint.is_some_and(|it| it.last.is_some())
     }
 
-    /// The first batch that will count once all that was written is durable, and its page.
+    /// The number and page of the first batch that will be live once everything written is durable.
     pub(super) fn next_first(&self) -> (u64, u32) {
         match self.checkpoint.filter(|it| it.last.is_some_and(|last| last <= self.log.last)) {
             Some(it) => (it.first, it.page.unwrap_or(self.log.head)),
@@ -115,7 +115,7 @@ impl State {
         }
     }
 
-    /// Notes the batch that was written at the log's head.
+    /// Records a batch that was written at the log's head.
     pub(super) fn note_written(&mut self, number: u64, pages: u32, checksum: u32) {
         if let Some(checkpoint) = &mut self.checkpoint
             && checkpoint.first == number
@@ -126,7 +126,7 @@ impl State {
         self.usage.batches += 1;
     }
 
-    /// Notes that the ledger that names `first` and `durable` is durable.
+    /// Records that the ledger with `first` and `durable` is durable.
     pub(super) fn note_durable(&mut self, (first, page): (u64, u32), durable: u64) {
         self.durable = durable;
         if let Some(checkpoint) = self.checkpoint
@@ -140,7 +140,7 @@ impl State {
         }
     }
 
-    /// Begins a checkpoint, in the place of one that has not ended.
+    /// Begins a checkpoint, replacing an unfinished one. Returns its ticket.
     pub(super) fn begin_checkpoint(&mut self) -> u64 {
         self.begun += 1;
         let first = self.queue.seal();
@@ -152,7 +152,7 @@ impl State {
         ticket
     }
 
-    /// Notes that all entries of a checkpoint were appended.
+    /// Records that all entries of a checkpoint have been appended.
     pub(super) fn finish_checkpoint(&mut self, ticket: u64) {
         let last = self.queue.last();
         if let Some(checkpoint) = self.checkpoint.as_mut().filter(|it| it.ticket == ticket) {
@@ -160,12 +160,13 @@ impl State {
         }
     }
 
-    /// Forgets a checkpoint that will not be finished.
+    /// Abandons a checkpoint, unless all its entries have been appended.
     pub(super) fn drop_checkpoint(&mut self, ticket: u64) {
         self.checkpoint = self.checkpoint.filter(|it| it.ticket != ticket || it.last.is_some());
     }
 
-    /// Whether a checkpoint, or one that took its place, has ended; nothing where not yet.
+    /// Checks that a checkpoint, or one that replaced it, has finished. Returns `None` if the
+    /// caller must wait.
     pub(super) fn checkpoint_settled(&self, ticket: u64) -> Option<Result<(), JournalFailed>> {
         if self.finished >= ticket {
             return Some(Ok(()));
@@ -173,13 +174,11 @@ impl State {
         self.has_failed.then_some(Err(JournalFailed))
     }
 
-    /// Notes that nothing more can be written.
     pub(super) fn fail(&mut self) {
         self.has_failed = true;
         self.queue.clear();
     }
 
-    /// What is told of it.
     pub(super) fn usage(&self) -> JournalUsage {
         JournalUsage {
             log_bytes: u64::from(self.log.used) * PAGE_BYTES as u64,

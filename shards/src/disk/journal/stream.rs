@@ -1,5 +1,5 @@
-//! Reads parts of an area from front to back, in pieces, some of them ahead. What cannot be read comes as zeros, which
-//! are no batch and no ledger; so there are no errors here, only less to find.
+//! Reads ranges of an area sequentially, with read-ahead. Unreadable pages are returned as zeros,
+//! which decode as neither a batch nor a ledger, and set `is_incomplete`.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -7,15 +7,14 @@ use std::ops::Range;
 use super::pages::{AreaPages, Reading};
 use crate::disk::format::{Batch, PAGE_BYTES, Unreadable};
 
-/// Pages of a piece at most: 512 KiB, the longest read there is.
+/// 512 KiB, the largest single read.
 const PIECE_PAGES_MAX: u32 = 128;
-/// Pieces that are read ahead at most.
 const PIECES_IN_FLIGHT_MAX: usize = 4;
 
-/// Pages that come in order. Those behind which somebody has asked are forgotten.
+/// A forward-only stream of pages. Pages before the last requested one are discarded.
 pub(super) struct PageStream<'a> {
     area: &'a AreaPages,
-    /// What has not been asked for yet.
+    /// The ranges that have not been submitted yet.
     spans: VecDeque<Range<u32>>,
     in_flight: VecDeque<Reading>,
     window: Vec<u8>,
@@ -26,7 +25,7 @@ pub(super) struct PageStream<'a> {
 }
 
 impl<'a> PageStream<'a> {
-    /// Of these parts, one after the other.
+    /// Reads `spans` in order.
     pub(super) fn new(
         area: &'a AreaPages,
         spans: impl IntoIterator<Item = Range<u32>>,
@@ -37,7 +36,7 @@ impl<'a> PageStream<'a> {
         PageStream { area, spans, in_flight, window, window_page: 0, is_incomplete: false }
     }
 
-    /// The batch that begins at `page`, whoever wrote it.
+    /// Decodes the batch at `page`, regardless of its owner and generation.
     pub(super) async fn batch(&mut self, page: u32) -> Result<Batch<'_>, Unreadable> {
         let first = self.pages(page, 1).await.ok_or(Unreadable::Foreign)?;
         let pages = Batch::pages_told_by(first)?;
@@ -46,7 +45,7 @@ impl<'a> PageStream<'a> {
         Batch::decode(bytes, device, area, page)
     }
 
-    /// So many pages from `page` on, if they are in one of the parts.
+    /// Returns `count` pages from `page` on, if they are within one span.
     pub(super) async fn pages(&mut self, page: u32, count: u32) -> Option<&[u8]> {
         while page < self.window_page || page + count > self.window_end() {
             self.slide(page).await?;
@@ -59,8 +58,8 @@ impl<'a> PageStream<'a> {
         self.window_page + (self.window.len() / PAGE_BYTES) as u32
     }
 
-    /// Takes in the next piece; of what the window has, only what is wanted from `page` on stays. None where there is
-    /// no next, or it does not continue what is wanted.
+    /// Appends the next read to the window, and drops the pages before `page`. Returns `None` if
+    /// there is no next read, or it is not contiguous with the requested pages.
     async fn slide(&mut self, page: u32) -> Option<()> {
         self.read_ahead();
         let reading = self.in_flight.pop_front()?;

@@ -1,5 +1,6 @@
-//! Claims about journals on real files, on both bodies that have disks, with `O_DIRECT` where the file system has it.
-//! What happens in random order is in `real` and, with loss of power, in `simulated`; both ask `model`.
+//! Tests journals on real files, with both I/O backends, and with `O_DIRECT` if the filesystem
+//! supports it. `real` runs random histories, and `simulated` adds power failures. Both check the
+//! results against `model`.
 
 mod bench;
 mod claim;
@@ -11,7 +12,7 @@ mod whatever;
 
 use crate::ring::RingBody;
 
-/// Stamps each claim on the bodies that have disks.
+/// Instantiates each test for each I/O backend.
 macro_rules! on_bodies {
     ([$($body:ident = $name:ident),*] $claims:tt) => {
         $(on_bodies!(@one $body $name $claims);)*

@@ -1,8 +1,15 @@
-//! The one task that writes a journal. Batches go out one after the other; where somebody wants them durable they are
-//! synced, then the ledger that names them is written and synced, and only then is it told. All is read back, ledgers
-//! after their sync: were a batch and the ledger that names it to go elsewhere, the one before would be believed. What
-//! fails once has failed for good: then a void ledger is written, so that what is outdated from now on is not believed
-//! at the next start.
+//! The single task that writes a journal. Batches are written in order. When a caller waits for
+//! durability, the writer commits:
+//!
+//! 1. It syncs the batches.
+//! 2. It writes and syncs both copies of a ledger that names them.
+//! 3. It acknowledges the entries.
+//!
+//! Every write is read back, ledgers after their sync. If a batch and its ledger were both
+//! misdirected, recovery would otherwise trust the previous ledger.
+//!
+//! Any failure is permanent. The writer then writes a void ledger, so that the next startup does
+//! not replay entries that have become stale.
 
 use std::io;
 use std::rc::Rc;
@@ -11,28 +18,27 @@ use std::time::Duration;
 use super::Core;
 use crate::disk::format::{BatchHeader, Generation, Ledger, PAGE_BYTES};
 
-/// How long entries wait for others to share their page with, where nobody wants them durable.
+/// How long entries that no caller awaits may wait for others to share their page.
 const LINGER: Duration = Duration::from_millis(100);
-/// Pause before a void ledger that could not be written is tried again.
+/// The delay before retrying a void ledger that could not be written.
 const VOID_RETRY: Duration = Duration::from_secs(5);
-/// Void ledgers that are written at once until one of them is there.
+/// Limit on consecutive attempts to write a void ledger.
 const VOID_LEDGERS_MAX: usize = 8;
-/// Ledgers that are written where no older one may stay: one to each of their places.
+/// Two consecutive ledgers overwrite all ledger pages.
 const LEDGERS_TO_REPLACE_ALL: usize = 2;
 
-/// Writes for one opening of a journal.
+/// The writer for one generation of a journal.
 pub(super) struct Writer {
     core: Rc<Core>,
     generation: Generation,
-    /// The next ledger's.
+    /// The sequence number of the next ledger.
     sequence: u64,
 }
 
-/// Why the writer stops.
 pub(super) enum Stop {
-    /// The area cannot be written, for this reason.
+    /// A write, sync or read-back failed.
     Unwritable(io::Error),
-    /// No batch fits beside those that count.
+    /// The next batch would overwrite a live one.
     Full,
 }
 
@@ -47,11 +53,12 @@ impl Writer {
         Writer { core, generation, sequence }
     }
 
-    /// Begins a generation: what was found becomes durable, and from here on only this opening continues it. Ledgers
-    /// go to all their places, so that none is left that could not be read. After damage they are void: it is not
-    /// known that anybody was told of it before something was made durable.
+    /// Starts a generation: makes the replayed batches durable, and prevents earlier generations
+    /// from continuing the chain. All ledger pages are rewritten, so that no unreadable one
+    /// remains. After damage the ledgers are void, because the owner may crash before it has
+    /// handled the damage.
     pub(super) async fn begin(&mut self, is_damaged: bool) -> Result<(), Stop> {
-        // After the death of the process alone, what was read may not be durable yet.
+        // After a process crash, the replayed batches may still be only in a volatile cache.
         self.sync().await?;
         for _ in 0..LEDGERS_TO_REPLACE_ALL {
             let ledger = self.next_ledger(is_damaged);
@@ -60,7 +67,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes until it cannot.
+    /// Writes until the first failure.
     pub(super) async fn run(mut self) {
         loop {
             self.wait_for_work().await;
@@ -70,7 +77,7 @@ impl Writer {
         }
     }
 
-    /// Has nothing believed any more that the area holds, as soon as that can be written.
+    /// Marks the journal as failed and voids the area, retrying until that succeeds.
     pub(super) async fn give_up(mut self, stop: Stop) {
         self.core.state.borrow_mut().usage.is_full = matches!(stop, Stop::Full);
         let mut is_void = self.write_void().await;
@@ -95,11 +102,11 @@ impl Writer {
         let Core { area, state, work, .. } = &*self.core;
         work.until(|| state.borrow().has_work().then_some(())).await;
         let urgent = work.until(|| state.borrow().is_urgent().then_some(()));
-        // Either way it is time.
+        // Write now, whether the wait timed out or not.
         let _ = area.reactor.timeout(LINGER, urgent).await;
     }
 
-    /// Writes what waits now, and makes it durable if somebody wants that.
+    /// Writes the queued batches, and commits if a caller waits for that.
     async fn round(&mut self) -> Result<(), Stop> {
         let last = self.core.state.borrow().queue.last();
         while self.write_next(last).await? {}
@@ -109,7 +116,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes the next batch, up to the one with the number `last`; whether there was one.
+    /// Writes the next batch, unless its number is above `last`. Returns whether it wrote one.
     async fn write_next(&self, last: u64) -> Result<bool, Stop> {
         let (number, page, pages, bytes, checksum) = {
             let mut state = self.core.state.borrow_mut();
@@ -125,7 +132,7 @@ impl Writer {
             }
             (number, header.page, pages, bytes, checksum)
         };
-        // There is room again for who waits.
+        // Wake the tasks that wait for room in the queue.
         self.core.settled.raise();
         self.core.area.write(page, &bytes).await?;
         self.core.area.prove(page, &bytes).await?;
@@ -152,7 +159,7 @@ impl Writer {
         if is_synced_first {
             self.sync().await?;
         }
-        // Of all that was written, which is durable now.
+        // The ledger names all written batches, which are now durable.
         let ledger = self.next_ledger(false);
         self.write_ledger(&ledger).await?;
         let first = (ledger.first, ledger.first_page);
@@ -161,7 +168,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes a ledger durable in all its places.
+    /// Writes, syncs and verifies both copies of a ledger.
     async fn write_ledger(&self, ledger: &Ledger) -> Result<(), Stop> {
         let Core { area, .. } = &*self.core;
         for page in area.shape.ledger_pages(ledger.sequence) {
@@ -174,7 +181,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes void ledgers over all places of ledgers. One that is durable is enough, for it is the latest.
+    /// Overwrites all ledger pages with void ledgers. Returns whether one is durable, which is
+    /// enough because it is the latest.
     async fn write_void(&mut self) -> bool {
         let mut is_durable = false;
         for count in 0..VOID_LEDGERS_MAX {
@@ -184,7 +192,7 @@ impl Writer {
             let ledger = self.next_ledger(true);
             let pages = self.core.area.shape.ledger_pages(ledger.sequence);
             for page in pages {
-                // Where it fails, the other one may not.
+                // The other copy may still succeed.
                 let _ = self.core.area.write(page, &ledger.encode(page)).await;
             }
             let is_synced = self.sync().await.is_ok();

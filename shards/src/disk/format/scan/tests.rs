@@ -1,4 +1,5 @@
-//! Segments that a writer wrote, whole and spoilt, and what a scan finds in them.
+//! Tests what a scan finds in intact, damaged, reused and forged segments, and how many reads it
+//! takes.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -15,7 +16,7 @@ const LIFE: SegmentHeader = SegmentHeader {
     generation: Generation(40),
 };
 
-/// A record to be written: bytes of its identity and of its data.
+/// The sizes of a record's identity and data.
 type Wanted = (usize, usize);
 
 struct Segment {
@@ -50,7 +51,7 @@ impl Segment {
         self.entries.clear();
     }
 
-    /// Writes a record behind the last one, if there is room for it and for the summary.
+    /// Appends a record, if there is room for it and for the summary.
     fn write(&mut self, (identity_bytes, data_bytes): Wanted) {
         let count = self.entries.len();
         let page = self.entries.last().map_or(1, SummaryEntry::pages_end);
@@ -81,7 +82,8 @@ impl Segment {
     }
 }
 
-/// Scans a segment of which only what `is_readable` can be read; gives the offsets and lengths that were asked for.
+/// Scans a segment in which only the ranges that `is_readable` accepts can be read. Also returns
+/// the offset and length of each read.
 fn scan(
     segment: &Segment,
     is_readable: impl Fn(usize, usize) -> bool,
@@ -96,7 +98,7 @@ fn scan(
         };
         assert!(bytes <= PIECE_BYTES && bytes % PAGE_BYTES == 0 && offset % PAGE_BYTES == 0);
         reads.push((offset, bytes));
-        // Pages are read twice where a header lies across two pieces, but it ends.
+        // Pages are read twice if a header spans two reads, but the scan must end.
         assert!(reads.len() <= segment.bytes.len() / PAGE_BYTES, "a scan without an end");
         let read = segment.bytes.get(offset..offset + bytes).filter(|_| is_readable(offset, bytes));
         step = scan.step(Some(read.ok_or(())));
@@ -143,7 +145,7 @@ fn a_blank_segment_takes_one_read() {
 
 #[test]
 fn a_header_that_lies_across_two_pieces_is_found() {
-    // The last page of the first piece, pages 1 to 128, is the first of a header of two.
+    // The first read covers pages 1 to 128, and ends in the middle of a two-page header.
     let mut records = vec![(9, 1); 62];
     records.extend([(9, 2 * 4096), (2048, 3 << 20), (7, 5)]);
     let segment = written(8 * MIB, &records);
@@ -154,7 +156,7 @@ fn a_header_that_lies_across_two_pieces_is_found() {
     assert_eq!(found.pages_end, segment.entries[64].pages_end());
     assert_eq!(found.faults, []);
     assert!(reads.contains(&(128 * PAGE_BYTES, PIECE_BYTES)));
-    // Behind a long record little is read at first.
+    // The read after a long record is short.
     assert!(reads.contains(&(segment.entries[64].page as usize * PAGE_BYTES, HOP_BYTES)));
 }
 
@@ -185,7 +187,8 @@ fn a_former_summary_that_is_half_overwritten_is_nothing_either() {
     assert_eq!(found.summary, Err(Unreadable::Misplaced.into()));
 }
 
-/// A client's bytes: whole records at every second page from `page` on, right but for the device's id.
+/// Object data that a client forged: a record at every second page from `page` on, valid except for
+/// the device ID.
 fn forged(life: SegmentHeader, page: u32) -> Vec<u8> {
     let life = SegmentHeader { device: DeviceId([9; 16]), ..life };
     let forge = |index: u32| {

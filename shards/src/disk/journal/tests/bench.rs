@@ -1,4 +1,5 @@
-//! A real file, a reactor on it, and a journal in it; and what a test does to the file between openings.
+//! The test fixture: a journal in a real file with its own reactor, and helpers that damage the
+//! file between opens.
 
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 
@@ -13,13 +14,12 @@ use crate::runtime::reactor::Reactor;
 pub(super) const DEVICE: DeviceId = DeviceId([7; 16]);
 pub(super) const OWNER: [u8; 16] = [9; 16];
 pub(super) const PAGE: u64 = 4096;
-/// Pages of a segment: shorter than any that is laid out, so that a log soon goes round.
+/// Smaller than any real segment, so that the ring wraps soon.
 pub(super) const SEGMENT_PAGES: u64 = 16;
 pub(super) const SEGMENTS: u64 = 4;
 /// Where the area begins.
 pub(super) const OFFSET: u64 = 3 * PAGE;
 
-/// An area of so many segments.
 pub(super) fn place(segments: u64) -> AreaPlace {
     let segment_bytes = SEGMENT_PAGES * PAGE;
     AreaPlace {
@@ -31,14 +31,13 @@ pub(super) fn place(segments: u64) -> AreaPlace {
     }
 }
 
-/// A file, for as long as a test.
+/// A temporary file for one test.
 pub(super) struct Bench {
     body: RingBody,
     place: AreaPlace,
     path: tempfile::TempPath,
 }
 
-/// A journal that is open.
 pub(super) struct Opened {
     pub(super) reactor: Reactor,
     pub(super) journal: Journal,
@@ -56,7 +55,6 @@ impl Bench {
         Bench { body, place, path: file.into_temp_path() }
     }
 
-    /// Opens the journal.
     pub(super) fn open(&self) -> (Opened, Replay) {
         self.open_as(OWNER)
     }
@@ -79,7 +77,7 @@ impl Bench {
         (Opened { reactor, journal }, replay)
     }
 
-    /// What the journal holds: opened, and closed without writing an entry.
+    /// Opens and closes the journal without appending, and returns what it replayed.
     pub(super) fn replay(&self) -> Replay {
         let (opened, replay) = self.open();
         opened.kill();
@@ -93,13 +91,13 @@ impl Bench {
         bytes
     }
 
-    /// Puts bytes at a page of the area.
+    /// Overwrites the area from `page` on.
     pub(super) fn put(&self, page: u64, bytes: &[u8]) {
         let offset = self.place.offset + page * PAGE;
         self.std_file().write_all_at(bytes, offset).expect("the file is there");
     }
 
-    /// Cuts the file off behind so many pages of the area.
+    /// Truncates the file after `pages` pages of the area.
     pub(super) fn cut(&self, pages: u64) {
         let length = self.place.offset + pages * PAGE;
         self.std_file().set_len(length).expect("the file is there");
@@ -116,20 +114,20 @@ impl Bench {
 }
 
 impl Opened {
-    /// Ends the shard at once, as if the process died.
+    /// Stops the shard at once, as in a crash.
     pub(super) fn kill(self) {
         let Opened { reactor, journal } = self;
         drop(journal);
         reactor.close();
     }
 
-    /// Ends it as a node stops.
+    /// Stops the shard cleanly.
     pub(super) fn stop(self) {
         self.reactor.block_on(self.journal.flush());
         self.kill();
     }
 
-    /// Appends entries durably, each by itself.
+    /// Appends each entry durably, one at a time.
     pub(super) fn append_durably(&self, entries: &[&[u8]]) {
         self.reactor.block_on(async {
             for entry in entries {
@@ -148,7 +146,8 @@ pub(super) enum Replay {
     Damaged(Damage),
 }
 
-/// Opens a journal, and keeps what it shows of itself. Where that is to be believed, it shows the same a second time.
+/// Opens a journal and collects its entries. If it is intact, a second pass must return the same
+/// entries.
 pub(super) async fn open(config: JournalConfig) -> (Journal, Replay) {
     let mut entries: Vec<Box<[u8]>> = Vec::new();
     let extents = config.place.extents();

@@ -1,4 +1,5 @@
-//! What a journal does that is not damaged.
+//! Tests an undamaged journal: durability and order, group commit, checkpoints, and the behaviour
+//! of a full queue or a full area.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -86,7 +87,8 @@ pub(super) fn a_checkpoint_forgets_what_came_before_it(body: RingBody) {
     assert_eq!(bench.replay(), whole(&[]));
 }
 
-/// Appends an entry durably, with a checkpoint of one entry before it where one is due; whether one was.
+/// Appends an entry durably, after a one-entry checkpoint if one is due. Returns whether one was
+/// due.
 fn append_with_checkpoints(opened: &Opened, live: &[u8], entry: &[u8]) -> bool {
     let Opened { reactor, journal } = opened;
     let is_due = journal.wants_checkpoint();
@@ -218,7 +220,7 @@ pub(super) fn a_file_that_cannot_be_written_is_not_believed(body: RingBody) {
     opened.kill();
 }
 
-/// Longer than several reads that are in flight at once, and begun within the area.
+/// The log is longer than the read-ahead, and starts in the middle of the area.
 pub(super) fn a_log_of_many_pieces_is_read_back(body: RingBody) {
     let bench = Bench::of_segments(body, 6 * 128 * 4 / SEGMENT_PAGES);
     let (opened, _) = bench.open();

@@ -1,4 +1,5 @@
-//! What damage of each kind comes to, between two openings.
+//! Tests each kind of damage between two opens. The journal must either replay every durable entry
+//! or report the damage.
 
 use super::bench::{Bench, PAGE, Replay, SEGMENT_PAGES, SEGMENTS, whole};
 use crate::disk::journal::Damage;
@@ -23,7 +24,7 @@ fn stopped(body: RingBody, entries: u8) -> (Bench, Replay, Vec<u8>) {
     (bench, whole(&all), bytes)
 }
 
-/// Opens after `spoil`, and puts all back.
+/// Replays the journal after `spoil`, and then restores the area.
 fn replay_after(bench: &Bench, bytes: &[u8], spoil: impl FnOnce(&Bench)) -> Replay {
     spoil(bench);
     let replay = bench.replay();
@@ -68,7 +69,7 @@ pub(super) fn without_a_ledger_nothing_is_believed(body: RingBody) {
         });
         assert_eq!(replay, Replay::Damaged(Damage::NoLedger));
     }
-    // The latest ledger is one of the two; of the other it is not known that it was not later.
+    // Either ledger may have been the latest, so losing both copies of either is damage.
     for which in [0, 1] {
         let replay = replay_after(&bench, &bytes, |bench| {
             for page in [which, AREA_PAGES - 2 + which] {
@@ -99,7 +100,7 @@ pub(super) fn an_area_that_is_cut_off_is_damaged(body: RingBody) {
         let replay = replay_after(&bench, &bytes, |bench| bench.cut(pages));
         assert!(is_damaged(&replay), "cut off at {pages}: {replay:?}");
     }
-    // What is written at the start makes the file as long as it was.
+    // The writes at startup restore the file's length.
     let replay = replay_after(&bench, &bytes, |bench| bench.cut(RING_START + 20));
     assert_eq!(replay, expected, "the first ledgers and all batches are there");
 }
@@ -131,14 +132,14 @@ pub(super) fn an_older_content_of_a_segment_is_damage(body: RingBody) {
         let replay = replay_after(&bench, &bytes, |bench| {
             bench.put(segment * SEGMENT_PAGES, segment_of(&older, segment));
         });
-        // The first has one copy of the ledger, and batches that are as they were.
+        // The first segment has one copy of the ledger, and unchanged batches.
         if segment == 0 {
             assert_eq!(replay, expected);
         } else {
             assert!(is_damaged(&replay), "{segment}: {replay:?}");
         }
     }
-    // Both copies, and a batch that none of them knows: their age is told by that.
+    // Both copies are reverted, and a batch that neither knows reveals that they are stale.
     let replay = replay_after(&bench, &bytes, |bench| {
         for page in [0, 1, AREA_PAGES - 2, AREA_PAGES - 1] {
             bench.put(page, page_of(&older, page));
@@ -147,8 +148,8 @@ pub(super) fn an_older_content_of_a_segment_is_damage(body: RingBody) {
     assert_eq!(replay, Replay::Damaged(Damage::Outdated));
 }
 
-/// The first opening leaves batches that the second does not see, for one before them is missing. They fit into what
-/// the second one writes there, by their place and number, and must not come back.
+/// The first run leaves batches that the second does not replay, because an earlier one is missing.
+/// Their positions and numbers continue what the second run writes, but they must not be replayed.
 pub(super) fn what_an_earlier_opening_left_behind_is_not_taken(body: RingBody) {
     let bench = Bench::new(body);
     let (opened, _) = bench.open();
@@ -156,7 +157,8 @@ pub(super) fn what_an_earlier_opening_left_behind_is_not_taken(body: RingBody) {
     let ledger_of_one = bench.bytes();
     opened.append_durably(&[b"two", b"three"]);
     opened.kill();
-    // As if power had failed: the ledger of the first is the last that was durable, and "two" was lost.
+    // Simulates a power failure: the first entry's ledger is the last durable one, and "two" is
+    // lost.
     let left = bench.bytes();
     for page in [0, 1, AREA_PAGES - 2, AREA_PAGES - 1] {
         bench.put(page, page_of(&ledger_of_one, page));

@@ -1,5 +1,5 @@
-//! The history of a journal as its users have seen it, and what a replay may be by it: all that was told to be durable,
-//! nothing that was once missing, in order, without a hole.
+//! A reference model of a journal's history as its callers saw it. A replay must contain every
+//! acknowledged entry, in order and without gaps, and no entry that an earlier replay lacked.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -9,20 +9,20 @@ use nilas_base::{HashSet, Rng};
 use super::bench::Replay;
 use crate::disk::journal::Journal;
 
-/// An entry; its number is its place among all.
+/// An entry. Its number is its index in the history.
 #[derive(Clone, Debug)]
 struct Record {
     length: usize,
-    /// When somebody began to append it.
+    /// When the append began.
     begin: u64,
-    /// When it was surely appended.
+    /// The time by which it had certainly been appended.
     end: Option<u64>,
     is_durable: bool,
-    /// Whether it was missing in a replay: then it must stay so.
+    /// Whether a replay lacked the entry. It must then never return.
     is_gone: bool,
 }
 
-/// Checkpoints of the present opening: when each began, and when all its entries were appended.
+/// A checkpoint of the current run: when it began, and when all its entries had been appended.
 #[derive(Clone, Copy, Debug)]
 struct Checkpoint {
     begin: u64,
@@ -33,24 +33,24 @@ struct Checkpoint {
 struct Book {
     now: u64,
     records: Vec<Record>,
-    /// Nothing counts that is older: a checkpoint that began then has ended.
+    /// The start of the last completed checkpoint. Older entries are no longer live.
     floor: u64,
     pending: Vec<Checkpoint>,
 }
 
-/// What happened so far; clones are the same one.
+/// A handle to the history. Clones share it.
 #[derive(Clone, Default)]
 pub(super) struct History(Rc<RefCell<Book>>);
 
 impl History {
-    /// Appends an entry of about so many bytes, without durability.
+    /// Appends an entry of about `length` bytes, without durability.
     pub(super) fn append(&self, journal: &Journal, length: usize) {
         let number = self.begin(length);
         let is_appended = journal.append(&entry(number, length));
         self.end(number, |record| record.is_gone = !is_appended);
     }
 
-    /// Appends entries of about so many bytes durably; whether that went well.
+    /// Appends entries of about these lengths durably. Returns whether that succeeded.
     pub(super) async fn append_durably(&self, journal: &Journal, lengths: &[usize]) -> bool {
         let numbers: Vec<usize> = lengths.iter().map(|length| self.begin(*length)).collect();
         let bytes = numbers.iter().zip(lengths).map(|(number, length)| entry(*number, *length));
@@ -64,8 +64,8 @@ impl History {
         is_durable
     }
 
-    /// Makes a checkpoint of `live` entries, and drops it before its end where that is wanted; whether the journal
-    /// went on.
+    /// Writes a checkpoint of `live` entries, and abandons it unless `finish` is set. Returns false
+    /// if the journal failed.
     pub(super) async fn checkpoint(&self, journal: &Journal, live: usize, finish: bool) -> bool {
         let begin = self.tick();
         let checkpoint = journal.begin_checkpoint();
@@ -93,7 +93,7 @@ impl History {
         has_finished
     }
 
-    /// Flushes the journal: what was appended before is durable then.
+    /// Flushes the journal, which makes all earlier entries durable.
     pub(super) async fn flush(&self, journal: &Journal) {
         let has_ended = |it: &(usize, &Record)| it.1.end.is_some() && !it.1.is_gone;
         let ended: Vec<usize> = {
@@ -107,7 +107,7 @@ impl History {
         }
     }
 
-    /// Takes what an opening has found. Where it is whole, it must be what this history allows.
+    /// Records a replay. An intact replay must be one that the history allows.
     pub(super) fn take(&self, replay: &Replay) -> Result<(), String> {
         let found = match replay {
             Replay::Whole(entries) => {
@@ -211,14 +211,14 @@ impl History {
     }
 }
 
-/// An entry's bytes: its number, and something by which one byte too many or of another is seen.
+/// An entry's bytes: its number, and a pattern that reveals a wrong length or foreign bytes.
 fn entry(number: usize, length: usize) -> Vec<u8> {
     let mut bytes = (number as u32).to_le_bytes().to_vec();
     bytes.resize(4 + length, (number * 7 + length) as u8);
     bytes
 }
 
-/// A few that append, and one that makes checkpoints, until the reactor closes.
+/// Spawns several appenders and one checkpointer, which run until the reactor closes.
 pub(super) fn spawn_users(journal: &Journal, history: &History, rng: &mut Rng) {
     let reactor = journal.0.area.reactor.clone();
     for _ in 0..1 + rng.below(4) {

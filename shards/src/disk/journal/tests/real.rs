@@ -1,5 +1,5 @@
-//! Random use of a journal on a real file, which ends by a stop or a kill, with damage to one segment or none before
-//! the next opening.
+//! Random use of a journal on a real file. Each run ends with a clean stop or a kill, and at most
+//! one fault is injected before the next.
 
 use std::time::Duration;
 
@@ -37,7 +37,8 @@ fn play(body: RingBody, seed: u64) -> Vec<Replay> {
             panic!("{at}: {wrong}");
         }
         assert!(is_spoilt || matches!(replay, Replay::Whole(_)), "{at}: {replay:?}");
-        // It stays so until something is made durable, for which a busy machine may give it no time.
+        // The journal stays damaged until something is made durable, which a busy machine may not
+        // reach.
         let was_damaged = matches!(replay, Replay::Damaged(_));
         replays.push(replay);
         let Opened { reactor, journal } = &opened;

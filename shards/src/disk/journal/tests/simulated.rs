@@ -1,5 +1,6 @@
-//! Random use of a journal on a simulated disk: a life of it ends by a stop, a kill or a power cut, also while it is
-//! opened, and between lives segments are damaged or the disk is sick. Loss of power alone must never cost anything.
+//! Random use of a journal on a simulated disk. Each run ends with a clean stop, a kill or a power
+//! failure, possibly while the journal is being opened. Segments are damaged between runs, or the
+//! disk returns faults. A power failure alone must never lose a durable entry.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -14,31 +15,32 @@ use crate::io::file::File;
 use crate::ring::simulated::{DiskCondition, SimulatedWorld};
 use crate::runtime::reactor::Reactor;
 
-/// Plays of each kind; a search for a mistake takes more, for it ends where it finds one.
+/// Seeds per scenario. The search for an injected bug may use more, because it stops at the first
+/// failure.
 const SEEDS: u64 = 500;
 const LIVES: u64 = 6;
 const SEGMENT_BYTES: usize = (SEGMENT_PAGES * PAGE) as usize;
 
-/// What goes wrong beside stops, kills and power cuts.
+/// The faults in addition to stops, kills and power failures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Trouble {
     Nothing,
-    /// One segment at a time, between two lives.
+    /// One segment at a time is damaged between runs.
     Damage,
-    /// One kind of fault, now and then.
+    /// The disk has occasional faults of one kind.
     Sickness,
-    /// Many writes go to other places.
+    /// Many writes are misdirected.
     Misdirection,
 }
 
 impl Trouble {
-    /// Whether it may strike at any time, so that damage is never a surprise.
+    /// Whether the fault can occur at any time, so that damage is always allowed.
     fn is_constant(self) -> bool {
         matches!(self, Trouble::Sickness | Trouble::Misdirection)
     }
 }
 
-/// How many openings ended so.
+/// The number of opens with each result.
 #[derive(Default, Debug)]
 struct Tally {
     whole: u64,
@@ -56,15 +58,15 @@ struct Play {
     world: SimulatedWorld,
     file: File,
     history: History,
-    /// What the area held at the end of each life.
+    /// The area's content at the end of each run.
     older: Vec<Vec<u8>>,
-    /// Whether an opening has come to its end, so that the area is new no more.
+    /// Whether an open has completed, so that the area is no longer fresh.
     has_begun: bool,
-    /// Whether something was wrong since that allows damage to be seen.
+    /// Whether a fault has occurred that allows a report of damage.
     is_spoilt: bool,
-    /// Whether the last life has failed and has had that noted.
+    /// Whether the last run failed and voided the journal.
     is_void: bool,
-    /// Whether segments were exchanged. That is done once: done twice it puts the area back to an older state.
+    /// Whether segments were swapped. Swapping twice would revert the area, so it is done once.
     is_exchanged: bool,
     tally: Tally,
 }
@@ -121,7 +123,7 @@ impl Play {
         Ok(())
     }
 
-    /// Opens the journal, or is interrupted on the way.
+    /// Opens the journal. Returns `None` if the open is interrupted.
     fn open(&mut self, reactor: &Reactor) -> Option<(Journal, Replay)> {
         let opened = Rc::new(RefCell::new(None));
         let (file, place) = (self.file.clone(), place(SEGMENTS));
@@ -152,7 +154,7 @@ impl Play {
                 !self.has_begun
             }
             Replay::Another => false,
-            // A log that has become full, which is no damage.
+            // A full log is voided without any damage.
             Replay::Damaged(Damage::Void) => {
                 self.tally.void += 1;
                 true
@@ -167,7 +169,7 @@ impl Play {
         if is_allowed { Ok(()) } else { Err(format!("it may not be {replay:?}")) }
     }
 
-    /// Ends a life: the process dies, and power fails too or does not.
+    /// Ends a run by killing the process, with or without a power failure.
     fn end(&mut self, reactor: &Reactor) {
         self.world.remove_reactor(reactor);
         if self.rng.chance(2, 3) {
@@ -213,7 +215,7 @@ impl Play {
         self.world.overwrite_disk(&self.file, offset, bytes);
     }
 
-    /// Damages one segment, or exchanges two, sometimes; not again before that was seen.
+    /// Sometimes damages one segment or swaps two, but not again before that was detected.
     fn spoil(&mut self) {
         let area = self.area();
         if self.trouble == Trouble::Damage && !self.is_spoilt && self.rng.chance(1, 2) {
@@ -284,7 +286,7 @@ fn simulated_a_sick_disk_loses_all_or_nothing(seeds: u64) {
     assert!(all.whole > seeds && all.damaged > seeds / 20 && all.void > seeds / 10, "{all:?}");
 }
 
-/// Batches and ledgers go elsewhere together, so that what lies in their places is whole and old.
+/// A batch and its ledger are both misdirected, so that their pages hold valid old data.
 fn simulated_writes_that_go_elsewhere_are_never_told_durable(seeds: u64) {
     let all = tally(Trouble::Misdirection, seeds);
     assert!(all.whole > 0 && all.void > seeds / 10, "{all:?}");
@@ -339,7 +341,7 @@ with_few_and_many_seeds! {
     simulated_writes_that_go_elsewhere_are_never_told_durable
 }
 
-/// The mistakes that the plays above must find.
+/// Injected bugs that the simulations above must detect.
 #[cfg(any(debug_assertions, feature = "mutations"))]
 mod mutated {
     use super::*;

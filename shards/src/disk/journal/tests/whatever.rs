@@ -1,5 +1,6 @@
-//! A journal on whatever an area may hold: ledgers and batches that are whole and make no sense, and noise. Whatever
-//! that is worth, it opens, and what it is given then is found again, or nothing is believed.
+//! Opens a journal on arbitrary content: noise, and ledgers and batches with valid checksums but
+//! random fields. The open must succeed, and later entries must either be replayed or be reported
+//! as damaged.
 
 use nilas_base::Rng;
 
@@ -28,7 +29,7 @@ pub(super) fn on_whatever_an_area_holds_a_journal_opens(body: RingBody) {
             Replay::Fresh | Replay::Another => {
                 panic!("seed {seed}: what is durable is there or missed")
             }
-            // By what is whole and seems to be later.
+            // A leftover with a valid checksum appears to be newer.
             Replay::Damaged(_) => {}
         }
     }
@@ -40,7 +41,7 @@ fn write_whatever(bench: &Bench, rng: &mut Rng) {
         match rng.below(4) {
             0 => {}
             1 => bench.put(page, &noise(rng, PAGE)),
-            // Those that are longer than a page are torn by what comes next, or not.
+            // A batch of several pages may be torn by the next write.
             _ => bench.put(
                 page,
                 &batch(rng, page as u32).into_iter().take(room(page)).collect::<Vec<_>>(),
@@ -62,7 +63,7 @@ fn noise(rng: &mut Rng, bytes: u64) -> Vec<u8> {
     (0..bytes / 8).map(|_| rng.next_u64().to_le_bytes()).collect::<Vec<_>>().into_flattened()
 }
 
-/// Small, as they are, or any.
+/// A realistic small number, or an arbitrary one.
 fn number(rng: &mut Rng) -> u64 {
     match rng.below(4) {
         0 => rng.next_u64(),
