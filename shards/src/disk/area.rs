@@ -183,7 +183,7 @@ struct Area {
     /// Raised when a buffer, a segment or a pin becomes free.
     changed: Signal,
     /// After a read timeout, lookups miss until this time.
-    rests_until: Cell<Monotonic>,
+    reads_paused_until: Cell<Monotonic>,
     is_recovered: Cell<bool>,
     recovered: Cell<Recovered>,
     /// Size of the longest summary seen so far.
@@ -231,7 +231,7 @@ impl AreaStore {
             contribution: RefCell::default(),
             writer: RefCell::new(Writer::new(config.buffer_bytes_max)),
             changed: Signal::default(),
-            rests_until: Cell::new(Monotonic(0)),
+            reads_paused_until: Cell::new(Monotonic(0)),
             is_recovered: Cell::new(false),
             recovered: Cell::default(),
             summary_bytes: Cell::new(0),
@@ -251,13 +251,13 @@ impl AreaStore {
     /// timeout.
     pub fn find(&self, block: BlockId, wanted: ByteRange) -> Option<ByteRange> {
         let found = self.0.find(block, wanted)?.1;
-        (!self.0.is_resting()).then_some(found)
+        (!self.0.are_reads_paused()).then_some(found)
     }
 
     /// The number of bytes of `wanted` before the first stored byte. During the pause after a read
     /// timeout, nothing counts as stored.
     pub fn gap(&self, block: BlockId, wanted: ByteRange) -> u64 {
-        if self.0.is_resting() {
+        if self.0.are_reads_paused() {
             return wanted.len();
         }
         let gap = self.0.index.borrow().gap(block, wanted);
@@ -349,8 +349,8 @@ impl Area {
         self.last_error.set(error.raw_os_error().or(self.last_error.get()));
     }
 
-    fn is_resting(&self) -> bool {
-        self.rests_until.get() > self.reactor.clock().now()
+    fn are_reads_paused(&self) -> bool {
+        self.reads_paused_until.get() > self.reactor.clock().now()
     }
 
     fn pin(self: &Rc<Self>, segment: u32) -> Pin {

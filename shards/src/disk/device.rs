@@ -30,7 +30,7 @@ pub use target::FILE_NAME;
 
 use crate::File;
 use crate::disk::format::{DeviceId, Layout, Superblock};
-use head::Verdict;
+use head::ContentDecision;
 use pooling::Pooling;
 use target::Target;
 
@@ -130,8 +130,8 @@ fn open_target(
 ) -> Result<(OpenDevice, Layout), DeviceProblem> {
     let wanted = plan.format(random_id()?, pooling)?;
     let file = target.open()?;
-    let Verdict { content, layout, grown_bytes, is_mended } =
-        head::judge(&file, target.kind, plan, wanted, pooling)?;
+    let ContentDecision { content, layout, grown_bytes, is_mended } =
+        head::decide(&file, target.kind, plan, wanted, pooling)?;
     let superblock = layout.superblock.clone();
     let is_preallocated = room::take(&file, target.kind, superblock.device_bytes)?;
     let access = direct::write_head(&file, target.kind, &layout)?;
@@ -198,8 +198,8 @@ fn check_target(
         let content = Content::Fresh(Fresh::New);
         return Ok(DeviceProspect { path, superblock: wanted, content, grown_bytes: 0, access });
     };
-    let Verdict { content, layout, grown_bytes, .. } =
-        head::judge(&file, target.kind, plan, wanted, pooling)?;
+    let ContentDecision { content, layout, grown_bytes, .. } =
+        head::decide(&file, target.kind, plan, wanted, pooling)?;
     let superblock = layout.superblock;
     room::check(&file, target.kind, superblock.device_bytes)?;
     let access = direct::turn_on(&file, target.kind);

@@ -19,7 +19,7 @@ pub(super) struct Headers {
     index_bytes_peak: u64,
     bytes: u64,
     kept: HashMap<Place, Rc<RecordHeader>>,
-    line: VecDeque<Place>,
+    queue: VecDeque<Place>,
 }
 
 impl Headers {
@@ -30,7 +30,7 @@ impl Headers {
             index_bytes_peak: 0,
             bytes: 0,
             kept: HashMap::default(),
-            line: VecDeque::new(),
+            queue: VecDeque::new(),
         }
     }
 
@@ -61,20 +61,20 @@ impl Headers {
         self.forget(place);
         self.bytes += bytes;
         self.kept.insert(place, header);
-        self.line.push_back(place);
+        self.queue.push_back(place);
         self.trim();
     }
 
     fn trim(&mut self) {
         while self.bytes > self.bytes_max {
-            let oldest = self.line.pop_front().expect("what has bytes is in the line");
+            let oldest = self.queue.pop_front().expect("what has bytes is in the line");
             self.forget(oldest);
         }
         // A place that was removed and inserted again is in the queue more than once.
-        if self.line.len() > 2 * self.kept.len() + 16 {
+        if self.queue.len() > 2 * self.kept.len() + 16 {
             let kept = &self.kept;
             let mut seen = nilas_base::HashSet::default();
-            self.line.retain(|place| kept.contains_key(place) && seen.insert(*place));
+            self.queue.retain(|place| kept.contains_key(place) && seen.insert(*place));
         }
     }
 
@@ -111,13 +111,13 @@ mod tests {
     }
 
     #[test]
-    fn the_first_that_came_goes_first_and_the_budget_holds() {
+    fn the_oldest_header_is_evicted_and_the_budget_holds() {
         let one = header(1).memory_bytes() + ENTRY_BYTES;
         let mut headers = Headers::new(3 * one);
         for page in 0..100 {
             headers.keep(place(page), header(1));
             headers.keep(place(page), header(1));
-            assert!(headers.memory_bytes() <= 3 * one && headers.line.len() < 32);
+            assert!(headers.memory_bytes() <= 3 * one && headers.queue.len() < 32);
         }
         assert!(headers.find(place(96), life(1)).is_none());
         assert!(headers.find(place(97), life(1)).is_some());
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_of_a_former_life_is_not_found() {
+    fn a_header_of_an_earlier_generation_is_not_found() {
         let mut headers = Headers::new(1 << 20);
         headers.keep(place(1), header(1));
         assert!(headers.find(place(1), life(2)).is_none());

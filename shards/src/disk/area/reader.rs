@@ -19,9 +19,9 @@ use crate::store::BlockId;
 /// Limit on one read. The kernel hands much larger reads to its worker threads.
 const READ_BYTES_MAX: usize = 512 << 10;
 /// The origin responds faster than this.
-const READ_PATIENCE: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long lookups avoid the device after a read timeout.
-const REST: Duration = Duration::from_secs(5);
+const PAUSE_AFTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Verified bytes of a block.
 #[derive(Debug)]
@@ -102,7 +102,7 @@ impl Part {
     }
 }
 
-pub(super) struct Reading<'a> {
+pub(super) struct ReadRequest<'a> {
     pub(super) block: BlockId,
     /// The object that the record must belong to. `None` accepts any.
     pub(super) identity: Option<&'a [u8]>,
@@ -141,8 +141,8 @@ impl AreaStore {
         buffers: Vec<Buffer>,
     ) -> Result<DiskBytes, NotOnDisk> {
         let (identity, class) = (Some(identity), IoClass::Read);
-        let reading = Reading { block, identity, wanted, buffers, class };
-        let (bytes, _) = self.0.read_checked(reading).await?;
+        let request = ReadRequest { block, identity, wanted, buffers, class };
+        let (bytes, _) = self.0.read_checked(request).await?;
         self.0.count(|counts| counts.hits += 1);
         Ok(bytes)
     }
@@ -161,9 +161,9 @@ impl Area {
     /// As [`AreaStore::read`], with the record's header.
     pub(super) async fn read_checked(
         self: &Rc<Self>,
-        reading: Reading<'_>,
+        request: ReadRequest<'_>,
     ) -> Result<(DiskBytes, Rc<RecordHeader>), NotOnDisk> {
-        let Reading { block, wanted, class, .. } = reading;
+        let ReadRequest { block, wanted, class, .. } = request;
         let found = self.find(block, wanted);
         let (run, held) = found.ok_or(NotOnDisk::Miss)?;
         let life = self.segments.borrow().life(run.place.segment);
@@ -172,7 +172,7 @@ impl Area {
             self.drop_record(block, run.place);
             return Err(NotOnDisk::Miss);
         };
-        if !reading.buffers.is_empty() && held != wanted {
+        if !request.buffers.is_empty() && held != wanted {
             return Err(NotOnDisk::Miss);
         }
         let _pin = self.pin(run.place.segment);
@@ -180,7 +180,7 @@ impl Area {
             self.note_use(block, run);
         }
         let part = Part { block, run, life, wanted: held };
-        match self.reactor.timeout(READ_PATIENCE, self.read_part(part, reading)).await {
+        match self.reactor.timeout(READ_TIMEOUT, self.read_part(part, request)).await {
             Ok(_) if run.place.segment >= INHERITED && !self.pool().is_intact(run) => {
                 self.drop_record(block, run.place);
                 Err(NotOnDisk::Miss)
@@ -200,7 +200,7 @@ impl Area {
                 Err(why)
             }
             Err(_) => {
-                self.rests_until.set(self.reactor.clock().now().after(REST));
+                self.reads_paused_until.set(self.reactor.clock().now().after(PAUSE_AFTER_TIMEOUT));
                 self.count(|counts| counts.read_timeouts += 1);
                 Err(NotOnDisk::TimedOut)
             }
@@ -210,9 +210,9 @@ impl Area {
     async fn read_part(
         &self,
         part: Part,
-        reading: Reading<'_>,
+        request: ReadRequest<'_>,
     ) -> Result<(Vec<Buffer>, Rc<RecordHeader>), NotOnDisk> {
-        let Reading { identity, buffers, class, .. } = reading;
+        let ReadRequest { identity, buffers, class, .. } = request;
         let place = part.run.place;
         let buffers = match buffers.is_empty() {
             true => vec![Buffer::aligned(part.pages() as usize * PAGE_BYTES, PAGE_BYTES)],
@@ -235,7 +235,7 @@ impl Area {
         };
         let bytes = pages.iter().map(Buffer::filled);
         check(&header, &part, bytes).map_err(NotOnDisk::Damaged)?;
-        if identity.is_some_and(|identity| is_anothers(&header, identity)) {
+        if identity.is_some_and(|identity| is_other_object(&header, identity)) {
             return Err(NotOnDisk::Anothers);
         }
         if !is_kept {
@@ -311,7 +311,7 @@ impl Area {
 }
 
 /// Whether the record belongs to another object with the same hash.
-fn is_anothers(header: &RecordHeader, identity: &[u8]) -> bool {
+fn is_other_object(header: &RecordHeader, identity: &[u8]) -> bool {
     if crate::mutation::collides(header.block) {
         return true;
     }

@@ -21,7 +21,7 @@ use std::rc::Rc;
 
 use nilas_base::{ByteRange, HashSet};
 
-use super::reader::{DiskBytes, Reading};
+use super::reader::{DiskBytes, ReadRequest};
 use super::writer::{Offer, Offered, RECORD_DATA_BYTES_MAX};
 use super::{Area, AreaStore, IoClass};
 use crate::disk::format::{PAGE_BYTES, RECORDS_PER_BLOCK_MAX, Run};
@@ -69,7 +69,10 @@ impl Area {
             let mut requeued = 0;
             while area.must_reclaim() {
                 let Some(segment) = area.take_oldest() else { break };
-                if area.empty(segment, protected_segments > 0, requeued < REQUEUED_MAX).await {
+                if area
+                    .evict_segment(segment, protected_segments > 0, requeued < REQUEUED_MAX)
+                    .await
+                {
                     protected_segments = protected_segments.saturating_sub(1);
                     requeued = 0;
                 } else {
@@ -109,7 +112,7 @@ impl Area {
     }
 
     /// Evicts a segment. Returns false if it was requeued instead.
-    async fn empty(
+    async fn evict_segment(
         self: &Rc<Self>,
         segment: u32,
         keeps_protected: bool,
@@ -264,8 +267,8 @@ impl Area {
                 .map(|header: &Rc<crate::disk::format::RecordHeader>| &*header.identity);
             let wanted = ByteRange::new(at, range.end);
             let class = IoClass::CarryOver;
-            let reading = Reading { block, identity, wanted, buffers: Vec::new(), class };
-            let Ok((bytes, of)) = self.read_checked(reading).await else { return };
+            let request = ReadRequest { block, identity, wanted, buffers: Vec::new(), class };
+            let Ok((bytes, of)) = self.read_checked(request).await else { return };
             at = bytes.range().end;
             pieces.push(bytes);
             header.get_or_insert(of);

@@ -87,7 +87,7 @@ impl Area {
         let mut scan =
             SegmentScan::new(place.area, place.number).expecting(self.summary_bytes.get());
         let mut step = scan.step(None);
-        let mut right = None;
+        let mut permit = None;
         loop {
             let (offset, bytes) = match step {
                 ScanStep::Done(found) => {
@@ -98,10 +98,10 @@ impl Area {
             };
             let first = (offset / PAGE_BYTES as u64) as u32;
             let pages = pages_of(bytes) as u32;
-            if pages == PIECE_PAGES && right.is_none() {
-                right = ReadThrough::take(self);
+            if pages == PIECE_PAGES && permit.is_none() {
+                permit = ReadThrough::take(self);
             }
-            if right.is_some() && pages == PIECE_PAGES && window.pages(first, pages).is_none() {
+            if permit.is_some() && pages == PIECE_PAGES && window.pages(first, pages).is_none() {
                 window = self.read_window(segment, first, class).await;
             }
             if let Some(bytes) = window.pages(first, pages) {

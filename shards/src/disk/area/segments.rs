@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn lives_go_on_above_all_that_may_have_been() {
+    fn generations_resume_above_any_unreadable_segment() {
         let mut segments = segments(4);
         segments.found(0, Some(Generation(7)));
         segments.found(1, None);

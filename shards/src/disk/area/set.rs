@@ -65,7 +65,11 @@ impl Member {
 
     fn fitness(&self) -> Fitness {
         let area = &self.area.0;
-        if self.is_stalled.get() || self.is_probing.get() || area.is_resting() || area.is_paused() {
+        if self.is_stalled.get()
+            || self.is_probing.get()
+            || area.are_reads_paused()
+            || area.is_paused()
+        {
             Fitness::Failing
         } else if area.is_under_pressure() {
             Fitness::MustEvict

@@ -24,7 +24,7 @@ use crate::store::BlockId;
 const RENEWAL_DELAY: Duration = Duration::from_mins(1);
 /// The delay is also at least this multiple of the duration of the last trim, which may have read
 /// every segment's summary.
-const REST_FACTOR: u32 = 20;
+const TRIM_TIME_FACTOR: u32 = 20;
 /// A renewal frees a share's maximum divided by this.
 const RENEWAL_DIVISOR: u64 = 32;
 /// A round of trimming takes one use from each record that it spares, and a record has at most three.
@@ -106,7 +106,7 @@ impl SetShares {
             self.next_renewal.set(None);
         } else if self.next_renewal.get().is_none() {
             self.next_renewal
-                .set(Some(now.after(RENEWAL_DELAY.max(self.trim_time.get() * REST_FACTOR))));
+                .set(Some(now.after(RENEWAL_DELAY.max(self.trim_time.get() * TRIM_TIME_FACTOR))));
         } else if self.next_renewal.get() <= Some(now) {
             self.next_renewal.set(None);
             renewed = self.refused.take();

@@ -60,7 +60,7 @@ impl IoQueue {
         }
         let waiter = Rc::new(Waiter::default());
         self.0.waiting.borrow_mut()[place].push_back(Rc::clone(&waiter));
-        let mut leaving = Leaving { queue: self, class, waiter: Some(Rc::clone(&waiter)) };
+        let mut guard = CancelGuard { queue: self, class, waiter: Some(Rc::clone(&waiter)) };
         poll_fn(|context| {
             if waiter.has_turn.get() {
                 return Poll::Ready(());
@@ -69,7 +69,7 @@ impl IoQueue {
             Poll::Pending
         })
         .await;
-        leaving.waiter = None;
+        guard.waiter = None;
         IoTurn { queue: self.clone(), class }
     }
 
@@ -95,7 +95,7 @@ impl IoQueue {
     }
 
     /// Grants turns to the waiters that may start now, highest priority first.
-    fn pass_on(&self) {
+    fn grant_turns(&self) {
         for place in 0..CLASSES {
             while self.may_begin(place) {
                 let Some(waiter) = self.0.waiting.borrow_mut()[place].pop_front() else { break };
@@ -110,19 +110,19 @@ impl IoQueue {
 impl Drop for IoTurn {
     fn drop(&mut self) {
         self.queue.count(self.class as usize, -1);
-        self.queue.pass_on();
+        self.queue.grant_turns();
     }
 }
 
 /// On cancellation, removes the waiter from the queue, or releases the turn that it was granted
 /// meanwhile.
-struct Leaving<'a> {
+struct CancelGuard<'a> {
     queue: &'a IoQueue,
     class: IoClass,
     waiter: Option<Rc<Waiter>>,
 }
 
-impl Drop for Leaving<'_> {
+impl Drop for CancelGuard<'_> {
     fn drop(&mut self) {
         let Some(waiter) = self.waiter.take() else { return };
         if waiter.has_turn.get() {
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gives_up_leaves_no_trace() {
+    fn a_cancelled_waiter_leaves_no_trace() {
         let queue = IoQueue::default();
         let reads: Vec<IoTurn> = (0..64).map_while(|_| now(&queue, IoClass::Read)).collect();
         {

@@ -46,7 +46,7 @@ pub enum Offered {
 /// The state of buffered and in-flight writes.
 #[derive(Default)]
 pub(super) struct Writer {
-    gathering: Option<Gathering>,
+    batch: Option<WriteBatch>,
     pool: Vec<Buffer>,
     /// Allocated buffers: the one being filled, those being written, and those in `pool`.
     buffers: usize,
@@ -65,7 +65,7 @@ pub(super) struct Writer {
 }
 
 /// Consecutive records that will be written in one operation.
-struct Gathering {
+struct WriteBatch {
     number: u64,
     bytes: GatherList,
     segment: u32,
@@ -250,7 +250,7 @@ impl Area {
             self.reclaim_soon();
             return if self.is_making_room() { Offered::Busy } else { Offered::Refused };
         }
-        if !self.open_room(pages, is_carry_over) || !self.buffer_room(pages) {
+        if !self.ensure_segment_room(pages, is_carry_over) || !self.ensure_buffer_room(pages) {
             return if self.is_making_room() { Offered::Busy } else { Offered::Refused };
         }
         self.put(offer);
@@ -259,11 +259,11 @@ impl Area {
 
     /// Ensures that the current buffer has room for a record of `pages` pages. Returns false if no
     /// buffer is free.
-    fn buffer_room(self: &Rc<Self>, pages: u32) -> bool {
+    fn ensure_buffer_room(self: &Rc<Self>, pages: u32) -> bool {
         let has_room = {
             let writer = self.writer.borrow();
-            let gathering = writer.gathering.as_ref();
-            gathering.is_some_and(|it| it.bytes.room() >= pages as usize * PAGE_BYTES)
+            let batch = writer.batch.as_ref();
+            batch.is_some_and(|it| it.bytes.room() >= pages as usize * PAGE_BYTES)
         };
         if has_room {
             return true;
@@ -280,7 +280,7 @@ impl Area {
 
     pub(super) fn writes_are_in_flight(&self) -> bool {
         let writer = self.writer.borrow();
-        !writer.writing.is_empty() || writer.gathering.is_some()
+        !writer.writing.is_empty() || writer.batch.is_some()
     }
 
     pub(super) fn is_being_written(&self, segment: u32) -> bool {
@@ -298,12 +298,12 @@ impl Area {
 
     /// Ensures that the open segment has room for a record of `pages` pages. Returns false if no
     /// segment can be opened.
-    fn open_room(self: &Rc<Self>, pages: u32, is_carry_over: bool) -> bool {
+    fn ensure_segment_room(self: &Rc<Self>, pages: u32, is_carry_over: bool) -> bool {
         if self.segments.borrow().has_room(pages) {
             return true;
         }
         // A new segment begins with a new buffer.
-        if !self.writer.borrow().has_buffer() && self.writer.borrow().gathering.is_none() {
+        if !self.writer.borrow().has_buffer() && self.writer.borrow().batch.is_none() {
             return false;
         }
         self.submit();
@@ -331,13 +331,13 @@ impl Area {
             first_page = 0;
         }
         let (bytes, records) = (buffer.into(), Vec::new());
-        writer.gathering = Some(Gathering { number, bytes, segment, life, first_page, records });
+        writer.batch = Some(WriteBatch { number, bytes, segment, life, first_page, records });
         drop((writer, segments));
         let area = Rc::clone(self);
         self.reactor.spawn(async move {
             area.reactor.sleep(GATHER_TIME).await;
             let is_still_gathered =
-                area.writer.borrow().gathering.as_ref().is_some_and(|it| it.number == number);
+                area.writer.borrow().batch.as_ref().is_some_and(|it| it.number == number);
             if is_still_gathered {
                 area.submit();
             }
@@ -348,9 +348,9 @@ impl Area {
     /// Appends a record to the current buffer, which must have room for it.
     fn put(&self, offer: &mut Offer<'_>) {
         let mut writer = self.writer.borrow_mut();
-        let gathering = writer.gathering.as_mut().expect("there is room in it");
+        let batch = writer.batch.as_mut().expect("there is room in it");
         let (header_pages, pages) = (offer.header_pages(), offer.pages());
-        let buffer = gathering.bytes.buffer_mut();
+        let buffer = batch.bytes.buffer_mut();
         let mut data_offset = buffer.len() + header_pages as usize * PAGE_BYTES;
         let bytes = &mut buffer.unfilled_mut()[..pages as usize * PAGE_BYTES];
         let (header_bytes, data) = bytes.split_at_mut(header_pages as usize * PAGE_BYTES);
@@ -363,7 +363,7 @@ impl Area {
         rest.fill(0);
         let copied = &data[offer.leased_bytes()..offer.data_bytes()];
         let pieces: Vec<&[u8]> = offer.leases.iter().map(|it| &it[..]).chain([copied]).collect();
-        let seed = PageSeed { block: offer.block, life: gathering.life };
+        let seed = PageSeed { block: offer.block, life: batch.life };
         let header = RecordHeader::of_pieces(seed, offer.identity, offer.first_byte, &pieces);
         let mut segments = self.segments.borrow_mut();
         let open = segments.open.as_mut().expect("the gathering's segment is open");
@@ -373,7 +373,7 @@ impl Area {
         buffer.advance(pages as usize * PAGE_BYTES);
         for lease in offer.leases.drain(..) {
             data_offset += lease.len();
-            gathering.bytes.replace(data_offset - lease.len(), lease);
+            batch.bytes.replace(data_offset - lease.len(), lease);
         }
 
         let (first_byte, data_bytes) = (header.first_byte, header.data_bytes);
@@ -384,18 +384,18 @@ impl Area {
         let uses = offer.carried_uses.unwrap_or(0);
         let run = Run { place, first_byte, data_bytes, header_pages, uses };
         debug_assert_eq!(run.pages(), pages, "a run knows its pages");
-        gathering.records.push(Gathered { run, header: Rc::new(header), share: offer.share });
+        batch.records.push(Gathered { run, header: Rc::new(header), share: offer.share });
         writer.unindexed += 1;
         writer.unindexed_bytes.add(offer.share, u64::from(pages) * PAGE_BYTES as u64);
     }
 
     /// Starts to write the gathered records.
     pub(super) fn submit(self: &Rc<Self>) {
-        let Some(gathering) = self.writer.borrow_mut().gathering.take() else { return };
-        let pin = self.begin_write(gathering.segment);
+        let Some(batch) = self.writer.borrow_mut().batch.take() else { return };
+        let pin = self.begin_write(batch.segment);
         let area = Rc::clone(self);
         self.reactor.spawn(async move {
-            let Gathering { bytes, segment, life, first_page, records, .. } = gathering;
+            let WriteBatch { bytes, segment, life, first_page, records, .. } = batch;
             let offset = area.segments.borrow().offset(segment, first_page);
             let (is_written, mut buffer) = area.write(bytes, offset).await;
             area.writer.borrow_mut().note_ended(&records);

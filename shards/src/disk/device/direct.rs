@@ -14,7 +14,7 @@ use crate::io::buffer::Buffer;
 use crate::sys;
 
 /// Filesystems that accept `O_DIRECT` but may keep the data in memory, by magic number.
-const PRETENDERS: [(u64, &str); 3] = [
+const BUFFERING_FILESYSTEMS: [(u64, &str); 3] = [
     (0x0102_1994, "tmpfs, which stores it in memory"),
     (0x8584_58f6, "ramfs, which stores it in memory"),
     (0x794c_7630, "overlayfs, which may copy it; use a volume or a bind mount instead"),
@@ -27,7 +27,7 @@ pub(super) fn of_filesystem(file: &File, kind: Kind) -> Access {
         return Access::Direct;
     }
     let magic = sys::file::filesystem(file).map_or(0, |it| it.magic);
-    match PRETENDERS.iter().find(|(pretender, _)| *pretender == magic) {
+    match BUFFERING_FILESYSTEMS.iter().find(|(known, _)| *known == magic) {
         Some((_, name)) => Access::Buffered(format!("it is on {name}")),
         None => Access::Direct,
     }

@@ -8,7 +8,7 @@ use nilas_base::MIB;
 
 use crate::disk::format::{AreaKind, FORMAT_VERSION, Unreadable};
 
-const CURE_OF_NO_ROOM: &str = "Free some space, lower the disk budgets, or choose another path.";
+const NO_SPACE_REMEDY: &str = "Free some space, lower the disk budgets, or choose another path.";
 
 /// An unusable device. The message has no final full stop, and [`DeviceError::cure`] gives the
 /// remedy.
@@ -114,12 +114,12 @@ impl DeviceError {
             DeviceProblem::Unsuitable => {
                 "Choose a directory for the cache file, or a block device.".to_owned()
             }
-            DeviceProblem::Failed { cause, .. } => self.cure_of_failure(cause),
+            DeviceProblem::Failed { cause, .. } => self.remedy_for_failure(cause),
             DeviceProblem::InUse => {
                 "Stop the other process or unmount it, or give each node a device of its own."
                     .to_owned()
             }
-            DeviceProblem::NoRoom { .. } => CURE_OF_NO_ROOM.to_owned(),
+            DeviceProblem::NoRoom { .. } => NO_SPACE_REMEDY.to_owned(),
             DeviceProblem::TooSmall { .. } => {
                 "Lower the disk budgets, or use a larger device.".to_owned()
             }
@@ -141,7 +141,7 @@ impl DeviceError {
         }
     }
 
-    fn cure_of_failure(&self, cause: &io::Error) -> String {
+    fn remedy_for_failure(&self, cause: &io::Error) -> String {
         let path = self.path.display();
         match cause.kind() {
             io::ErrorKind::ReadOnlyFilesystem => {
@@ -155,7 +155,7 @@ impl DeviceError {
             io::ErrorKind::NotADirectory => {
                 format!("Choose a directory: a component of {path} is a file.")
             }
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => CURE_OF_NO_ROOM.to_owned(),
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => NO_SPACE_REMEDY.to_owned(),
             _ => "Check the kernel log (dmesg) for disk errors, or choose another path.".to_owned(),
         }
     }

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_journal_that_was_given_up_gets_its_larger_budget() {
+    fn a_void_journal_gets_its_larger_budget() {
         let folder = tempfile::tempdir().unwrap();
         let device = open_device(&plan(folder.path(), [17, 16, 8])).unwrap();
         let place = device.superblock.place(AreaKind::Mappings, 1).unwrap();

@@ -60,7 +60,7 @@ impl fmt::Display for Fresh {
 }
 
 /// The decision about a device's content.
-pub(super) struct Verdict {
+pub(super) struct ContentDecision {
     pub(super) content: Content,
     /// The resulting layout.
     pub(super) layout: Layout,
@@ -71,23 +71,23 @@ pub(super) struct Verdict {
 }
 
 /// `wanted` is the plan's layout for an empty device.
-pub(super) fn judge(
+pub(super) fn decide(
     file: &File,
     kind: Kind,
     plan: &DevicePlan,
     wanted: Layout,
     pooling: Pooling,
-) -> Result<Verdict, DeviceProblem> {
+) -> Result<ContentDecision, DeviceProblem> {
     let (head, device_bytes) = read_head(file)?;
     let fresh = |why| {
         let (content, layout) = (Content::Fresh(why), wanted.clone());
-        Ok(Verdict { content, layout, grown_bytes: 0, is_mended: false })
+        Ok(ContentDecision { content, layout, grown_bytes: 0, is_mended: false })
     };
     match decode(&head) {
         Ok(found) => match kept_or_pooled(file, plan, &found, &wanted, pooling) {
             Err(why) => fresh(why),
             Ok(_) if device_bytes < found.superblock.device_bytes => fresh(Fresh::Short),
-            Ok(layout) => Ok(Verdict {
+            Ok(layout) => Ok(ContentDecision {
                 content: Content::Kept,
                 grown_bytes: layout.superblock.device_bytes - found.superblock.device_bytes,
                 layout,

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_are_as_long_as_leaves_each_area_enough_of_them() {
+    fn segments_are_the_largest_that_give_each_area_enough() {
         let usual = |shards| plan(shards, 10 * GIB, GIB, 256 * MIB);
         assert_eq!(segment_mib(&usual(1)), 64);
         assert_eq!(segment_mib(&usual(2)), 32);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_budget_is_named_with_the_least_that_works() {
+    fn a_refused_budget_is_reported_with_the_minimum() {
         let refusal = plan(3, GIB, 95 * MIB, GIB).lay_out(ID).expect_err("96 MiB are the least");
         assert_eq!(
             refusal.to_string(),
@@ -217,7 +217,7 @@ mod tests {
         }
 
         #[test]
-        fn the_least_budget_that_is_named_works_and_less_does_not(plan in plans()) {
+        fn the_reported_minimum_budget_is_exact(plan in plans()) {
             let mut plan = plan;
             while let Err(refusal) = plan.lay_out(ID) {
                 let DeviceProblem::BudgetTooSmall { kind, bytes_min, .. } = refusal else {

@@ -60,7 +60,7 @@ fn place_bytes(path: &Path) -> u64 {
 }
 
 #[test]
-fn what_was_on_a_block_device_is_discarded_when_it_is_laid_out_and_never_later() {
+fn a_block_device_is_discarded_only_when_it_is_formatted() {
     let Some(raw) = Loop::full() else { return };
     let before = place_bytes(&raw.image);
     assert!(before >= DEVICE_BYTES - MIB, "{before}");

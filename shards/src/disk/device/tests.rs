@@ -79,7 +79,7 @@ fn flip_both(file: &fs::File, place: u64) {
 }
 
 #[test]
-fn what_was_laid_out_is_kept_with_all_that_it_holds() {
+fn a_formatted_device_keeps_its_content() {
     let folder = folder();
     let plan = plan(folder.path(), 2);
     let device = reopened(&plan, |_| (), &plan);
@@ -91,7 +91,7 @@ fn what_was_laid_out_is_kept_with_all_that_it_holds() {
 }
 
 #[test]
-fn a_new_device_is_a_file_of_its_users_alone_that_has_all_its_place() {
+fn a_new_device_is_a_private_preallocated_file() {
     let folder = folder();
     let device = open(&plan(folder.path(), 1));
     assert_eq!(device.content, Content::Fresh(Fresh::New));
@@ -103,7 +103,7 @@ fn a_new_device_is_a_file_of_its_users_alone_that_has_all_its_place() {
 }
 
 #[test]
-fn another_layout_is_an_empty_cache_and_the_reason_is_told() {
+fn another_layout_is_an_empty_cache_and_the_reason_is_reported() {
     let folder = folder();
     let one = plan(folder.path(), 1);
     let two = plan(folder.path(), 2);
@@ -144,7 +144,7 @@ fn another_layout_is_an_empty_cache_and_the_reason_is_told() {
 }
 
 #[test]
-fn a_damaged_copy_of_the_superblock_is_mended_from_the_other() {
+fn a_damaged_copy_of_the_superblock_is_restored_from_the_other() {
     let folder = folder();
     let plan = plan(folder.path(), 1);
     for (damaged, other) in [(0, 1), (1, 0)] {
@@ -200,7 +200,7 @@ fn a_newer_version_of_the_format_is_refused_and_left_as_it_is() {
 }
 
 #[test]
-fn a_file_of_somebody_elses_is_refused_and_left_as_it_is() {
+fn a_foreign_file_is_refused_and_left_as_it_is() {
     let folder = folder();
     let plan = plan(folder.path(), 1);
     let path = folder.path().join("nilas.cache");
@@ -235,7 +235,7 @@ fn a_truncated_file_is_an_empty_cache_of_full_length() {
 }
 
 #[test]
-fn a_file_with_holes_gets_its_place_before_it_is_kept() {
+fn a_sparse_file_is_preallocated_before_it_is_kept() {
     let folder = folder();
     let plan = plan(folder.path(), 1);
     let hole = |file: &fs::File| {
@@ -288,7 +288,7 @@ fn no_two_nodes_use_one_device() {
 }
 
 #[test]
-fn a_device_that_is_let_go_of_in_a_moment_is_waited_for() {
+fn opening_waits_briefly_for_a_locked_device() {
     let folder = folder();
     let plan = plan(folder.path(), 1);
     let first = open(&plan);
@@ -302,7 +302,7 @@ fn a_device_that_is_let_go_of_in_a_moment_is_waited_for() {
 }
 
 #[test]
-fn a_path_that_leads_to_no_directory_is_refused_with_its_cure() {
+fn a_path_that_is_not_a_directory_is_refused_with_a_remedy() {
     let folder = folder();
     let file = folder.path().join("file");
     fs::write(&file, "text").expect("it can be written");
@@ -328,7 +328,7 @@ fn a_directory_that_takes_no_files_is_refused_before_and_at_the_start() {
 }
 
 #[test]
-fn a_full_filesystem_is_told_at_start_and_costs_nothing_that_was_there() {
+fn a_full_filesystem_is_reported_at_startup_and_loses_no_content() {
     let folder = folder();
     let plan = plan(folder.path(), 1);
     let id = open(&plan).superblock.device;
@@ -346,7 +346,7 @@ fn a_full_filesystem_is_told_at_start_and_costs_nothing_that_was_there() {
 }
 
 #[test]
-fn a_check_tells_what_a_start_would_do_and_makes_nothing() {
+fn a_check_predicts_startup_and_creates_nothing() {
     let folder = folder();
     let (one, two) = (plan(folder.path(), 1), plan(folder.path(), 2));
     let checked = |plan| check_device(plan).expect("it could be opened");
@@ -391,7 +391,7 @@ fn a_filesystem_in_memory_is_not_taken_for_direct() {
 }
 
 #[test]
-fn a_block_device_is_not_judged_by_the_filesystem_that_has_its_name() {
+fn a_block_device_ignores_the_filesystem_of_its_device_node() {
     // Like /dev, this filesystem is in memory.
     let file = tempfile::tempfile_in("/dev/shm").expect("Linux has a filesystem in memory");
     assert_eq!(direct::of_filesystem(&file, Kind::BlockDevice), Access::Direct);

@@ -164,13 +164,13 @@ impl<'a> Batch<'a> {
             return Err(Unreadable::Checksum);
         }
         let mut fields = FieldReader::new(&bytes[MAGIC.len() + 2..]);
-        let (told_area, checksum) = (fields.u16(), fields.u32());
-        let (told_device, owner) = (DeviceId(fields.array()), fields.array());
-        let told_page = fields.u32();
+        let (stored_area, checksum) = (fields.u16(), fields.u32());
+        let (stored_device, owner) = (DeviceId(fields.array()), fields.array());
+        let stored_page = fields.u32();
         let (count, length) = (fields.u32(), fields.u32() as usize);
         let (number, generation) = (fields.u64(), Generation(fields.u64()));
         let previous = fields.u32();
-        if (told_device, told_area, told_page) != (device, area, page) {
+        if (stored_device, stored_area, stored_page) != (device, area, page) {
             return Err(Unreadable::Misplaced);
         }
         let entries = &bytes[FIXED_BYTES..][..length];
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_that_of_its_place_alone() {
+    fn a_batch_is_valid_only_at_its_position() {
         let (bytes, _) = HEADER.encode(&entries(&[b"entry".to_vec()]));
         let elsewhere = Err(Unreadable::Misplaced);
         assert_eq!(Batch::decode(&bytes, DEVICE, 2, 78), elsewhere);
@@ -316,7 +316,7 @@ mod tests {
         }
 
         #[test]
-        fn no_single_flipped_bit_is_believed(
+        fn every_flipped_bit_is_detected(
             of in vec(vec(any::<u8>(), 0..600), 0..20),
             at in any::<prop::sample::Index>(),
             bit in 0_u8..8,

@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_makes_those_needless_whose_bytes_it_has() {
+    fn a_record_supersedes_those_that_it_covers() {
         let mut index = DiskIndex::default();
         index.insert(block(0), run(1, 0, 2));
         index.insert(block(0), run(2, 2, 4));
@@ -469,7 +469,7 @@ mod tests {
     proptest! {
         /// The model is a list of all records that were neither superseded nor removed.
         #[test]
-        fn the_index_knows_every_record_that_it_has_not_given_back(steps in vec(step(), 1..120)) {
+        fn the_index_has_every_record_that_was_not_superseded(steps in vec(step(), 1..120)) {
             let mut index = DiskIndex::default();
             let mut known: Vec<(BlockId, Run)> = Vec::new();
             for (number, step) in (0..).zip(steps) {

@@ -97,16 +97,16 @@ impl Ledger {
         }
         let bytes = &bytes[..PAGE_BYTES];
         let mut fields = FieldReader::new(&bytes[MAGIC.len()..]);
-        let (version, told_area, _checksum) = (fields.u16(), fields.u16(), fields.u32());
+        let (version, stored_area, _checksum) = (fields.u16(), fields.u16(), fields.u32());
         if version != FORMAT_VERSION {
             return Err(Unreadable::Version(version));
         }
         if !is_sealed(bytes, CHECKSUM_PLACE) {
             return Err(Unreadable::Checksum);
         }
-        let (told_device, owner) = (DeviceId(fields.array()), fields.array());
-        let (told_page, void) = (fields.u32(), fields.u32());
-        if (told_device, told_area, told_page) != (device, area, page) {
+        let (stored_device, owner) = (DeviceId(fields.array()), fields.array());
+        let (stored_page, void) = (fields.u32(), fields.u32());
+        if (stored_device, stored_area, stored_page) != (device, area, page) {
             return Err(Unreadable::Misplaced);
         }
         let (generation, sequence) = (Generation(fields.u64()), fields.u64());
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ledger_is_that_of_its_place_alone() {
+    fn a_ledger_is_valid_only_at_its_position() {
         let bytes = LEDGER.encode(1);
         assert_eq!(decode(&bytes), Ok(LEDGER));
         let elsewhere = Err(Unreadable::Misplaced);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_names_no_batch_yet_is_possible_and_stranger_ones_are_not() {
+    fn an_empty_ledger_is_valid_and_inconsistent_ones_are_not() {
         let with = |first, durable| decode(&Ledger { first, durable, ..LEDGER }.encode(1));
         assert!(with(1, 0).is_ok());
         assert!(with(21, 20).is_ok());
@@ -199,7 +199,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_single_flipped_bit_is_believed(at in 0..PAGE_BYTES, bit in 0_u8..8) {
+        fn every_flipped_bit_is_detected(at in 0..PAGE_BYTES, bit in 0_u8..8) {
             let mut bytes = LEDGER.encode(1);
             bytes[at] ^= 1 << bit;
             prop_assert!(decode(&bytes).is_err());

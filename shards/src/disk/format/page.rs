@@ -110,7 +110,7 @@ mod tests {
         SegmentHeader { device: DeviceId([0; 16]), area: 0, number: 0, generation: Generation(0) };
 
     #[test]
-    fn a_pages_checksum_is_that_of_its_bytes_at_its_place_alone() {
+    fn a_page_checksum_covers_its_bytes_and_position() {
         let block = BlockId { version: [7; 16], index: 3 };
         let seed = PageSeed { block, life: LIFE };
         let page = [0x5a; PAGE_BYTES];
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_of_zeros_is_not_what_a_device_of_zeros_would_prove() {
+    fn a_zeroed_device_does_not_verify_as_a_page_of_zeros() {
         let seed = PageSeed { block: BlockId { version: [0; 16], index: 0 }, life: LIFE };
         assert_ne!(seed.checksum(0, &[0; PAGE_BYTES]), 0);
     }

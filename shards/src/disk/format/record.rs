@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_of_another_life_of_its_segment_belongs_elsewhere() {
+    fn a_header_of_another_generation_is_misplaced() {
         let bytes = header(b"identity", b"data").encode(PAGE, b"data");
         let next = SegmentHeader { generation: Generation(78), ..LIFE };
         let read = RecordHeader::decode(&bytes, next, PAGE);
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_is_that_of_its_place_alone() {
+    fn a_header_is_valid_only_at_its_position() {
         let bytes = header(b"identity", b"data").encode(PAGE, b"data");
         let elsewhere = [
             (SegmentHeader { area: 1, ..LIFE }, PAGE),
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn its_fields_take_as_many_bytes_as_are_reckoned() {
+    fn the_fields_have_the_computed_size() {
         let identity = vec![0xff; PAGE_BYTES / 2];
         let pages = (PAGE_BYTES - FIXED_BYTES - identity.len()) / 4;
         let data = vec![1; pages * PAGE_BYTES];
@@ -369,7 +369,7 @@ mod tests {
         }
 
         #[test]
-        fn no_single_flipped_bit_is_believed(
+        fn every_flipped_bit_is_detected(
             data in vec(any::<u8>(), 1..2 * PAGE_BYTES),
             at in any::<prop::sample::Index>(),
             bit in 0_u8..8,

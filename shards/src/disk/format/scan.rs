@@ -109,7 +109,7 @@ pub struct SegmentScan {
     /// The size of the first read from the segment's end.
     tail_bytes: usize,
     /// The first page and the page count of the pending read.
-    asked: (u32, u32),
+    requested: (u32, u32),
     found: ScannedSegment,
 }
 
@@ -136,7 +136,7 @@ impl SegmentScan {
     pub fn new(place: AreaPlace, number: u32) -> SegmentScan {
         let found = ScannedSegment::without_header(ScanFault::Unread);
         let tail_bytes = place.segment_bytes as usize / TAIL_DIVISOR;
-        SegmentScan { place, number, stage: Stage::New, tail_bytes, asked: (0, 0), found }
+        SegmentScan { place, number, stage: Stage::New, tail_bytes, requested: (0, 0), found }
     }
 
     /// Sizes the first read from the segment's end for a summary of `summary_bytes`, as seen in
@@ -154,11 +154,11 @@ impl SegmentScan {
     /// If the scan is already complete.
     pub fn step(&mut self, read: Option<Result<&[u8], ()>>) -> ScanStep {
         let bytes = match read {
-            Some(Ok(bytes)) if bytes.len() == self.asked.1 as usize * PAGE_BYTES => Ok(bytes),
+            Some(Ok(bytes)) if bytes.len() == self.requested.1 as usize * PAGE_BYTES => Ok(bytes),
             _ => Err(ScanFault::Unread),
         };
         self.stage = match std::mem::replace(&mut self.stage, Stage::Done) {
-            Stage::New => self.ask(0, PAGE_BYTES, Stage::Header),
+            Stage::New => self.request(0, PAGE_BYTES, Stage::Header),
             Stage::Header => self.take_header(bytes),
             Stage::Tail => self.take_tail(bytes),
             Stage::Summary { read, bytes: length } => self.take_summary(bytes, read, length),
@@ -169,7 +169,7 @@ impl SegmentScan {
             let rest = ScannedSegment::without_header(ScanFault::Unread);
             return ScanStep::Done(std::mem::replace(&mut self.found, rest));
         }
-        let (page, pages) = self.asked;
+        let (page, pages) = self.requested;
         ScanStep::Read {
             offset: u64::from(page) * PAGE_BYTES as u64,
             bytes: pages as usize * PAGE_BYTES,
@@ -181,9 +181,9 @@ impl SegmentScan {
     }
 
     /// Requests `bytes` bytes from `page` on, up to the end of the segment.
-    fn ask(&mut self, page: u32, bytes: usize, stage: Stage) -> Stage {
+    fn request(&mut self, page: u32, bytes: usize, stage: Stage) -> Stage {
         let pages = pages_of(bytes) as u32;
-        self.asked = (page, pages.min(self.segment_pages() - page));
+        self.requested = (page, pages.min(self.segment_pages() - page));
         stage
     }
 
@@ -199,7 +199,7 @@ impl SegmentScan {
                 self.found.header = Ok(header);
                 let tail = pages_of(self.tail_bytes) as u32;
                 let page = self.segment_pages().saturating_sub(tail);
-                self.ask(page, self.tail_bytes, Stage::Tail)
+                self.request(page, self.tail_bytes, Stage::Tail)
             }
         }
     }
@@ -208,7 +208,7 @@ impl SegmentScan {
         match tail.and_then(|tail| Ok((tail, self.summary_bytes(tail)?))) {
             Err(fault) => self.without_summary(fault),
             Ok((tail, bytes)) if bytes <= tail.len() => self.end_with_summary(tail),
-            Ok((_, bytes)) => self.ask_for_summary(Vec::with_capacity(bytes), bytes),
+            Ok((_, bytes)) => self.request_summary(Vec::with_capacity(bytes), bytes),
         }
     }
 
@@ -226,10 +226,10 @@ impl SegmentScan {
         }
     }
 
-    fn ask_for_summary(&mut self, read: Vec<u8>, bytes: usize) -> Stage {
+    fn request_summary(&mut self, read: Vec<u8>, bytes: usize) -> Stage {
         let missing = bytes - read.len();
         let page = self.segment_pages() - pages_of(missing) as u32;
-        self.ask(page, missing.min(PIECE_BYTES), Stage::Summary { read, bytes })
+        self.request(page, missing.min(PIECE_BYTES), Stage::Summary { read, bytes })
     }
 
     fn take_summary(
@@ -243,7 +243,7 @@ impl SegmentScan {
             Ok(piece) => read.extend_from_slice(piece),
         }
         if read.len() < bytes {
-            return self.ask_for_summary(read, bytes);
+            return self.request_summary(read, bytes);
         }
         self.end_with_summary(&read)
     }
@@ -265,12 +265,12 @@ impl SegmentScan {
 
     fn without_summary(&mut self, fault: ScanFault) -> Stage {
         self.found.summary = Err(fault);
-        self.ask(1, PIECE_BYTES, Stage::Records { page: 1 })
+        self.request(1, PIECE_BYTES, Stage::Records { page: 1 })
     }
 
     /// Processes the pages that were read from `first` on.
     fn take_records(&mut self, piece: Result<&[u8], ScanFault>, first: u32) -> Stage {
-        let end = first + self.asked.1;
+        let end = first + self.requested.1;
         let next = match piece {
             Ok(piece) => self.records_of(piece, first),
             Err(fault) => {
@@ -282,7 +282,7 @@ impl SegmentScan {
             return Stage::Done;
         }
         let bytes = if next > end { HOP_BYTES } else { PIECE_BYTES };
-        self.ask(next, bytes, Stage::Records { page: next })
+        self.request(next, bytes, Stage::Records { page: next })
     }
 
     /// Finds the records that begin in a piece. Returns the page at which to continue.
@@ -291,8 +291,10 @@ impl SegmentScan {
         let mut page = first;
         while page < end {
             let rest = &piece[(page - first) as usize * PAGE_BYTES..];
-            let told_bytes = RecordHeader::pages_told_by(rest).map(|pages| pages * PAGE_BYTES);
-            if end < self.segment_pages() && told_bytes.is_ok_and(|told| told > rest.len()) {
+            let declared_bytes = RecordHeader::pages_told_by(rest).map(|pages| pages * PAGE_BYTES);
+            if end < self.segment_pages()
+                && declared_bytes.is_ok_and(|declared| declared > rest.len())
+            {
                 return page;
             }
             page = match self.record_at(page, rest) {

@@ -211,7 +211,7 @@ impl Summary {
         let (records, generation) = (foot.u32(), Generation(foot.u64()));
         let seed = SegmentHeader { generation, ..life }.seed();
         let is_sealed = is_sealed_bound(&seed, bytes, foot_at + FOOT_CHECKSUM_PLACE);
-        if !is_sealed && !is_believed_unchecked() {
+        if !is_sealed && !is_checksum_ignored() {
             return Err(Unreadable::Checksum);
         }
         if generation != life.generation {
@@ -249,7 +249,7 @@ fn decode_entry(fields: &mut FieldReader<'_>) -> SummaryEntry {
 }
 
 /// Fault injection: a summary's checksum is ignored.
-fn is_believed_unchecked() -> bool {
+fn is_checksum_ignored() -> bool {
     crate::mutation::DiskMutation::SummaryUnchecked.is_planted()
 }
 
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_page_is_that_of_its_segment_alone() {
+    fn a_first_page_is_valid_only_for_its_segment() {
         let page = header().encode();
         assert_eq!(SegmentHeader::decode(&page, DEVICE, 2, 6), Ok(header()));
         let elsewhere = Err(Unreadable::Misplaced);
@@ -310,14 +310,14 @@ mod tests {
     }
 
     #[test]
-    fn a_summary_of_another_life_belongs_elsewhere() {
+    fn a_summary_of_another_generation_is_misplaced() {
         let next = SegmentHeader { generation: Generation(32), ..header() };
         let read = Summary::decode(&summary(3).encode(), SEGMENT_BYTES, next);
         assert_eq!(read, Err(Unreadable::Misplaced));
     }
 
     #[test]
-    fn a_summary_of_another_device_or_segment_is_not_believed() {
+    fn a_summary_of_another_device_or_segment_is_rejected() {
         let bytes = summary(3).encode();
         for elsewhere in [
             SegmentHeader { device: DeviceId([6; 16]), ..header() },
@@ -357,7 +357,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_single_flipped_bit_is_believed(
+        fn every_flipped_bit_is_detected(
             records in 0_u32..130,
             at in any::<prop::sample::Index>(),
             bit in 0_u8..8,

@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_area_forbids_the_start_whichever_copy_tells_of_it() {
+    fn an_unknown_area_in_either_copy_prevents_startup() {
         let (known, unknown) = (laid_out().encode(), with_kind(4));
         let refusal = Err(Unreadable::UnknownArea(4));
         assert_eq!(Superblock::decode(&unknown), refusal);
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_told_before_its_checksum_is_looked_at() {
+    fn the_version_is_checked_before_the_checksum() {
         let mut bytes = laid_out().encode();
         bytes[8] = 2;
         assert_eq!(Superblock::decode(&bytes), Err(Unreadable::Version(2)));
@@ -366,7 +366,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_single_flipped_bit_is_believed(at in 0..COPY_BYTES, bit in 0_u8..8) {
+        fn every_flipped_bit_is_detected(at in 0..COPY_BYTES, bit in 0_u8..8) {
             let mut bytes = laid_out().encode();
             bytes[at] ^= 1 << bit;
             prop_assert!(Superblock::decode(&bytes).is_err());

@@ -173,5 +173,5 @@ impl OfflineJournals {
 
 async fn write_verified(pages: &AreaPages, page: u32, bytes: &[u8]) -> io::Result<()> {
     pages.write(page, bytes).await?;
-    pages.prove(page, bytes).await
+    pages.verify(page, bytes).await
 }

@@ -91,17 +91,17 @@ impl AreaPages {
     /// Reads pages back and compares them with `bytes`. A misdirected write reports success but
     /// leaves valid old data in place, which could lose a tombstone. A mismatch is retried, because
     /// the read may be at fault.
-    pub(super) async fn prove(&self, mut page: u32, mut bytes: &[u8]) -> io::Result<()> {
+    pub(super) async fn verify(&self, mut page: u32, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let piece = self.contiguous_part(page, bytes);
-            self.prove_contiguous(page, piece).await?;
+            self.verify_contiguous(page, piece).await?;
             page += (piece.len() / PAGE_BYTES) as u32;
             bytes = &bytes[piece.len()..];
         }
         Ok(())
     }
 
-    async fn prove_contiguous(&self, page: u32, bytes: &[u8]) -> io::Result<()> {
+    async fn verify_contiguous(&self, page: u32, bytes: &[u8]) -> io::Result<()> {
         let pages = (bytes.len() / PAGE_BYTES) as u32;
         for _ in 0..TRIES_MAX {
             let reading = self.start_read(page, pages);

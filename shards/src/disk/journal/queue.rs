@@ -7,7 +7,7 @@ use crate::disk::format::Entries;
 
 /// The queue's capacity divided by this is reserved for durable appends, which other appends could
 /// otherwise starve.
-const KEPT_SHARE: usize = 4;
+const RESERVED_DIVISOR: usize = 4;
 
 /// Whether the caller waits for an entry to be durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl Queue {
 
     /// Whether an entry of this size fits. An empty queue accepts any entry.
     pub(super) fn has_room(&self, entry_bytes: usize, urgency: Urgency) -> bool {
-        let kept = if urgency == Urgency::Soon { self.bytes_max / KEPT_SHARE } else { 0 };
+        let kept = if urgency == Urgency::Soon { self.bytes_max / RESERVED_DIVISOR } else { 0 };
         let bytes = self.bytes + Entries::bytes_of(entry_bytes);
         self.batches.is_empty() || bytes <= self.bytes_max - kept
     }

@@ -32,11 +32,11 @@ pub(super) struct Found {
 /// Reads the journal of `owner`, passing each entry to `look`.
 pub(super) async fn read(area: &AreaPages, owner: [u8; 16], look: impl FnMut(&[u8])) -> Found {
     let Ledgers { latest, is_missing } = read_ledgers(area).await;
-    let is_anothers = latest.is_some_and(|ledger| ledger.owner != owner);
+    let has_other_owner = latest.is_some_and(|ledger| ledger.owner != owner);
     let whole = match &latest {
         None => Err(None),
         Some(_) if is_missing => Err(Some(Damage::NoLedger)),
-        Some(_) if is_anothers => Err(None),
+        Some(_) if has_other_owner => Err(None),
         Some(ledger) if ledger.is_void => Err(Some(Damage::Void)),
         Some(ledger) => walk(area, ledger, look).await.map_err(Some),
     };
@@ -54,7 +54,7 @@ pub(super) async fn read(area: &AreaPages, owner: [u8; 16], look: impl FnMut(&[u
     let replay = match damage {
         Some(damage) => Replay::Damaged(damage),
         None if latest.is_none() && !is_blank => Replay::Damaged(Damage::NoLedger),
-        None if is_anothers => Replay::Another,
+        None if has_other_owner => Replay::Another,
         None => Replay::Fresh,
     };
     let unseen = if latest.is_some() || is_blank { 0 } else { OPENINGS_UNSEEN_MAX };

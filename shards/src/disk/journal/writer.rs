@@ -135,7 +135,7 @@ impl Writer {
         // Wake the tasks that wait for room in the queue.
         self.core.settled.raise();
         self.core.area.write(page, &bytes).await?;
-        self.core.area.prove(page, &bytes).await?;
+        self.core.area.verify(page, &bytes).await?;
         self.core.state.borrow_mut().note_written(number, pages, checksum);
         Ok(true)
     }
@@ -176,7 +176,7 @@ impl Writer {
         }
         self.sync().await?;
         for page in area.shape.ledger_pages(ledger.sequence) {
-            area.prove(page, &ledger.encode(page)).await?;
+            area.verify(page, &ledger.encode(page)).await?;
         }
         Ok(())
     }
@@ -197,7 +197,7 @@ impl Writer {
             }
             let is_synced = self.sync().await.is_ok();
             for page in pages {
-                let is_there = self.core.area.prove(page, &ledger.encode(page)).await.is_ok();
+                let is_there = self.core.area.verify(page, &ledger.encode(page)).await.is_ok();
                 is_durable |= is_synced && is_there;
             }
         }

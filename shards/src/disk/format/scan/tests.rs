@@ -161,7 +161,7 @@ fn a_header_that_lies_across_two_pieces_is_found() {
 }
 
 #[test]
-fn what_a_former_life_left_is_nothing() {
+fn data_of_an_earlier_generation_is_ignored() {
     let mut segment = written(MIB, &[(9, 4096); 100]);
     segment.seal();
     segment.open(Generation(41));
@@ -175,7 +175,7 @@ fn what_a_former_life_left_is_nothing() {
 }
 
 #[test]
-fn a_former_summary_that_is_half_overwritten_is_nothing_either() {
+fn a_half_overwritten_old_summary_is_ignored() {
     let mut segment = written(2 * MIB, &[(9, 1); 240]);
     segment.seal();
     assert_eq!(Summary::bytes_of(segment.entries.len()), 3 * PAGE_BYTES);
@@ -201,7 +201,7 @@ fn forged(life: SegmentHeader, page: u32) -> Vec<u8> {
 }
 
 #[test]
-fn what_a_client_forged_is_nothing() {
+fn records_forged_by_a_client_are_ignored() {
     let mut segment = Segment::blank(MIB);
     segment.open(Generation(41));
     segment.write((9, 3 * 4096));
@@ -252,7 +252,7 @@ fn a_broken_header_costs_its_record_alone() {
 }
 
 #[test]
-fn a_record_that_would_leave_the_segment_is_none() {
+fn a_record_that_exceeds_the_segment_is_rejected() {
     let mut segment = written(MIB, &[(9, 4096)]);
     let data = [7; 3 * PAGE_BYTES];
     let block = BlockId { version: [1; 16], index: 0 };
@@ -313,7 +313,7 @@ proptest! {
     }
 
     #[test]
-    fn of_any_bytes_it_makes_apart_records_within_the_segment(
+    fn any_bytes_yield_disjoint_records_within_the_segment(
         records in records(),
         is_sealed: bool,
         spoilt in vec((any::<prop::sample::Index>(), vec(any::<u8>(), 1..5000)), 0..30),

@@ -143,7 +143,7 @@ pub(super) fn an_unfinished_checkpoint_forgets_nothing(body: RingBody) {
     assert_eq!(bench.replay(), whole(&[b"one", b"two", b"three", b"four"]));
 }
 
-pub(super) fn another_owner_begins_anew(body: RingBody) {
+pub(super) fn another_owner_starts_empty(body: RingBody) {
     let bench = Bench::new(body);
     let (opened, _) = bench.open();
     opened.append_durably(&[b"one", b"two"]);
@@ -158,7 +158,7 @@ pub(super) fn another_owner_begins_anew(body: RingBody) {
     assert_eq!(bench.replay(), Replay::Another, "of the first owner nothing is left");
 }
 
-pub(super) fn a_full_queue_drops_and_who_waits_gets_room(body: RingBody) {
+pub(super) fn a_full_queue_drops_entries_but_a_waiter_gets_room(body: RingBody) {
     let bench = Bench::new(body);
     let (opened, _) = bench.open();
     let Opened { reactor, journal } = &opened;
@@ -180,7 +180,7 @@ pub(super) fn a_full_queue_drops_and_who_waits_gets_room(body: RingBody) {
     assert_eq!(entries.len() as u64, appended + 2);
 }
 
-pub(super) fn a_full_area_fails_and_is_not_believed_again(body: RingBody) {
+pub(super) fn a_full_area_fails_and_is_not_replayed(body: RingBody) {
     let bench = Bench::new(body);
     let (opened, _) = bench.open();
     let Opened { reactor, journal } = &opened;
@@ -205,7 +205,7 @@ pub(super) fn a_full_area_fails_and_is_not_believed_again(body: RingBody) {
     assert_eq!(bench.replay(), whole(&[b"again"]));
 }
 
-pub(super) fn a_file_that_cannot_be_written_is_not_believed(body: RingBody) {
+pub(super) fn an_unwritable_file_is_not_trusted(body: RingBody) {
     let bench = Bench::new(body);
     let (opened, _) = bench.open();
     opened.append_durably(&[b"one"]);

@@ -59,7 +59,7 @@ pub(super) fn one_copy_of_the_ledger_is_enough(body: RingBody) {
     }
 }
 
-pub(super) fn without_a_ledger_nothing_is_believed(body: RingBody) {
+pub(super) fn without_a_ledger_nothing_is_trusted(body: RingBody) {
     let (bench, _, bytes) = stopped(body, 6);
     for blank in [0, 0xee] {
         let replay = replay_after(&bench, &bytes, |bench| {
@@ -150,7 +150,7 @@ pub(super) fn an_older_content_of_a_segment_is_damage(body: RingBody) {
 
 /// The first run leaves batches that the second does not replay, because an earlier one is missing.
 /// Their positions and numbers continue what the second run writes, but they must not be replayed.
-pub(super) fn what_an_earlier_opening_left_behind_is_not_taken(body: RingBody) {
+pub(super) fn leftovers_of_an_earlier_generation_are_not_replayed(body: RingBody) {
     let bench = Bench::new(body);
     let (opened, _) = bench.open();
     opened.append_durably(&[b"one"]);

@@ -30,7 +30,7 @@ struct Checkpoint {
 }
 
 #[derive(Default)]
-struct Book {
+struct HistoryState {
     now: u64,
     records: Vec<Record>,
     /// The start of the last completed checkpoint. Older entries are no longer live.
@@ -40,7 +40,7 @@ struct Book {
 
 /// A handle to the history. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct History(Rc<RefCell<Book>>);
+pub(super) struct History(Rc<RefCell<HistoryState>>);
 
 impl History {
     /// Appends an entry of about `length` bytes, without durability.
@@ -114,7 +114,7 @@ impl History {
                 let found: Result<Vec<usize>, String> =
                     entries.iter().map(|entry| self.number(entry)).collect();
                 let found = found?;
-                self.judge(&found)?;
+                self.check(&found)?;
                 found
             }
             Replay::Fresh | Replay::Another | Replay::Damaged(_) => Vec::new(),
@@ -132,7 +132,7 @@ impl History {
         Ok(())
     }
 
-    fn judge(&self, found: &[usize]) -> Result<(), String> {
+    fn check(&self, found: &[usize]) -> Result<(), String> {
         let book = self.0.borrow();
         let mut latest_begin = 0;
         let mut seen = HashSet::default();

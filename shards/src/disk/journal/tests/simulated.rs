@@ -28,7 +28,7 @@ enum Trouble {
     /// One segment at a time is damaged between runs.
     Damage,
     /// The disk has occasional faults of one kind.
-    Sickness,
+    DiskFaults,
     /// Many writes are misdirected.
     Misdirection,
 }
@@ -36,7 +36,7 @@ enum Trouble {
 impl Trouble {
     /// Whether the fault can occur at any time, so that damage is always allowed.
     fn is_constant(self) -> bool {
-        matches!(self, Trouble::Sickness | Trouble::Misdirection)
+        matches!(self, Trouble::DiskFaults | Trouble::Misdirection)
     }
 }
 
@@ -51,7 +51,7 @@ struct Tally {
     interrupted: u64,
 }
 
-struct Play {
+struct Scenario {
     seed: u64,
     trouble: Trouble,
     rng: Rng,
@@ -71,11 +71,11 @@ struct Play {
     tally: Tally,
 }
 
-impl Play {
-    fn new(seed: u64, trouble: Trouble) -> Play {
+impl Scenario {
+    fn new(seed: u64, trouble: Trouble) -> Scenario {
         let world = SimulatedWorld::new(seed);
         let file = world.create_file(OFFSET + (SEGMENTS + 1) * SEGMENT_PAGES * PAGE);
-        Play {
+        Scenario {
             seed,
             trouble,
             rng: Rng::from_seed(seed),
@@ -188,7 +188,7 @@ impl Play {
         if self.trouble == Trouble::Misdirection {
             condition.misdirected_write_one_in = Some(2 + self.rng.below(4));
         }
-        if self.trouble == Trouble::Sickness {
+        if self.trouble == Trouble::DiskFaults {
             let faults = [
                 &mut condition.read_error_one_in,
                 &mut condition.write_error_one_in,
@@ -248,10 +248,10 @@ impl Play {
     }
 }
 
-fn play_all(trouble: Trouble, seeds: u64) -> Result<Tally, String> {
+fn run_all(trouble: Trouble, seeds: u64) -> Result<Tally, String> {
     let mut all = Tally::default();
     for seed in 0..seeds {
-        let tally = Play::new(seed, trouble).run()?;
+        let tally = Scenario::new(seed, trouble).run()?;
         all.whole += tally.whole;
         all.entries += tally.entries;
         all.fresh += tally.fresh;
@@ -263,7 +263,7 @@ fn play_all(trouble: Trouble, seeds: u64) -> Result<Tally, String> {
 }
 
 fn tally(trouble: Trouble, seeds: u64) -> Tally {
-    match play_all(trouble, seeds) {
+    match run_all(trouble, seeds) {
         Ok(tally) => tally,
         Err(wrong) => panic!("{wrong}"),
     }
@@ -281,13 +281,13 @@ fn simulated_damage_to_a_segment_loses_all_or_nothing(seeds: u64) {
     assert!(all.whole > 2 * seeds && all.damaged > seeds / 4, "{all:?}");
 }
 
-fn simulated_a_sick_disk_loses_all_or_nothing(seeds: u64) {
-    let all = tally(Trouble::Sickness, seeds);
+fn simulated_a_faulty_disk_loses_all_or_nothing(seeds: u64) {
+    let all = tally(Trouble::DiskFaults, seeds);
     assert!(all.whole > seeds && all.damaged > seeds / 20 && all.void > seeds / 10, "{all:?}");
 }
 
 /// A batch and its ledger are both misdirected, so that their pages hold valid old data.
-fn simulated_writes_that_go_elsewhere_are_never_told_durable(seeds: u64) {
+fn simulated_misdirected_writes_are_never_acknowledged(seeds: u64) {
     let all = tally(Trouble::Misdirection, seeds);
     assert!(all.whole > 0 && all.void > seeds / 10, "{all:?}");
 }
@@ -295,7 +295,7 @@ fn simulated_writes_that_go_elsewhere_are_never_told_durable(seeds: u64) {
 /// Appends without checkpoints, and kills the process when the log is reported full or after `steps_max` steps.
 /// Returns the steps taken and what the next opening finds.
 fn fill_and_kill(steps_max: u64) -> (u64, Replay) {
-    let Play { world, file, .. } = Play::new(0, Trouble::Nothing);
+    let Scenario { world, file, .. } = Scenario::new(0, Trouble::Nothing);
     let open = |reactor: &Reactor| {
         let (reactor, file, place) = (reactor.clone(), file.clone(), place(SEGMENTS));
         world.block_on(super::bench::open(JournalConfig { reactor, file, place, owner: OWNER }))
@@ -337,8 +337,8 @@ macro_rules! with_few_and_many_seeds {
 with_few_and_many_seeds! {
     simulated_loss_of_power_costs_nothing_durable_and_is_no_damage
     simulated_damage_to_a_segment_loses_all_or_nothing
-    simulated_a_sick_disk_loses_all_or_nothing
-    simulated_writes_that_go_elsewhere_are_never_told_durable
+    simulated_a_faulty_disk_loses_all_or_nothing
+    simulated_misdirected_writes_are_never_acknowledged
 }
 
 /// Injected bugs that the simulations above must detect.
@@ -349,7 +349,7 @@ mod mutated {
 
     fn is_found(mutation: JournalMutation, trouble: Trouble) {
         plant_in_journal(Some(mutation));
-        let result = play_all(trouble, 10 * SEEDS);
+        let result = run_all(trouble, 10 * SEEDS);
         plant_in_journal(None);
         assert!(result.is_err(), "{mutation:?} is not found: {result:?}");
     }

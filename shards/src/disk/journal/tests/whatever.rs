@@ -11,7 +11,7 @@ use crate::ring::RingBody;
 const AREA_PAGES: u64 = SEGMENTS * SEGMENT_PAGES;
 const AREAS: u64 = 200;
 
-pub(super) fn on_whatever_an_area_holds_a_journal_opens(body: RingBody) {
+pub(super) fn a_journal_opens_on_arbitrary_content(body: RingBody) {
     let (mut whole, mut damaged, mut found) = (0, 0, 0);
     for seed in 0..AREAS {
         let bench = Bench::new(body);
