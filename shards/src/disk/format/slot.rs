@@ -10,7 +10,7 @@ use super::{AreaPlace, PAGE_BYTES, SegmentHeader, Unreadable};
 /// zero unless the device was pooled.
 const STAMP_PLACE: usize = 40;
 
-/// Where a segment of some size lies, or could lie.
+/// The position of an actual or possible segment of some size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentPlace {
     /// Its area, as divided into segments of that size.
