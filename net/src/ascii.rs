@@ -19,7 +19,7 @@ pub(crate) fn split(text: &str, separator: u8) -> impl Iterator<Item = &str> + C
     split_rest(Some(text), separator)
 }
 
-/// The same, but an empty text has no piece.
+/// As `split`, but an empty string yields no items.
 #[inline]
 pub(crate) fn split_unless_empty(text: &str, separator: u8) -> impl Iterator<Item = &str> + Clone {
     split_rest(Some(text).filter(|text| !text.is_empty()), separator)
@@ -35,21 +35,22 @@ fn split_rest(mut rest: Option<&str>, separator: u8) -> impl Iterator<Item = &st
     })
 }
 
-/// As `Iterator::all`, but sixteen bytes at a time. `is_right` must not branch, or it is not vectorised.
+/// As `Iterator::all`, but sixteen bytes at a time. `predicate` must not branch, or the loop is not
+/// vectorised.
 #[inline(always)]
-pub(crate) fn all(bytes: &[u8], is_right: impl Fn(u8) -> bool) -> bool {
+pub(crate) fn all(bytes: &[u8], predicate: impl Fn(u8) -> bool) -> bool {
     #[inline(always)]
-    fn in_chunks<const N: usize>(bytes: &[u8], is_right: &impl Fn(u8) -> bool) -> Option<bool> {
-        let of = |chunk: &[u8; N]| chunk.iter().fold(true, |all, byte| all & is_right(*byte));
+    fn in_chunks<const N: usize>(bytes: &[u8], predicate: &impl Fn(u8) -> bool) -> Option<bool> {
+        let of = |chunk: &[u8; N]| chunk.iter().fold(true, |all, byte| all & predicate(*byte));
         // The last chunk overlaps the others.
         Some(of(bytes.last_chunk()?) && bytes.as_chunks().0.iter().all(of))
     }
-    in_chunks::<16>(bytes, &is_right)
-        .or_else(|| in_chunks::<8>(bytes, &is_right))
-        .unwrap_or_else(|| bytes.iter().all(|byte| is_right(*byte)))
+    in_chunks::<16>(bytes, &predicate)
+        .or_else(|| in_chunks::<8>(bytes, &predicate))
+        .unwrap_or_else(|| bytes.iter().all(|byte| predicate(*byte)))
 }
 
-/// Whether two header names are equal; quickest where their case is too.
+/// Compares header names case-insensitively. Fastest when the case matches too.
 #[inline]
 pub(crate) fn same_name(one: &[u8], other: &[u8]) -> bool {
     one == other || one.eq_ignore_ascii_case(other)

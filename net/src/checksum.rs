@@ -1,5 +1,5 @@
-//! Checksums of bodies: S3's algorithms as streams, and the set of checks that one request asks for.
-//! `checksum/body` gathers them from headers and trailer and says at the end whether all hold.
+//! Streaming implementations of S3's checksum algorithms. `body` collects the checksums that a
+//! request declares in its headers and trailer, and verifies the body against them.
 
 mod body;
 
@@ -12,7 +12,6 @@ use sha2::{Digest as _, Sha256};
 
 pub use body::BodyChecks;
 
-/// A checksum algorithm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Algorithm {
     /// CRC-32 (ISO-HDLC).
@@ -21,16 +20,13 @@ pub enum Algorithm {
     Crc32C,
     /// CRC-64/NVME.
     Crc64Nvme,
-    /// SHA-1.
     Sha1,
-    /// SHA-256.
     Sha256,
-    /// MD5, of `Content-MD5` and ETags.
+    /// Used by `Content-MD5` and ETags.
     Md5,
 }
 
 impl Algorithm {
-    /// Every algorithm.
     pub const ALL: [Algorithm; 6] = [
         Algorithm::Crc32,
         Algorithm::Crc32C,
@@ -40,7 +36,7 @@ impl Algorithm {
         Algorithm::Md5,
     ];
 
-    /// The header that carries its base64.
+    /// The header that carries the base64 checksum.
     pub fn header_name(self) -> &'static str {
         match self {
             Algorithm::Crc32 => "x-amz-checksum-crc32",
@@ -52,12 +48,12 @@ impl Algorithm {
         }
     }
 
-    /// The algorithm of this header, compared without case.
+    /// Looks up an algorithm by header name, case-insensitively.
     pub fn of_header(name: &str) -> Option<Algorithm> {
         Algorithm::ALL.into_iter().find(|known| known.header_name().eq_ignore_ascii_case(name))
     }
 
-    /// S3's name for it in messages and in `x-amz-checksum-algorithm`.
+    /// The name that S3 uses in messages and in `x-amz-checksum-algorithm`.
     pub fn name(self) -> &'static str {
         match self {
             Algorithm::Crc32 => "CRC32",
@@ -69,7 +65,6 @@ impl Algorithm {
         }
     }
 
-    /// Bytes of its digest.
     pub fn digest_bytes(self) -> usize {
         match self {
             Algorithm::Crc32 | Algorithm::Crc32C => 4,
@@ -80,13 +75,12 @@ impl Algorithm {
         }
     }
 
-    /// Characters of its digest in base64.
+    /// Length of the digest in base64.
     pub fn base64_bytes(self) -> usize {
         self.digest_bytes().div_ceil(3) * 4
     }
 }
 
-/// A digest of any algorithm.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Checksum {
     algorithm: Algorithm,
@@ -100,23 +94,21 @@ impl Checksum {
         Checksum { algorithm, bytes }
     }
 
-    /// Parses a header's value; `None` when it is no base64 of the right length.
+    /// Parses a header value. Returns `None` unless it is base64 of the algorithm's digest length.
     pub fn parse(algorithm: Algorithm, base64: &[u8]) -> Option<Checksum> {
         let digest = BASE64.decode(base64.trim_ascii()).ok()?;
         (digest.len() == algorithm.digest_bytes()).then(|| Checksum::new(algorithm, &digest))
     }
 
-    /// Its algorithm.
     pub fn algorithm(&self) -> Algorithm {
         self.algorithm
     }
 
-    /// The digest, as long as the algorithm's is.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes[..self.algorithm.digest_bytes()]
     }
 
-    /// A header's value.
+    /// The checksum as a header value.
     pub fn base64(&self) -> String {
         BASE64.encode(self.bytes())
     }
@@ -133,7 +125,7 @@ impl std::fmt::Debug for Checksum {
     }
 }
 
-/// A checksum being computed.
+/// Computes a checksum incrementally.
 #[derive(Clone, Debug)]
 pub struct Hasher {
     algorithm: Algorithm,
@@ -149,7 +141,6 @@ enum State {
 }
 
 impl Hasher {
-    /// Before the first byte.
     pub fn new(algorithm: Algorithm) -> Hasher {
         let state = match algorithm {
             Algorithm::Crc32 => State::Crc(crc_fast::Digest::new(CrcAlgorithm::Crc32IsoHdlc)),
@@ -162,12 +153,10 @@ impl Hasher {
         Hasher { algorithm, state }
     }
 
-    /// Its algorithm.
     pub fn algorithm(&self) -> Algorithm {
         self.algorithm
     }
 
-    /// The next bytes.
     pub fn update(&mut self, data: &[u8]) {
         match &mut self.state {
             State::Crc(crc) => crc.update(data),
@@ -177,7 +166,6 @@ impl Hasher {
         }
     }
 
-    /// The checksum of all bytes.
     pub fn finish(self) -> Checksum {
         match self.state {
             State::Crc(crc) => {
@@ -191,7 +179,6 @@ impl Hasher {
     }
 }
 
-/// The checksum of bytes at hand.
 pub fn checksum(algorithm: Algorithm, data: &[u8]) -> Checksum {
     let mut hasher = Hasher::new(algorithm);
     hasher.update(data);
@@ -204,9 +191,9 @@ mod tests {
 
     use super::*;
 
-    /// The check values of the algorithms' own specifications, of "123456789".
+    /// The standard check values of each algorithm for "123456789".
     #[test]
-    fn known_digests_come_out() {
+    fn digests_match_known_values() {
         for (algorithm, expected) in [
             (Algorithm::Crc32, "cbf43926"),
             (Algorithm::Crc32C, "e3069283"),

@@ -1,42 +1,39 @@
-//! HTTP's chunked bodies (RFC 9112 §7.1), decoded as they come; how the bytes are cut never
-//! matters. Extensions and trailer fields are read past, within limits, and dropped.
+//! Incremental decoder for HTTP chunked bodies (RFC 9112 §7.1). The result does not depend on how
+//! the input is split. Extensions and trailer fields are limited in size and discarded.
 
 use crate::percent::hex_digit;
 use crate::{Code, S3Error};
 
-/// Bytes of one chunk-size line with its extensions.
+/// Includes the chunk extensions.
 pub const CHUNK_LINE_BYTES_MAX: usize = 1024;
-/// Bytes of all trailer fields.
+/// Limit on all trailer fields together.
 pub const TRAILER_BYTES_MAX: usize = 4 * 1024;
-/// Hexadecimal digits of a chunk's size.
+/// Limit on the hexadecimal digits of a chunk size.
 const SIZE_DIGITS_MAX: usize = 15;
 
-/// What one step of decoding yields.
+/// The result of one decoding step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step<'a> {
     /// Bytes of the body, borrowed from the input.
     Data(&'a [u8]),
-    /// The input is used up; more is needed.
+    /// The input is exhausted.
     NeedMore,
     /// The body is complete; bytes after it belong to the next request.
     Done,
 }
 
-/// A body that is not chunked as HTTP says.
+/// A framing error in a chunked body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChunkedError {
-    /// A size that is not hexadecimal digits alone, or too large a number.
+    /// The size is not purely hexadecimal, or is too large.
     #[error(
         "A chunk of the request body has a malformed size. Send hexadecimal digits followed by CR LF."
     )]
     BadSize,
-    /// A line over [`CHUNK_LINE_BYTES_MAX`].
     #[error("A chunk-size line of the request body is longer than {CHUNK_LINE_BYTES_MAX} bytes.")]
     LineTooLong,
-    /// Something other than CR LF where a line or chunk ends.
     #[error("A chunk of the request body does not end in CR LF.")]
     BadLineEnd,
-    /// Trailer fields over [`TRAILER_BYTES_MAX`].
     #[error("The trailer of the request body is longer than {TRAILER_BYTES_MAX} bytes.")]
     TrailerTooLong,
 }
@@ -63,11 +60,10 @@ enum State {
     Done,
 }
 
-/// The decoder of one body.
 #[derive(Clone, Debug)]
 pub struct ChunkedDecoder {
     state: State,
-    /// The size being read, then what of the chunk is yet to come.
+    /// The chunk size while it is being parsed, then the bytes left in the chunk.
     remaining: u64,
     trailer_bytes: usize,
     allows_padding: bool,
@@ -80,25 +76,23 @@ impl Default for ChunkedDecoder {
 }
 
 impl ChunkedDecoder {
-    /// Before the first byte.
     pub fn new() -> ChunkedDecoder {
         let state = State::Size { digits: 0, line_bytes: 0 };
         ChunkedDecoder { state, remaining: 0, trailer_bytes: 0, allows_padding: false }
     }
 
-    /// A decoder for responses. Some servers pad a chunk's size to a fixed width, with zeros before
-    /// it or blanks after it.
+    /// Creates a decoder for responses. Some servers pad the chunk size to a fixed width, with
+    /// leading zeros or trailing blanks.
     pub(crate) fn allowing_padding() -> ChunkedDecoder {
         ChunkedDecoder { allows_padding: true, ..ChunkedDecoder::new() }
     }
 
-    /// Whether the body is complete.
     pub fn is_done(&self) -> bool {
         self.state == State::Done
     }
 
-    /// Decodes from the front of `input` until there is something to say, and moves `input` past what was
-    /// used. Call again with what is left until [`Step::NeedMore`] or [`Step::Done`].
+    /// Decodes the next step and advances `input` past the consumed bytes. Call repeatedly until
+    /// [`Step::NeedMore`] or [`Step::Done`].
     pub fn step<'a>(&mut self, input: &mut &'a [u8]) -> Result<Step<'a>, ChunkedError> {
         while self.state != State::Done {
             if self.state == State::Data {
@@ -208,7 +202,8 @@ mod tests {
 
     use super::*;
 
-    /// Decodes `wire` cut at `cuts`; gives the body and what followed it.
+    /// Decodes `wire` split at `cuts`. Returns the body, the bytes after it, and whether it is
+    /// complete.
     fn decode(wire: &[u8], cuts: &[usize]) -> Result<(Vec<u8>, Vec<u8>, bool), ChunkedError> {
         let mut decoder = ChunkedDecoder::new();
         let (mut body, mut rest, mut from) = (Vec::new(), Vec::new(), 0);
@@ -225,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunked_body_ends_where_it_says() {
+    fn a_chunked_body_ends_after_its_trailer() {
         for (wire, body, rest) in [
             ("0\r\n\r\n", "", ""),
             ("5\r\nhello\r\n0\r\n\r\nGET ", "hello", "GET "),
@@ -271,7 +266,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_chunked_decodes_to_itself_however_it_is_cut(
+        fn chunking_round_trips_for_any_split(
             chunks in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 1..40), 0..6),
             cuts in proptest::collection::vec(0..300usize, 0..12),
         ) {

@@ -1,6 +1,9 @@
-//! Conditional reads, decided from a mapping's validators by S3's precedence: If-Match over
-//! If-Unmodified-Since, If-None-Match over If-Modified-Since, the failing precondition first.
-//! Forms on which origins differ (`*`, lists, weak tags, odd or future dates, If-Range) are relayed.
+//! Evaluates conditional reads against a cached object's validators, with S3's precedence:
+//! `If-Match` overrides `If-Unmodified-Since`, `If-None-Match` overrides `If-Modified-Since`, and
+//! 412 takes priority over 304.
+//!
+//! Origins differ on `*`, tag lists, weak tags, malformed or future dates, and `If-Range`. Requests
+//! that use them are relayed to the origin.
 
 use nilas_base::UnixMillis;
 
@@ -16,28 +19,28 @@ pub struct Conditions<'a> {
     if_none_match: Option<&'a [u8]>,
     if_modified_since: Option<&'a [u8]>,
     if_unmodified_since: Option<&'a [u8]>,
-    odd: bool,
+    is_unsupported: bool,
 }
 
-/// What an object's current version is known by.
+/// Identifies the current version of an object.
 #[derive(Clone, Copy, Debug)]
 pub struct Validators<'a> {
-    /// The ETag header as the origin gave it.
+    /// The `ETag` header as the origin sent it.
     pub etag: &'a [u8],
-    /// Its Last-Modified, when the origin gave one.
+    /// The `Last-Modified` header, if the origin sent one.
     pub last_modified: Option<UnixSeconds>,
 }
 
-/// What the conditions make of a read.
+/// The outcome of evaluating a read's conditions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Answer as though there were none.
+    /// Respond as if the request had no conditions.
     Proceed,
     /// 304.
     NotModified,
     /// 412, with the header that failed.
     PreconditionFailed(&'static str),
-    /// Only the origin knows its answer.
+    /// The origin must evaluate the conditions.
     Relay,
 }
 
@@ -49,7 +52,7 @@ impl<'a> Conditions<'a> {
             return conditions;
         }
         for (name, value) in head.fields() {
-            // All their names begin so; most headers end here.
+            // Every conditional header begins with `if-`, so this skips most headers.
             if name.len() < 8 || !name[..3].eq_ignore_ascii_case(b"if-") {
                 continue;
             }
@@ -62,21 +65,20 @@ impl<'a> Conditions<'a> {
             } else if name.eq_ignore_ascii_case(b"if-unmodified-since") {
                 &mut conditions.if_unmodified_since
             } else {
-                conditions.odd |= name.eq_ignore_ascii_case(b"if-range");
+                conditions.is_unsupported |= name.eq_ignore_ascii_case(b"if-range");
                 continue;
             };
-            conditions.odd |= slot.replace(value).is_some();
+            conditions.is_unsupported |= slot.replace(value).is_some();
         }
         conditions
     }
 
-    /// Whether there is none.
     #[inline]
     pub fn is_empty(&self) -> bool {
         *self == Conditions::default()
     }
 
-    /// Decides; `now` tells a date in the future, which origins may ignore.
+    /// Evaluates the conditions. `now` is used to detect future dates, which origins may ignore.
     pub fn verdict(&self, validators: Validators<'_>, now: UnixMillis) -> Verdict {
         // SeaweedFS gives its catalog's metadata files an empty tag, and ClickHouse sends it back.
         let echoes_empty_tag = validators.etag == EMPTY_TAG
@@ -88,11 +90,11 @@ impl<'a> Conditions<'a> {
     }
 
     fn decide(&self, validators: Validators<'_>, now: UnixSeconds) -> Option<Verdict> {
-        if self.odd {
+        if self.is_unsupported {
             return None;
         }
         let etag = strong_tag(validators.etag)?;
-        // Every value is read before any decides, so that an odd one is never passed over.
+        // Parse every value before using any, so that an unsupported value always causes a relay.
         let matches = self.if_match.map(|value| strong_tag(value).map(|tag| tag == etag));
         let none_match = self.if_none_match.map(|value| strong_tag(value).map(|tag| tag == etag));
         let unmodified = self.since(self.if_unmodified_since, validators, now);
@@ -125,16 +127,17 @@ impl<'a> Conditions<'a> {
     }
 }
 
-/// `None` for an odd value; else what the header says, if it is there.
+/// Returns `None` for an unsupported value, `Some(None)` for an absent header, and otherwise the
+/// header's result.
 #[expect(clippy::option_option, reason = "no header, an odd header, a yes or no")]
 fn flatten(value: Option<Option<bool>>) -> Option<Option<bool>> {
     match value {
         None => Some(None),
-        Some(odd_or_answer) => odd_or_answer.map(Some),
+        Some(result) => result.map(Some),
     }
 }
 
-/// The opaque part of one strong entity tag, with its quotes or without.
+/// Returns the opaque part of a single strong entity tag, quoted or not.
 fn strong_tag(value: &[u8]) -> Option<&[u8]> {
     let value = value.trim_ascii();
     let inner = match value.strip_prefix(b"\"") {
@@ -218,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_conditions_are_the_origins_to_answer() {
+    fn unsupported_conditions_are_relayed() {
         for (name, value) in [
             ("If-Match", "*"),
             ("If-Match", "\"a\", \"abc-2\""),

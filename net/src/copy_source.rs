@@ -1,25 +1,22 @@
-//! The source of a copy: `/bucket/key?versionId=id` in a header, percent-encoded. Decoded exactly
-//! once, before it is split.
+//! Parses the `x-amz-copy-source` header: a percent-encoded `/bucket/key?versionId=id`. The path is
+//! decoded exactly once, before it is split into bucket and key.
 
 use crate::percent::{Plus, decode};
 
-/// What a copy reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopySource {
-    /// The bucket.
     pub bucket: String,
-    /// The key, decoded.
+    /// Percent-decoded.
     pub key: String,
-    /// The version, where one is named, as sent.
+    /// As sent, not decoded.
     pub version_id: Option<String>,
 }
 
-/// A header that names no object.
+/// The header does not name an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Copy Source must mention the source bucket and key: sourcebucket/sourcekey")]
 pub struct NoSource;
 
-/// Parses the header's value.
 pub fn parse_copy_source(value: &[u8]) -> Result<CopySource, NoSource> {
     let text = std::str::from_utf8(value).map_err(|_| NoSource)?;
     let (path, version_id) = match text.split_once("?versionId=") {
@@ -64,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn what_names_no_object_is_refused() {
+    fn a_source_without_bucket_and_key_is_rejected() {
         for value in ["", "/", "bucket", "bucket/", "//key", "bucket/%zz", "bucket/%ff"] {
             assert_eq!(parsed(value), None, "{value}");
         }

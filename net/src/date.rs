@@ -1,5 +1,5 @@
-//! Dates on the wire: HTTP's three forms, the compact form that signatures use, ISO 8601 in XML.
-//! All are UTC. Days are counted by Howard Hinnant's civil-calendar algorithms (public domain).
+//! Date formats: HTTP's three, the compact format of signatures, and ISO 8601 for XML. All are UTC.
+//! Calendar conversion uses Howard Hinnant's civil-calendar algorithms (public domain).
 
 use nilas_base::UnixMillis;
 
@@ -13,7 +13,7 @@ impl From<UnixMillis> for UnixSeconds {
     }
 }
 
-/// The last second that is written with a year of four digits: 9999-12-31T23:59:59Z.
+/// 9999-12-31T23:59:59Z, the last second with a four-digit year.
 const SECONDS_MAX: u64 = 253_402_300_799;
 
 const WEEKDAYS: [&[u8; 3]; 7] = [b"Sun", b"Mon", b"Tue", b"Wed", b"Thu", b"Fri", b"Sat"];
@@ -63,7 +63,7 @@ fn from_civil(date: (u64, u64, u64), time: (u64, u64, u64)) -> Option<UnixSecond
         1..=12 => 31,
         _ => return None,
     };
-    // A leap second is written as 60 and counted as the second after.
+    // A leap second is written as 60 and treated as the following second.
     if !(1970..=9999).contains(&year)
         || !(1..=days_in_month).contains(&day)
         || hour > 23
@@ -145,7 +145,7 @@ pub fn parse_amz_date(text: &[u8]) -> Option<UnixSeconds> {
     )
 }
 
-/// Parses `2009-10-12T17:50:30Z`, with a fraction of a second or without.
+/// Parses `2009-10-12T17:50:30Z`, with optional fractional seconds.
 pub fn parse_iso_date(text: &[u8]) -> Option<UnixMillis> {
     let text = text.strip_suffix(b"Z")?;
     let (whole, fraction) = text.split_at_checked(19)?;
@@ -164,7 +164,7 @@ pub fn parse_iso_date(text: &[u8]) -> Option<UnixMillis> {
     Some(UnixMillis(seconds.0 * 1000 + millis))
 }
 
-/// Digits of a fraction of a second: nanoseconds.
+/// Allows nanosecond precision.
 const FRACTION_DIGITS_MAX: usize = 9;
 
 /// Parses any of HTTP's three date forms: IMF-fixdate, RFC 850, asctime.
@@ -193,7 +193,7 @@ fn parse_asctime(text: &[u8]) -> Option<UnixSeconds> {
     if framed { from_civil(date, clock_time(&text[11..19])?) } else { None }
 }
 
-/// A year of two digits is of this century, or of the last from 70 on.
+/// Two-digit years from 70 mean 19xx, and lower ones mean 20xx.
 fn parse_rfc850(text: &[u8]) -> Option<UnixSeconds> {
     let comma = text.iter().position(|&byte| byte == b',')?;
     let long = ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_date_is_none() {
+    fn invalid_dates_parse_to_none() {
         for text in [
             "",
             "Sun, 06 Nov 1994 08:49:37",
@@ -308,7 +308,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_parses_to_itself(seconds in 0..=SECONDS_MAX, millis in 0..1000_u64) {
+        fn dates_round_trip(seconds in 0..=SECONDS_MAX, millis in 0..1000_u64) {
             let time = UnixSeconds(seconds);
             let exact = UnixMillis(seconds * 1000 + millis);
             prop_assert_eq!(parse_iso_date(&iso_date(exact)), Some(exact));

@@ -1,37 +1,33 @@
-//! The request body of DeleteObjects: which objects it names. Elements that are not known are read past;
-//! the body itself goes to the origin as it came.
+//! Parses the body of a DeleteObjects request to find the objects that it names. Unknown elements
+//! are skipped. The body itself is forwarded to the origin unchanged.
 
 use quick_xml::Reader;
 use quick_xml::events::Event;
 
 use crate::{Code, S3Error};
 
-/// Objects that one request may name: S3's limit.
+/// S3's limit on the objects in one request.
 pub const KEYS_MAX: usize = 1000;
-/// Bytes of the body: a thousand of the longest keys, escaped where escaping is likely, and their tags.
+/// Enough for 1,000 keys of maximum length, with typical escaping and their tags.
 pub const BODY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// What a DeleteObjects request names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeleteList {
-    /// In order.
+    /// In request order.
     pub objects: Vec<ListedObject>,
     /// Whether only failures are to be reported.
     pub quiet: bool,
 }
 
-/// One object to delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListedObject {
-    /// Its key.
     pub key: String,
-    /// A version of it, if one is named.
     pub version_id: Option<String>,
-    /// Whether its entry says more, as a condition does: `ETag`, `Size`, `LastModifiedTime`.
+    /// Whether the entry has other elements, such as the conditions `ETag`, `Size` and
+    /// `LastModifiedTime`.
     pub is_conditional: bool,
 }
 
-/// Parses the body.
 pub fn parse_delete_list(body: &[u8]) -> Result<DeleteList, S3Error> {
     if body.len() > BODY_BYTES_MAX {
         return Err(S3Error::new(Code::MaxMessageLengthExceeded)
@@ -58,7 +54,7 @@ pub fn parse_delete_list(body: &[u8]) -> Result<DeleteList, S3Error> {
                 walk.text.push(character.or_else(|| entity(&name)).ok_or_else(malformed)?);
             }
             Event::Eof => break,
-            // Entities could be defined there.
+            // A document type could define entities.
             Event::DocType(_) => return Err(malformed()),
             Event::Comment(_) | Event::Decl(_) | Event::PI(_) => {}
         }
@@ -81,7 +77,7 @@ fn entity(name: &str) -> Option<char> {
     })
 }
 
-/// How deep elements may nest; S3's own go to three.
+/// Limit on element nesting. S3's schema needs three levels.
 const DEPTH_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,7 +110,8 @@ impl Walk {
             (Some(Element::Delete), b"Quiet") => Element::Quiet,
             (Some(Element::Object), b"Key") => Element::Key,
             (Some(Element::Object), b"VersionId") => Element::VersionId,
-            // Parsers differ in which text of such a key they keep, so the origin might delete another one.
+            // Parsers disagree on the text of a key with child elements, so the origin might delete
+            // a different key.
             (Some(Element::Key), _) => return Err(malformed()),
             (Some(_), _) => Element::Other,
         };
@@ -131,7 +128,7 @@ impl Walk {
 
     fn close(&mut self) -> Result<(), S3Error> {
         match self.open.pop().ok_or_else(malformed)? {
-            // Of two keys, nobody knows which is meant.
+            // An object with two keys is ambiguous.
             Element::Key if self.key.is_some() => return Err(malformed()),
             Element::Key => self.key = Some(std::mem::take(&mut self.text)),
             Element::VersionId => self.version_id = Some(std::mem::take(&mut self.text)),
@@ -164,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_read_through_their_escapes() {
+    fn keys_are_unescaped() {
         let body = "<?xml version=\"1.0\"?><Delete xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">\n\
             <Object><Key>a&amp;b &#x20;c&#10;</Key></Object><Object><Key><![CDATA[<x>]]></Key>\
             <VersionId>v1</VersionId><ETag>e</ETag></Object><Quiet>true</Quiet></Delete>";

@@ -1,5 +1,5 @@
-//! S3's errors: a code, a message that says what to change, and the XML that carries them.
-//! Rooms have small error types of their own; each turns into an [`S3Error`] here, at the wire's edge.
+//! S3 errors and their XML encoding. Other modules have their own error types, which are converted
+//! to an [`S3Error`] when a response is sent.
 
 mod code;
 
@@ -12,21 +12,21 @@ use crate::Sink;
 /// An error as a client sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct S3Error {
-    /// The code; its status is the response's.
+    /// Determines the HTTP status of the response.
     pub code: Code,
     /// What went wrong and what to change.
     pub message: Cow<'static, str>,
-    /// Further XML elements, in order: name and text.
+    /// Additional XML elements as (name, text), in order.
     pub details: Vec<(&'static str, String)>,
 }
 
 impl S3Error {
-    /// The code with its default message.
+    /// Creates an error with the code's default message.
     pub fn new(code: Code) -> S3Error {
         S3Error { code, message: Cow::Borrowed(code.message()), details: Vec::new() }
     }
 
-    /// The code with a message of its own.
+    /// Creates an error with a custom message.
     pub fn because(code: Code, message: impl Into<Cow<'static, str>>) -> S3Error {
         S3Error { code, message: message.into(), details: Vec::new() }
     }
@@ -76,7 +76,7 @@ pub fn put_element<S: Sink + ?Sized>(sink: &mut S, name: &str, text: &str) {
     sink.put(b">");
 }
 
-/// Writes text for XML 1.0; characters that it cannot hold become U+FFFD.
+/// Writes text escaped for XML 1.0. Characters that XML cannot represent become U+FFFD.
 pub fn put_escaped<S: Sink + ?Sized>(sink: &mut S, text: &str) {
     let mut plain_from = 0;
     for (at, character) in text.char_indices() {

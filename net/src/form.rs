@@ -1,7 +1,10 @@
-//! A POST form (multipart/form-data, RFC 7578) up to where its file begins: the fields that say
-//! what is written, and who signed their policy (AWS, "Authenticating requests in browser-based
-//! uploads using POST"); what the policy asks of it; where its file ends; and the form that is sent on
-//! in its place. The file's bytes mean nothing here.
+//! Browser-based uploads: POST forms in `multipart/form-data` (RFC 7578; AWS, "Authenticating
+//! requests in browser-based uploads using POST").
+//!
+//! A form is a list of fields followed by a file, whose content is never interpreted. `parse` reads
+//! the fields, `proof` verifies the policy's signature, `policy` parses the policy and `verdict`
+//! evaluates it. `file` finds the end of the file as it streams. `rewrite` builds the form that is
+//! forwarded to the origin.
 
 mod file;
 mod parse;
@@ -20,40 +23,36 @@ pub use rewrite::{FormRewrite, POLICY_LIFETIME};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FormHead {
     fields: Vec<(String, String)>,
-    /// Where its file begins, if it came as far as that.
+    /// `None` if the form has no file.
     file: Option<FileStart>,
 }
 
-/// The head of the part that holds a form's file.
+/// The headers of the file part.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct FileStart {
-    /// The name that the file has at the client.
+    /// The client's file name.
     name: String,
-    /// What its part says it is.
     content_type: Option<String>,
-    /// Bytes of the form before it.
+    /// Offset of the file's content in the request body.
     offset: usize,
 }
 
-/// What the bytes of a form amount to so far.
+/// The result of parsing a prefix of a form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FormParsed {
     /// More bytes are needed.
     Partial,
-    /// Everything before the file is here, or there is no file.
+    /// Everything before the file has been parsed, or the form has no file.
     Whole(FormHead),
 }
 
-/// A form that cannot be read.
+/// A form that cannot be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormError {
-    /// The `Content-Type` names no usable boundary.
     #[error("The Content-Type must be multipart/form-data with a boundary.")]
     NoBoundary,
-    /// The fields do not follow RFC 7578.
     #[error("The body of your POST request is not well-formed multipart/form-data.")]
     Malformed,
-    /// The fields before the file are longer than S3 allows.
     #[error("Your POST request fields preceding the upload file were too large.")]
     TooLarge,
 }
@@ -70,7 +69,7 @@ impl From<FormError> for crate::S3Error {
 }
 
 impl FormHead {
-    /// A field's value; names are compared without case.
+    /// Returns a field's value. Names are case-insensitive.
     pub fn field(&self, name: &str) -> Option<&str> {
         let found = self.fields.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
         found.map(|(_, value)| value.as_str())
@@ -81,7 +80,8 @@ impl FormHead {
         self.fields.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
-    /// A field that is there more than once: whoever reads the form can take one or the other.
+    /// Returns the name of a repeated field. Such a form is ambiguous, because a parser may use
+    /// either value.
     pub fn repeated_field(&self) -> Option<&str> {
         let names = self.fields.iter().map(|(name, _)| name.as_str());
         let is_earlier = |at: usize, name: &str| {
@@ -90,15 +90,15 @@ impl FormHead {
         names.enumerate().find(|(at, name)| is_earlier(*at, name)).map(|(_, name)| name)
     }
 
-    /// The key that is written; `None` where the form names none. S3 takes what follows the last
-    /// slash or backslash for the file's name.
+    /// Returns the object key, or `None` if the form has no `key` field. As in S3, `${filename}` is
+    /// replaced by the part of the file name after the last slash or backslash.
     pub fn key(&self) -> Option<String> {
         let name = self.file_name();
         let base = name.rsplit(['/', '\\']).next().unwrap_or_default();
         Some(self.field("key")?.replace(FILE_NAME, base))
     }
 
-    /// Bytes of the form before its file; `None` where it has no file.
+    /// The offset of the file's content, or `None` if the form has no file.
     pub fn file_offset(&self) -> Option<usize> {
         self.file.as_ref().map(|file| file.offset)
     }
@@ -108,7 +108,7 @@ impl FormHead {
     }
 }
 
-/// What stands in a key for the file's name.
+/// The placeholder for the file name in a key.
 const FILE_NAME: &str = "${filename}";
 
 #[cfg(test)]

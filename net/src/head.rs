@@ -1,6 +1,8 @@
-//! The request head, parsed in place: one look at the bytes, no allocation, spans into the buffer.
-//! What could be read in two ways (two lengths, a folded header, a bare line feed …) is refused here,
-//! so that no later room has to wonder. See `head/parse` for the steps and `head/error` for refusals.
+//! The HTTP request head, parsed in one pass without allocating. Fields are spans of the receive
+//! buffer.
+//!
+//! Ambiguous requests (two lengths, a folded header, a bare line feed and so on) are rejected here,
+//! so later layers need not handle them. `parse` has the parser and `error` lists the rejections.
 
 mod error;
 mod known;
@@ -15,50 +17,41 @@ pub use parse::parse_head;
 use crate::ascii::same_name;
 use known::KnownFields;
 
-/// Bytes of the request line: a key of 1024 bytes, each escaped, and a presigned query with a long token.
+/// Enough for a fully escaped key of 1,024 bytes and a presigned query with a long session token.
 pub const REQUEST_LINE_BYTES_MAX: usize = 8 * 1024;
-/// Bytes of header names and values together: S3's limit.
+/// S3's limit on all header names and values together.
 pub const HEADER_BYTES_MAX: usize = 8 * 1024;
-/// Bytes of user metadata, names (without `x-amz-meta-`) and values together: S3's limit.
+/// S3's limit on user metadata: names (without `x-amz-meta-`) and values together.
 pub const USER_METADATA_BYTES_MAX: usize = 2 * 1024;
-/// Headers of one request.
 pub const HEADERS_MAX: usize = 100;
-/// Bytes of a whole head: the two limits above, and what separates headers. Offsets fit sixteen bits.
+/// The request line and header limits, plus separators. Offsets into a head fit in 16 bits.
 pub const HEAD_BYTES_MAX: usize = 17 * 1024;
-/// Bytes of a method's name.
 pub const METHOD_BYTES_MAX: usize = 32;
 
-/// What the bytes at hand make.
+/// The result of parsing the bytes received so far.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "a box would be an allocation a request")]
 pub enum Parsed<'a> {
-    /// Not yet a whole head: read on, and parse again from the start.
+    /// The head is incomplete. Read more, then parse again from the start.
     Partial,
-    /// A whole head, and how many bytes it took.
+    /// A complete head and its length in bytes.
     Whole(RequestHead<'a>, usize),
 }
 
-/// A request's method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method<'a> {
-    /// GET
     Get,
-    /// HEAD
     Head,
-    /// PUT
     Put,
-    /// POST
     Post,
-    /// DELETE
     Delete,
-    /// OPTIONS
     Options,
     /// Any other token, as sent.
     Other(&'a str),
 }
 
 impl<'a> Method<'a> {
-    /// The method of this (case-sensitive) name.
+    /// Method names are case-sensitive.
     pub fn of(name: &'a str) -> Method<'a> {
         match name {
             "GET" => Method::Get,
@@ -71,7 +64,6 @@ impl<'a> Method<'a> {
         }
     }
 
-    /// Its name.
     pub fn name(self) -> &'a str {
         match self {
             Method::Get => "GET",
@@ -85,21 +77,17 @@ impl<'a> Method<'a> {
     }
 }
 
-/// The HTTP version of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
-    /// HTTP/1.0
     Http10,
-    /// HTTP/1.1
     Http11,
 }
 
 /// How the body that follows a head is delimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BodyLength {
-    /// No body.
     None,
-    /// So many bytes; may be zero.
+    /// A `Content-Length`, which may be zero.
     Bytes(u64),
     /// In HTTP chunks; see [`crate::chunked`].
     Chunked,
@@ -134,7 +122,6 @@ pub struct RequestHead<'a> {
 }
 
 impl<'a> RequestHead<'a> {
-    /// The method.
     pub fn method(&self) -> Method<'a> {
         self.method
     }
@@ -154,7 +141,6 @@ impl<'a> RequestHead<'a> {
         self.query_raw
     }
 
-    /// The version.
     pub fn version(&self) -> Version {
         self.version
     }
@@ -192,12 +178,12 @@ impl<'a> RequestHead<'a> {
         self.expect_continue
     }
 
-    /// Whether it expects something that HTTP does not know: whoever answers may refuse it, or not.
+    /// Whether `Expect` has a value other than `100-continue`. The server may reject or ignore it.
     pub fn expects_otherwise(&self) -> bool {
         self.expects_otherwise
     }
 
-    /// Names and values in order, as sent; values without the white space around them.
+    /// The headers in request order. Values are trimmed of surrounding whitespace.
     pub fn headers(
         &self,
     ) -> impl ExactSizeIterator<Item = (&'a str, &'a [u8])> + Clone + use<'a, '_> {
@@ -206,7 +192,7 @@ impl<'a> RequestHead<'a> {
         })
     }
 
-    /// The same, names as bytes: what is compared need not be proved text first.
+    /// As `headers`, but with names as bytes, which avoids UTF-8 validation.
     pub(crate) fn fields(
         &self,
     ) -> impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])> + Clone + use<'a, '_> {
@@ -220,8 +206,8 @@ impl<'a> RequestHead<'a> {
         self.fields[position].read(self.bytes)
     }
 
-    /// A number that a head of at most [`ORDERED_FIELDS_MAX`] fields shares only with those that have the same known
-    /// headers and families of headers in the same order.
+    /// A fingerprint of the header order. Two heads with at most [`ORDERED_FIELDS_MAX`] fields have
+    /// the same fingerprint only if they have the same sequence of [`Known`] values.
     #[inline]
     pub(crate) fn order(&self) -> u128 {
         self.known.order
@@ -239,12 +225,12 @@ impl<'a> RequestHead<'a> {
         self.known.only(known).map(|position| self.field(position).1)
     }
 
-    /// The first header of this name, compared without case.
+    /// The value of the first header with this name, compared case-insensitively.
     pub fn header(&self, name: &str) -> Option<&'a [u8]> {
         self.headers_named(name).next()
     }
 
-    /// The first header of this name, if its value is text.
+    /// As `header`, but `None` if the value is not UTF-8.
     pub fn header_text(&self, name: &str) -> Option<&'a str> {
         self.header(name).and_then(|value| std::str::from_utf8(value).ok())
     }

@@ -1,7 +1,7 @@
-//! Headers that end at this node: hop-by-hop ones, the client's proof of identity, S3's body framing.
-//! What is not named here travels to the origin, and back, as it came.
+//! Headers that are not forwarded: hop-by-hop headers, client authentication, and `aws-chunked`
+//! framing. Other headers pass between client and origin unchanged.
 
-/// Hop-by-hop headers (RFC 9110 §7.6.1), and those that a message's sender sets anew.
+/// Hop-by-hop headers (RFC 9110 §7.6.1), and headers that each sender sets for itself.
 pub const HOP_BY_HOP: [&str; 9] = [
     "connection",
     "keep-alive",
@@ -14,7 +14,7 @@ pub const HOP_BY_HOP: [&str; 9] = [
     "upgrade",
 ];
 
-/// What a client proves itself with; replaced by the origin's credential on a relay.
+/// Client authentication headers. A relayed request carries the origin's credential instead.
 pub const CLIENT_AUTH: [&str; 5] = [
     "authorization",
     "x-amz-date",
@@ -23,20 +23,18 @@ pub const CLIENT_AUTH: [&str; 5] = [
     "x-amz-region-set",
 ];
 
-/// The framing of aws-chunked bodies; written anew when the body is framed anew.
+/// The framing headers of `aws-chunked` bodies. They are regenerated when the body is re-encoded.
 pub const BODY_FRAMING: [&str; 2] = ["x-amz-decoded-content-length", "x-amz-trailer"];
 
-/// Whether the header ends at this hop, whatever `Connection` says.
+/// Whether the header is hop-by-hop regardless of the `Connection` header.
 pub fn is_hop_by_hop(name: &str) -> bool {
     is_any(&HOP_BY_HOP, name)
 }
 
-/// Whether the header belongs to the client's authentication.
 pub fn is_client_auth(name: &str) -> bool {
     is_any(&CLIENT_AUTH, name)
 }
 
-/// Whether the header belongs to the framing of an aws-chunked body.
 pub fn is_body_framing(name: &str) -> bool {
     is_any(&BODY_FRAMING, name)
 }
@@ -46,12 +44,12 @@ pub fn connection_names(connection: &[u8], name: &str) -> bool {
     tokens(connection).any(|token| token.eq_ignore_ascii_case(name.as_bytes()))
 }
 
-/// The comma-separated tokens of a header's value, trimmed, empty ones left out.
+/// The trimmed, non-empty tokens of a comma-separated header value.
 pub fn tokens(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     value.split(|&byte| byte == b',').map(<[u8]>::trim_ascii).filter(|token| !token.is_empty())
 }
 
-/// A `Content-Encoding` without its `aws-chunked`; `None` when nothing is left to say.
+/// Removes `aws-chunked` from a `Content-Encoding` value. Returns `None` if no coding remains.
 pub fn content_encoding_at_rest(value: &str) -> Option<String> {
     let kept: Vec<&str> = value
         .split(',')
@@ -82,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn only_aws_chunked_leaves_the_content_encoding() {
+    fn only_aws_chunked_is_removed_from_the_content_encoding() {
         for (value, expected) in [
             ("aws-chunked", None),
             ("aws-chunked,gzip", Some("gzip")),

@@ -1,6 +1,8 @@
-//! Reads the HTTP/1.1 responses of an origin, without I/O: the head, then the body in any framing.
-//! It accepts harmless deviations (bare line feeds, no reason phrase, a repeated length) and refuses whatever
-//! leaves the content or the end of the body in doubt. Framing follows RFC 9112 §6.3.
+//! Parses an origin's HTTP/1.1 responses, without I/O: the head, then the body in any framing (RFC
+//! 9112 §6.3).
+//!
+//! Harmless deviations are accepted: bare line feeds, a missing reason phrase, a repeated length.
+//! Anything that makes the content or the end of the body ambiguous is rejected.
 
 mod body;
 mod repair;
@@ -25,25 +27,20 @@ pub const RESPONSE_HEADERS_MAX: usize = 512;
 /// A response that cannot be read. The connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResponseError {
-    /// The first line is not an HTTP/1.x status line.
     #[error("the response does not begin with an HTTP/1.x status line")]
     BadStatusLine,
     /// A header with an invalid name or value, or folded over two lines.
     #[error("the response has a malformed header")]
     BadHeader,
-    /// Over [`RESPONSE_HEAD_BYTES_MAX`].
     #[error("the response head is longer than {RESPONSE_HEAD_BYTES_MAX} bytes")]
     HeadTooLarge,
-    /// Over [`RESPONSE_HEADERS_MAX`].
     #[error("the response has more than {RESPONSE_HEADERS_MAX} headers")]
     TooManyHeaders,
     /// Status 101, although no request asks for an upgrade.
     #[error("the response switches to a protocol that was not requested")]
     UnexpectedUpgrade,
-    /// A length that is not a decimal number of at most 64 bits.
     #[error("the Content-Length of the response is not a decimal number")]
     BadContentLength,
-    /// Two lengths that differ.
     #[error("the response has two different values of Content-Length")]
     DifferingContentLengths,
     /// A coding that would leave the body encoded, or any coding on HTTP/1.0.
@@ -52,7 +49,6 @@ pub enum ResponseError {
     /// A malformed chunk or trailer, or one over the limits in [`crate::chunked`].
     #[error("the response body has a malformed chunk or trailer")]
     BadChunk,
-    /// The stream ended inside the body.
     #[error("the connection was closed before the end of the response body")]
     Truncated,
 }
@@ -62,7 +58,7 @@ pub enum ResponseError {
 pub struct Response<'a> {
     /// From 200 to 999.
     pub status: u16,
-    /// Bytes that the head and any interim responses took. The body starts after them.
+    /// The length of the head and any interim responses. The body starts at this offset.
     pub head_bytes: usize,
     /// The reader of the bytes that follow.
     pub body: BodyReader,
@@ -70,7 +66,7 @@ pub struct Response<'a> {
 }
 
 impl<'a> Response<'a> {
-    /// Names and trimmed values, in order. A chunked body's `Content-Length` is void and is left out.
+    /// Names and trimmed values, in order. `Content-Length` is omitted if the body is chunked.
     pub fn headers(&self) -> impl ExactSizeIterator<Item = (&'a str, &'a [u8])> + use<'a, '_> {
         self.headers.iter().map(|header| (header.name, header.value))
     }
@@ -131,7 +127,7 @@ fn body_reader(
     } else if is_chunked(headers, is_http_11)? {
         let count = headers.len();
         headers.retain(|header| !header.name.eq_ignore_ascii_case("content-length"));
-        // A proxy on the way may have gone by the length, so the next bytes cannot be trusted.
+        // An intermediate proxy may have used the length, so later bytes cannot be trusted.
         keep_alive &= headers.len() == count;
         Framing::Chunked(ChunkedDecoder::allowing_padding())
     } else {

@@ -16,9 +16,7 @@ pub use transmission::{
 /// What a client needs to know about an export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Export {
-    /// Its size.
     pub size_bytes: u64,
-    /// Whether writes are refused.
     pub is_read_only: bool,
 }
 

@@ -1,45 +1,44 @@
-//! Which S3 operation a request is, and whether this node may answer it. Only plain reads of an
-//! object's current version are served; whatever is unknown here is relayed, never refused.
+//! Classifies a request: which S3 operation it is, and whether the cache may serve it. Only plain
+//! reads of an object's current version are served. Anything unrecognised is relayed to the origin,
+//! never rejected.
 
 use crate::conditional::Conditions;
 use crate::head::{BodyLength, Known, Method, RequestHead};
 use crate::query::{self, Pair};
 use crate::terms::{EXPECTED_BUCKET_OWNER, REQUEST_PAYER, Terms};
 
-/// A request as metrics, scopes and routing see it.
+/// The classification of a request, used for metrics, access scopes and routing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Classified {
-    /// The operation.
     pub operation: Operation,
-    /// Who answers.
     pub kind: Kind,
     /// Whether the client asked for checksums (`x-amz-checksum-mode: ENABLED`).
     pub checksum_mode: bool,
-    /// The part that is wanted of an object that was uploaded in parts.
+    /// The `partNumber` of a read from a multipart object.
     pub part: Option<u16>,
-    /// Whether a read that is served has [`Terms`].
+    /// Whether a served read has [`Terms`].
     pub has_terms: bool,
 }
 
-/// What the query or the headers of a plain read ask for.
+/// The options in the query or headers of a plain read.
 #[derive(Clone, Copy, Default)]
 struct ReadOptions {
     checksum_mode: bool,
     has_terms: bool,
 }
 
-/// Who answers a request.
+/// Where the response comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// GetObject from the tiers.
+    /// GetObject, served from the cache tiers.
     ServedGet,
-    /// HeadObject from the mapping.
+    /// HeadObject, served from the cached mapping.
     ServedHead,
-    /// The origin.
+    /// Relayed to the origin.
     Relayed,
 }
 
-/// What an operation may change; what a cache must forget before the answer is sent.
+/// What an operation may change, and so what the cache must invalidate before it responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Nothing.
@@ -48,28 +47,26 @@ pub enum Effect {
     WritesObject,
     /// Objects that the body names.
     WritesListed,
-    /// Who may read: of the object, or of the whole bucket when there is no key.
+    /// Read permissions: of the object, or of the whole bucket if there is no key.
     ChangesAccess,
-    /// The bucket, and thereby anything in it.
+    /// The bucket, and so any object in it.
     WritesBucket,
 }
 
 macro_rules! operations {
     ($($operation:ident $effect:ident;)*) => {
-        /// An S3 operation. Sub-resources of buckets are told apart only by read and write.
+        /// An S3 operation. Bucket subresources are distinguished only by method.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum Operation { $($operation,)* }
 
         impl Operation {
-            /// Every operation.
             pub const ALL: &'static [Operation] = &[$(Operation::$operation,)*];
 
-            /// Its name, as metrics carry it.
+            /// The name used in metrics.
             pub fn name(self) -> &'static str {
                 match self { $(Operation::$operation => stringify!($operation),)* }
             }
 
-            /// What it may change.
             pub fn effect(self) -> Effect {
                 match self { $(Operation::$operation => Effect::$effect,)* }
             }
@@ -118,8 +115,8 @@ operations! {
 }
 
 impl Operation {
-    /// Whether an `x-amz-checksum-*` header is of the request's body; on a completed multipart upload it
-    /// is of the object.
+    /// Whether `x-amz-checksum-*` headers describe the request body. In CompleteMultipartUpload
+    /// they describe the object.
     pub fn checksum_is_of_body(self) -> bool {
         self != Operation::CompleteMultipartUpload
     }
@@ -145,7 +142,7 @@ pub fn overrides(query_raw: &str) -> impl Iterator<Item = (&'static str, Pair<'_
     })
 }
 
-/// Classifies a request whose target has a bucket or not, a key or not.
+/// Classifies a request. `has_bucket` and `has_key` describe its target.
 pub fn classify(head: &RequestHead<'_>, has_bucket: bool, has_key: bool) -> Classified {
     let query = head.query_raw();
     let operation = match (has_bucket, has_key) {
@@ -169,8 +166,9 @@ pub fn classify(head: &RequestHead<'_>, has_bucket: bool, has_key: bool) -> Clas
         return relayed;
     }
     let is_folder = names_a_folder(head.path_raw());
-    let has_odd_override = overrides(query).any(|(_, pair)| is_folder || is_odd_override(pair));
-    if has_odd_override || (is_folder && !Conditions::of(head).is_empty()) {
+    let has_unsupported_override =
+        overrides(query).any(|(_, pair)| is_folder || is_unsupported_override(pair));
+    if has_unsupported_override || (is_folder && !Conditions::of(head).is_empty()) {
         return relayed;
     }
     let from_query = plain_read_query(query);
@@ -188,15 +186,16 @@ pub fn classify(head: &RequestHead<'_>, has_bucket: bool, has_key: bool) -> Clas
     }
 }
 
-/// Whether origins differ in what they make of an override: of none at all, and of what no header holds.
-fn is_odd_override(pair: Pair<'_>) -> bool {
+/// Whether origins differ in how they handle this override: its value is empty, wrongly escaped, or
+/// not printable ASCII.
+fn is_unsupported_override(pair: Pair<'_>) -> bool {
     let mut is_plain = pair.value.is_some_and(|value| !value.is_empty());
     let check = |piece: &[u8]| is_plain &= piece.iter().all(|byte| matches!(byte, b' '..=b'~'));
     pair.decode_pieces(check).is_err() || !is_plain
 }
 
-/// Whether the path's key ends with a slash, be it a backslash: to some origins a directory, of which
-/// they override nothing and to which they put no condition.
+/// Whether the key ends with a slash or backslash. Some origins treat such a key as a directory,
+/// and ignore overrides and conditions for it.
 fn names_a_folder(path_raw: &str) -> bool {
     let last_three = path_raw.len().checked_sub(3).and_then(|start| path_raw.get(start..));
     let is_escaped_slash =
@@ -204,18 +203,18 @@ fn names_a_folder(path_raw: &str) -> bool {
     path_raw.ends_with(['/', '\\']) || last_three.is_some_and(is_escaped_slash)
 }
 
-/// Parts of an object at most, S3's own limit.
+/// S3's limit on the parts of an object.
 const PART_NUMBER_MAX: u16 = 10_000;
 
-/// A part's number as all origins read it: digits without a sign or a zero before them.
+/// Parses a part number in the form on which all origins agree: no sign and no leading zero.
 fn part_number(pair: Pair<'_>) -> Option<u16> {
     let digits = pair.value.filter(|value| value.bytes().all(|byte| byte.is_ascii_digit()))?;
     let number = digits.parse().ok().filter(|_| !digits.starts_with('0'))?;
     (number <= PART_NUMBER_MAX).then_some(number)
 }
 
-/// `None` when a parameter asks for more than a plain read of the object or of a part of it; else
-/// its options, and which part is wanted.
+/// Returns the options and part number of a plain read, or `None` if a parameter requests anything
+/// else.
 fn plain_read_query(query_raw: &str) -> Option<(ReadOptions, Option<u16>)> {
     let mut options = ReadOptions::default();
     let mut part = None;
@@ -238,8 +237,9 @@ fn plain_read_query(query_raw: &str) -> Option<(ReadOptions, Option<u16>)> {
     Some((options, part))
 }
 
-/// Headers of S3 that leave a read plain. The SDK for C++, hence PyArrow, names the API's version. The one for Java,
-/// hence Spark, offers with `x-amz-te` to take an MD5 behind the body, and looks for one only where the answer says so.
+/// S3 headers that do not affect a read. The C++ SDK (used by PyArrow) sends the API version. The
+/// Java SDK (used by Spark) sends `x-amz-te` to accept an MD5 after the body, but expects one only
+/// if the response declares it.
 const PLAIN_READ_HEADERS: [&str; 6] = [
     "x-amz-api-version",
     "x-amz-content-sha256",
@@ -249,13 +249,13 @@ const PLAIN_READ_HEADERS: [&str; 6] = [
     "x-amz-user-agent",
 ];
 
-/// `None` when a header asks for more than a plain read; else its options.
+/// Returns the options of a plain read, or `None` if a header requests anything else.
 fn plain_read_headers(head: &RequestHead<'_>) -> Option<ReadOptions> {
     let mut options = ReadOptions::default();
     if head.expects_otherwise() {
         return None;
     }
-    // Of a browser's reads the answer depends on who embeds them, which only the origin knows.
+    // The response to a cross-origin request depends on CORS rules, which only the origin knows.
     if head.count(Known::Origin) > 0 {
         return None;
     }
@@ -270,7 +270,7 @@ fn plain_read_headers(head: &RequestHead<'_>) -> Option<ReadOptions> {
             options.checksum_mode = value.eq_ignore_ascii_case(b"ENABLED");
             options.checksum_mode.then_some(())?;
         } else if name.eq_ignore_ascii_case(b"x-amz-checksum-crc32") {
-            // The SDK for Java sends that of the request's empty body.
+            // The Java SDK sends the CRC-32 of the empty request body.
             (value == b"AAAAAA==").then_some(())?;
         } else if !PLAIN_READ_HEADERS
             .iter()
@@ -297,7 +297,7 @@ fn has(query_raw: &str, name: &str) -> bool {
     query::find(query_raw, name).is_some()
 }
 
-/// Parameters of a listing, which are no sub-resources.
+/// Listing parameters, which are not subresources.
 const LISTING: [&str; 11] = [
     "list-type",
     "prefix",
@@ -333,7 +333,7 @@ fn of_bucket(method: Method<'_>, query_raw: &str) -> Operation {
     }
 }
 
-/// Sub-resources of an object that have no operation name of their own here.
+/// Object subresources that have no [`Operation`] of their own.
 const OBJECT_SUBRESOURCES: [&str; 4] = ["legal-hold", "retention", "torrent", "encryption"];
 
 fn of_object(head: &RequestHead<'_>, query_raw: &str) -> Operation {
@@ -363,7 +363,7 @@ fn is_subresource(pair: &Pair<'_>) -> bool {
     OBJECT_SUBRESOURCES.iter().any(|name| pair.is(name))
 }
 
-/// The first parameter that names a sub-resource decides; most reads have none.
+/// The first parameter that names a subresource decides. Most reads have none.
 fn get_object(query_raw: &str) -> Operation {
     let named = query::pairs(query_raw).find_map(|pair| {
         let known = [
@@ -486,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn overrides_that_are_empty_or_no_header_are_the_origins_to_apply() {
+    fn empty_or_unprintable_overrides_are_relayed() {
         for value in ["", "a%0D%0Ab", "a%00b", "%09", "%C3%A9", "%zz"] {
             let line = format!("GET /b/k?response-expires=b&response-content-type={value}");
             assert_eq!(of(&line, "").kind, Kind::Relayed, "{value}");
@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn overrides_and_conditions_on_what_may_be_a_directory_are_the_origins_to_apply() {
+    fn overrides_and_conditions_on_a_possible_directory_are_relayed() {
         for path in ["/b/k/", "/b/k%2F", "/b/k%2f", "/b//", "/b/k%5c"] {
             let line = format!("GET {path}?response-content-type=a");
             assert_eq!(of(&line, "").kind, Kind::Relayed, "{path}");
@@ -539,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn what_sdks_add_to_every_read_leaves_it_plain() {
+    fn default_sdk_headers_do_not_cause_a_relay() {
         let pyarrow = "x-amz-api-version: 2006-03-01\r\namz-sdk-request: attempt=1\r\n\
                        content-type: application/xml\r\nx-amz-checksum-mode: enabled\r\n";
         let spark = "x-amz-te: append-md5\r\nx-amz-checksum-crc32: AAAAAA==\r\n";

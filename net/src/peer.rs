@@ -30,11 +30,11 @@ pub enum Message {
     Handshake(Handshake),
     /// On a control connection.
     Control(Control),
-    /// On a data connection, from the side that opened it. Starts the frame's stream.
+    /// On a data connection, from the dialer. Starts the stream that the frame names.
     Request(Request),
-    /// The requester no longer wants the rest of the frame's stream.
+    /// The requester no longer needs the rest of the stream.
     Cancel,
-    /// On a data connection, from the side that accepted it.
+    /// On a data connection, from the acceptor.
     Response(Response),
     /// The responder is still working on a request.
     KeepAlive,

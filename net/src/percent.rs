@@ -1,29 +1,29 @@
-//! Percent-encoding as S3 does it: everything but the unreserved characters, `/` kept in keys.
-//! Decoding is strict and done once; a `+` is a plus in a path and a space in a query.
+//! Percent-encoding as in S3: everything but the unreserved characters is escaped, except `/` in
+//! keys. Decoding is strict and is applied once. `+` is literal in a path and a space in a query.
 
 use crate::Sink;
 use crate::ascii::all;
 
-/// A `%` that is not followed by two hexadecimal digits; at this byte of the text.
+/// A `%` that is not followed by two hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the percent sign at byte {at} is not followed by two hexadecimal digits")]
 pub struct BadEscape {
-    /// Where the percent sign stands, in bytes.
+    /// The byte offset of the percent sign.
     pub at: usize,
 }
 
-/// What `+` means in a text.
+/// How `+` is decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plus {
-    /// A path: plus is plus.
+    /// As itself, in a path.
     Literal,
-    /// A query: plus is a space.
+    /// As a space, in a query.
     Space,
 }
 
 const HEX_UPPER: &[u8; 16] = b"0123456789ABCDEF";
 
-/// Whether RFC 3986 never escapes a byte. It does not branch.
+/// Whether the byte is unreserved in RFC 3986. Branch-free.
 #[inline(always)]
 pub(crate) const fn is_unreserved(byte: u8) -> bool {
     ((byte | 0x20).wrapping_sub(b'a') < 26)
@@ -47,7 +47,7 @@ const fn unreserved_table(with_slash: bool) -> [bool; 256] {
 static UNRESERVED: [bool; 256] = unreserved_table(false);
 static UNRESERVED_IN_PATH: [bool; 256] = unreserved_table(true);
 
-/// Encodes a key or path: `/` stays.
+/// Encodes a key or path, leaving `/` unescaped.
 pub fn encode_path<S: Sink + ?Sized>(decoded: &[u8], sink: &mut S) {
     encode(decoded, sink, |byte| UNRESERVED_IN_PATH[usize::from(byte)]);
 }
@@ -57,8 +57,9 @@ pub fn encode_query<S: Sink + ?Sized>(decoded: &[u8], sink: &mut S) {
     encode(decoded, sink, |byte| UNRESERVED[usize::from(byte)]);
 }
 
-/// Makes a raw path or query fit for any HTTP client: bytes that no URI may hold (`#`, quotes, braces,
-/// non-ASCII …) are encoded; escapes that are there stay as they are, so it decodes to the same text.
+/// Escapes the bytes that are illegal in a raw path or query (`#`, quotes, braces, non-ASCII and so
+/// on), so that any HTTP client accepts it. Existing escapes are preserved, so the result decodes
+/// to the same text.
 pub fn escape_illegal<S: Sink + ?Sized>(raw: &[u8], sink: &mut S) {
     encode(
         raw,
@@ -80,7 +81,7 @@ fn encode<S: Sink + ?Sized>(text: &[u8], sink: &mut S, stays: impl Fn(u8) -> boo
     }
 }
 
-/// Which characters an encoding leaves alone besides the unreserved.
+/// Whether an encoding escapes `/`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Slash {
     Kept,
@@ -115,7 +116,7 @@ pub(crate) fn recode<S: Sink + ?Sized>(
     Ok(())
 }
 
-/// Whether [`recode`] would leave a path as it is, as it does those of the SDKs.
+/// Whether [`recode`] would leave the path unchanged. This is true of the paths that SDKs send.
 pub(crate) fn is_canonical_path(raw: &[u8]) -> bool {
     let is_needed_escape = |at: usize| {
         escaped_byte(raw, at).is_some_and(|byte| !UNRESERVED_IN_PATH[usize::from(byte)])
@@ -125,12 +126,13 @@ pub(crate) fn is_canonical_path(raw: &[u8]) -> bool {
         && memchr::memchr_iter(b'%', raw).all(is_needed_escape)
 }
 
-/// Appends the decoded text to `decoded`. What was there stays, also on an error.
+/// Appends the decoded text to `decoded`. Its existing contents are preserved, even on error.
 pub fn decode(raw: &[u8], plus: Plus, decoded: &mut Vec<u8>) -> Result<(), BadEscape> {
     decode_pieces(raw, plus, |piece| decoded.extend_from_slice(piece))
 }
 
-/// The same without memory: `take` gets the decoded bytes in order, up to the first bad escape.
+/// As `decode`, without allocating: passes the decoded bytes to `take` in order, up to the first
+/// bad escape.
 pub(crate) fn decode_pieces(
     raw: &[u8],
     plus: Plus,
@@ -222,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn half_an_escape_is_refused_with_its_place() {
+    fn an_incomplete_escape_is_rejected_with_its_offset() {
         for (raw, at) in [("%", 0), ("a%", 1), ("ab%4", 2), ("%zz", 0), ("%2%20", 0), ("x%+1", 1)] {
             assert_eq!(decoded(raw, Plus::Literal), Err(BadEscape { at }), "{raw}");
         }
@@ -230,7 +232,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_encoded_decodes_to_itself(text in proptest::collection::vec(any::<u8>(), 0..64)) {
+        fn encoding_round_trips(text in proptest::collection::vec(any::<u8>(), 0..64)) {
             let mut back = Vec::new();
             decode(encoded(&text).as_bytes(), Plus::Literal, &mut back).expect("encoded by us");
             prop_assert_eq!(&back, &text);
@@ -264,7 +266,7 @@ mod tests {
         }
 
         #[test]
-        fn escaping_the_illegal_keeps_the_meaning(raw in "[ -~ü%#\"{}<>]{0,24}") {
+        fn escaping_illegal_bytes_preserves_the_decoded_text(raw in "[ -~ü%#\"{}<>]{0,24}") {
             let mut legal = Vec::new();
             escape_illegal(raw.as_bytes(), &mut legal);
             prop_assert!(legal.iter().all(|byte| (0x21..0x7f).contains(byte) && *byte != b'#'));

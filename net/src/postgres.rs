@@ -24,11 +24,10 @@ pub struct ConnectionString {
     pub hosts: Vec<Host>,
     /// The role.
     pub user: String,
-    /// Its password.
     pub password: Option<Secret>,
-    /// Where the password is looked up otherwise.
+    /// The password file, used if there is no password.
     pub passfile: Option<PathBuf>,
-    /// `dbname`, which only selects lines of that file.
+    /// `dbname`, which only selects lines of the password file.
     pub database: Option<String>,
     /// The name under which the server lists the connection.
     pub application_name: Option<String>,
@@ -60,17 +59,16 @@ pub struct Host {
 /// Which servers are acceptable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// All.
     Any,
     /// A primary without `default_transaction_read_only`.
     ReadWrite,
-    /// Any other than that.
+    /// Any server that is not `ReadWrite`.
     ReadOnly,
-    /// One that is not in recovery.
+    /// A server that is not in recovery.
     Primary,
-    /// One that is in recovery.
+    /// A server that is in recovery.
     Standby,
-    /// A standby, or else any.
+    /// A standby if there is one, otherwise any server.
     PreferStandby,
 }
 
@@ -91,7 +89,7 @@ pub struct Ssl {
     pub is_direct: bool,
     /// Whether the protocol limits include TLS 1.2.
     pub allows_tls_1_2: bool,
-    /// The same for TLS 1.3.
+    /// Whether the protocol limits include TLS 1.3.
     pub allows_tls_1_3: bool,
 }
 
@@ -108,16 +106,16 @@ pub enum SslMode {
     Require,
     /// Only TLS, with a certificate from a trusted CA.
     VerifyCa,
-    /// The same, and the certificate must be for the host.
+    /// As `VerifyCa`, and the certificate must match the host.
     VerifyFull,
 }
 
 /// The trusted CAs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Roots {
-    /// Those of the operating system.
+    /// The operating system's CAs.
     System,
-    /// Those of a PEM file.
+    /// The CAs in a PEM file.
     File(PathBuf),
 }
 
@@ -135,7 +133,7 @@ pub enum Requirement {
 /// Why a string was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invalid {
-    /// What the string has, such as "an invalid port".
+    /// What is wrong with the string, such as "an invalid port".
     pub problem: String,
     /// What to change.
     pub cure: String,

@@ -1,6 +1,6 @@
-//! The PROXY protocol, version 2: what a balancer of connections writes before its client's first byte, so that
-//! the node knows where the client is. Version 1, which is text, is no header here.
-//! The format is that of HAProxy's `doc/proxy-protocol.txt`, section 2.2. Whom to believe is the engine's to decide.
+//! Parses the PROXY protocol header, version 2, with which a load balancer passes on the client's
+//! address (HAProxy's `doc/proxy-protocol.txt`, section 2.2). The text format of version 1 is
+//! rejected. The caller decides which load balancers to trust.
 
 #[cfg(test)]
 mod tests;
@@ -9,57 +9,50 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use crc_fast::CrcAlgorithm;
 
-/// How every header begins.
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
-/// Signature, version and command, family, and the length of what follows.
+/// The signature, version and command, address family, and length field.
 const FIXED_BYTES: usize = 16;
-/// The most that may follow these: the addresses (216 bytes at most) and whatever the balancer adds. Cloud balancers
-/// add under a hundred bytes; one that passes a client's certificate on adds two or three thousand.
+/// Limit on the bytes after the fixed part: the addresses (at most 216 bytes) and TLV fields. Cloud
+/// load balancers add under 100 bytes. One that forwards a client certificate adds 2,000 to 3,000.
 pub const PROXY_BLOCK_BYTES_MAX: usize = 4096;
 
-/// Type and length of an added field.
+/// The type and length of a TLV field.
 const FIELD_HEAD_BYTES: usize = 3;
-/// The field that holds a CRC-32C of the whole header, taken with zeros in its own place.
+/// The TLV field that holds the header's CRC-32C, computed with this field's value zeroed.
 const CHECKSUM_FIELD: u8 = 0x03;
 const CHECKSUM_BYTES: usize = 4;
 
-/// What the first bytes of a connection are.
+/// The result of parsing the first bytes of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProxyParsed {
-    /// A header so far, and more of it is to come.
+    /// The header is valid so far, but incomplete.
     Partial,
-    /// A header.
+    /// A complete header.
     Whole {
-        /// Where the client is. `None` where the balancer speaks for itself (`LOCAL`, as its health checks do), or
-        /// does not know: then the connection's own peer is the client.
+        /// The client's address. `None` for the load balancer's own connections (`LOCAL`, used by
+        /// health checks) and if the address is unknown. The caller then uses the socket's peer
+        /// address.
         source: Option<SocketAddr>,
-        /// Bytes of the header.
+        /// The header's length in bytes.
         length: usize,
     },
 }
 
-/// Why the first bytes of a connection are no header.
+/// Why the first bytes of a connection are not a valid header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProxyError {
-    /// They begin otherwise.
     #[error("the connection does not start with a PROXY protocol v2 signature")]
     Signature,
-    /// Neither LOCAL nor PROXY of version 2.
     #[error("unsupported version and command {0:#04x}")]
     Command(u8),
-    /// No family that the protocol has.
     #[error("unsupported address family and transport {0:#04x}")]
     Family(u8),
-    /// Over [`PROXY_BLOCK_BYTES_MAX`].
     #[error("{0} bytes follow the header's fixed part, more than {PROXY_BLOCK_BYTES_MAX}")]
     TooLong(usize),
-    /// The header ends before its addresses do.
     #[error("the addresses are truncated")]
     Addresses,
-    /// An added field goes on past the header's end, or a checksum is not what it can be.
     #[error("a TLV field is malformed")]
     Field,
-    /// The checksum does not hold.
     #[error("the checksum does not match")]
     Checksum,
 }
@@ -70,7 +63,8 @@ enum Command {
     Proxy,
 }
 
-/// Reads the header at the beginning of `bytes`. What cannot become one is refused with its first wrong byte.
+/// Parses the header at the start of `bytes`. An invalid fixed part is rejected without waiting for
+/// the rest.
 pub fn parse_proxy(bytes: &[u8]) -> Result<ProxyParsed, ProxyError> {
     let seen = bytes.len().min(SIGNATURE.len());
     if bytes[..seen] != SIGNATURE[..seen] {
@@ -94,8 +88,8 @@ pub fn parse_proxy(bytes: &[u8]) -> Result<ProxyParsed, ProxyError> {
     }
     let length = FIXED_BYTES + block_bytes;
     let Some(header) = bytes.get(..length) else { return Ok(ProxyParsed::Partial) };
-    // LOCAL says nothing of an address, and the unspecified family may say it in any form: both are to be skipped,
-    // but a checksum that can be found holds for them too.
+    // Addresses are skipped for LOCAL, where they have no meaning, and for the unspecified family,
+    // where they may have any format. A checksum is still verified if it can be found.
     if command == Command::Local || family == 0 {
         let fields = addresses_bytes.and_then(|count| header.get(FIXED_BYTES + count..));
         return match fields.map(|fields| check_fields(header, fields)) {
@@ -109,7 +103,7 @@ pub fn parse_proxy(bytes: &[u8]) -> Result<ProxyParsed, ProxyError> {
     Ok(ProxyParsed::Whole { source: source(family, addresses), length })
 }
 
-/// Bytes of a family's two addresses; `None` of one that there is not.
+/// The length of a family's two addresses, or `None` for an unknown family.
 fn addresses_bytes(family: u8) -> Option<usize> {
     match family {
         0x00 => Some(0),
@@ -120,8 +114,8 @@ fn addresses_bytes(family: u8) -> Option<usize> {
     }
 }
 
-/// Where the client is. Datagrams and Unix sockets of the balancer are families that a receiver may take as
-/// unspecified.
+/// Extracts the client's address. The protocol lets a receiver treat datagram and Unix socket
+/// families as unspecified.
 fn source(family: u8, addresses: &[u8]) -> Option<SocketAddr> {
     match (family, addresses) {
         (0x11, [a, b, c, d, _, _, _, _, high, low, ..]) => {
@@ -137,7 +131,8 @@ fn source(family: u8, addresses: &[u8]) -> Option<SocketAddr> {
     }
 }
 
-/// Whether the fields that end `header` are whole, and their checksum holds if there is one.
+/// Checks that the TLV fields at the end of `header` are well formed, and verifies the checksum if
+/// there is one.
 fn check_fields(header: &[u8], mut fields: &[u8]) -> Result<(), ProxyError> {
     let mut checksum = None;
     while !fields.is_empty() {
@@ -159,6 +154,6 @@ fn check_fields(header: &[u8], mut fields: &[u8]) -> Result<(), ProxyError> {
     for part in [&header[..after - CHECKSUM_BYTES], &[0; CHECKSUM_BYTES], &header[after..]] {
         digest.update(part);
     }
-    let holds = digest.finalize() == u64::from(u32::from_be_bytes(stated));
-    holds.then_some(()).ok_or(ProxyError::Checksum)
+    let is_valid = digest.finalize() == u64::from(u32::from_be_bytes(stated));
+    is_valid.then_some(()).ok_or(ProxyError::Checksum)
 }

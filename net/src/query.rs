@@ -1,5 +1,5 @@
-//! Raw query strings: pairs as they were sent, compared and decoded one at a time.
-//! A `+` is a space here, as S3 reads it; empty pieces (`&&`) are no pairs.
+//! Raw query strings. Pairs are left as sent, and are decoded only on demand. As in S3, `+` is a
+//! space. Empty segments (`&&`) are skipped.
 
 use std::borrow::Cow;
 
@@ -7,18 +7,19 @@ use crate::ascii::{split_once, split_unless_empty};
 use crate::percent::{self, BadEscape, Plus};
 use crate::{Sink, sigv2};
 
-/// One `name=value` as sent; a name alone has no value.
+/// One `name=value` pair as sent. A name without `=` has no value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pair<'a> {
     /// Not decoded.
     pub name: &'a str,
     /// Not decoded.
     pub value: Option<&'a str>,
-    /// Whether the name holds an escape: almost none does, and then names compare as they are.
+    /// Whether the name contains an escape. Almost none does, so most names are compared without
+    /// decoding.
     is_name_escaped: bool,
 }
 
-/// Parameters by which a presigned URL proves itself; they end at this node.
+/// The authentication parameters of a presigned URL. They are not forwarded.
 const PRESIGN: [&str; 8] = [
     "X-Amz-Algorithm",
     "X-Amz-Credential",
@@ -41,7 +42,7 @@ pub fn find<'a>(query_raw: &'a str, name: &str) -> Option<Pair<'a>> {
     pairs(query_raw).find(|pair| pair.is(name))
 }
 
-/// Decodes a name or value; borrows when there is nothing to decode. Bytes that are no UTF-8 become U+FFFD.
+/// Decodes a name or value, borrowing it if it has no escapes. Invalid UTF-8 becomes U+FFFD.
 pub fn decode(raw: &str) -> Result<Cow<'_, str>, BadEscape> {
     if percent::is_plain(raw.as_bytes(), Plus::Space) {
         return Ok(Cow::Borrowed(raw));
@@ -54,7 +55,8 @@ pub fn decode(raw: &str) -> Result<Cow<'_, str>, BadEscape> {
     }))
 }
 
-/// Writes the query without the parameters of a presigned URL, the rest as it was sent.
+/// Writes the query without the authentication parameters of a presigned URL. Other pairs are
+/// unchanged.
 pub fn without_presign<S: Sink + ?Sized>(query_raw: &str, sink: &mut S) {
     let is_version_2 = !query_raw.is_empty() && find(query_raw, sigv2::ACCESS_KEY).is_some();
     let mut first = true;
@@ -79,7 +81,7 @@ pub fn is_presign(name: &str) -> bool {
 }
 
 impl<'a> Pair<'a> {
-    /// The pair of one piece between ampersands.
+    /// Parses one segment between ampersands.
     fn of(piece: &'a str) -> Pair<'a> {
         let (name, value) = match split_once(piece, b'=') {
             Some((name, value)) => (name, Some(value)),
@@ -96,7 +98,7 @@ impl<'a> Pair<'a> {
         self.name == name
     }
 
-    /// Whether it is a parameter by which a presigned URL proves itself.
+    /// Whether this is an authentication parameter of a presigned URL.
     pub fn is_presign(&self) -> bool {
         PRESIGN.iter().any(|known| self.is(known))
     }
@@ -106,7 +108,7 @@ impl<'a> Pair<'a> {
         decode(self.value.unwrap_or(""))
     }
 
-    /// Gives `take` the decoded value piece by piece, without allocating.
+    /// Passes the decoded value to `take` in pieces, without allocating.
     pub(crate) fn decode_pieces(&self, take: impl FnMut(&[u8])) -> Result<(), BadEscape> {
         percent::decode_pieces(self.value.unwrap_or("").as_bytes(), Plus::Space, take)
     }
@@ -117,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pairs_keep_order_and_rawness() {
+    fn pairs_keep_their_order_and_encoding() {
         let found: Vec<_> =
             pairs("a=1&b&&c=%20=+&=x").map(|pair| (pair.name, pair.value)).collect();
         assert_eq!(found, [("a", Some("1")), ("b", None), ("c", Some("%20=+")), ("", Some("x"))]);
@@ -130,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_proof_leaves_a_presigned_query() {
+    fn only_authentication_is_removed_from_a_presigned_query() {
         let mut rest = Vec::new();
         without_presign(
             "a=1&X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Signature=f&x-id=GetObject&X-Amz-Security%2DToken=t",

@@ -1,11 +1,11 @@
-//! The `Range` header of reads. One well-formed range is resolved here against an object's length;
-//! whatever S3 might read in its own way goes to the origin, which then answers it.
+//! The `Range` header of reads. A single well-formed range is resolved against the object's length.
+//! Any other form is relayed to the origin, because origins interpret such forms differently.
 
 use nilas_base::ByteRange;
 
 use crate::head::{Known, RequestHead};
 
-/// What a request says about its range.
+/// The form of a request's `Range` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RangeForm {
     /// No `Range` header.
@@ -16,29 +16,18 @@ pub enum RangeForm {
     Other,
 }
 
-/// One well-formed range, not yet held against a length.
+/// A well-formed range that has not been resolved against an object's length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SingleRange {
-    /// `bytes=first-last`, both included; `first <= last`.
-    FromTo {
-        /// First byte.
-        first: u64,
-        /// Last byte.
-        last: u64,
-    },
+    /// `bytes=first-last`, inclusive, with `first <= last`.
+    FromTo { first: u64, last: u64 },
     /// `bytes=first-`.
-    From {
-        /// First byte.
-        first: u64,
-    },
-    /// `bytes=-length`: so many last bytes.
-    Last {
-        /// How many bytes.
-        length: u64,
-    },
+    From { first: u64 },
+    /// `bytes=-length`: a suffix of the object.
+    Last { length: u64 },
 }
 
-/// A range held against an object.
+/// A range resolved against an object's length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resolved {
     /// 200 with the whole object.
@@ -47,15 +36,14 @@ pub enum Resolved {
     Slice(ByteRange),
     /// 416 with `Content-Range: bytes */length`.
     Unsatisfiable,
-    /// Only the origin knows its answer.
+    /// The origin must decide the response.
     Relay,
 }
 
-/// Digits in a range's number; with more, the origin is asked. Every such number fits an u64.
+/// Any number with this many digits fits a `u64`. Requests with longer numbers are relayed.
 const DIGITS_MAX: usize = 19;
 
 impl RangeForm {
-    /// The range of a request.
     pub fn of(head: &RequestHead<'_>) -> RangeForm {
         match head.only(Known::Range) {
             Some(value) => parse_range(value),
@@ -64,7 +52,7 @@ impl RangeForm {
         }
     }
 
-    /// Holds the range against an object of `length` bytes.
+    /// Resolves the range against an object of `length` bytes.
     #[inline]
     pub fn resolve(self, length: u64) -> Resolved {
         let single = match self {
@@ -162,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_of_an_empty_object_is_the_origins_to_answer() {
+    fn a_range_of_an_empty_object_is_relayed() {
         for header in ["bytes=0-", "bytes=0-0", "bytes=-1", "bytes=-0", "bytes=5-9"] {
             check(header, 0, Resolved::Relay);
         }
@@ -170,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_range_headers_are_the_origins_to_answer() {
+    fn unsupported_range_headers_are_relayed() {
         for header in [
             "",
             "bytes",
@@ -203,7 +191,7 @@ mod tests {
         }
     }
 
-    /// The obvious model: the positions that a range names, counted one by one.
+    /// Reference model: tests each position against the range.
     fn named_positions(range: SingleRange, length: u64) -> Vec<u64> {
         (0..length)
             .filter(|&at| match range {

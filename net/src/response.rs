@@ -1,5 +1,5 @@
-//! Response heads, written straight into a sink: no allocation, no formatting machinery.
-//! A value can never break out of its line: line breaks and NULs in it become spaces.
+//! Writes response heads directly into a sink, without allocating or using `std::fmt`. Line breaks
+//! and NULs in header values become spaces, which prevents header injection.
 
 use nilas_base::ByteRange;
 
@@ -9,10 +9,10 @@ use crate::date::{UnixSeconds, http_date};
 use crate::query::Pair;
 use crate::sink::put_decimal;
 
-/// The interim answer to `Expect: 100-continue`.
+/// The interim response to `Expect: 100-continue`.
 pub const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
-/// Writes one response head; dropped before [`ResponseHead::finish`], the head is left open.
+/// Writes one response head. The head is incomplete until [`ResponseHead::finish`] is called.
 #[derive(Debug)]
 pub struct ResponseHead<'s, S: Sink + ?Sized> {
     sink: &'s mut S,
@@ -22,7 +22,7 @@ impl<'s, S: Sink + ?Sized> ResponseHead<'s, S> {
     /// Writes the status line.
     #[inline]
     pub fn new(sink: &'s mut S, status: u16) -> Self {
-        // Most responses.
+        // The most common status.
         if status == 206 {
             sink.put(b"HTTP/1.1 206 Partial Content\r\n");
             return ResponseHead { sink };
@@ -35,7 +35,6 @@ impl<'s, S: Sink + ?Sized> ResponseHead<'s, S> {
         ResponseHead { sink }
     }
 
-    /// Writes a header.
     #[inline]
     pub fn header(self, name: &str, value: &[u8]) -> Self {
         self.sink.put(name.as_bytes());
@@ -45,7 +44,7 @@ impl<'s, S: Sink + ?Sized> ResponseHead<'s, S> {
         self
     }
 
-    /// Writes a header whose value is a query parameter's, decoded up to its first bad escape.
+    /// Writes a header whose value is a query parameter, decoded up to its first bad escape.
     pub fn header_of(self, name: &str, parameter: Pair<'_>) -> Self {
         self.sink.put(name.as_bytes());
         self.sink.put(b": ");
@@ -98,7 +97,7 @@ impl<'s, S: Sink + ?Sized> ResponseHead<'s, S> {
         self
     }
 
-    /// Writes header lines made beforehand, each with its line end.
+    /// Writes preformatted header lines, each with its line ending.
     #[inline]
     pub fn lines(self, lines: &[u8]) -> Self {
         self.sink.put(lines);
@@ -113,11 +112,11 @@ impl<'s, S: Sink + ?Sized> ResponseHead<'s, S> {
 
 #[inline]
 fn put_value<S: Sink + ?Sized>(sink: &mut S, value: &[u8]) {
-    if all(value, |byte| byte >= b' ') { sink.put(value) } else { put_odd_value(sink, value) }
+    if all(value, |byte| byte >= b' ') { sink.put(value) } else { put_sanitised_value(sink, value) }
 }
 
 #[cold]
-fn put_odd_value<S: Sink + ?Sized>(sink: &mut S, value: &[u8]) {
+fn put_sanitised_value<S: Sink + ?Sized>(sink: &mut S, value: &[u8]) {
     let mut rest = value;
     while let Some(at) = memchr::memchr3(b'\r', b'\n', 0, rest) {
         sink.put(&rest[..at]);
@@ -127,7 +126,7 @@ fn put_odd_value<S: Sink + ?Sized>(sink: &mut S, value: &[u8]) {
     sink.put(rest);
 }
 
-/// The reason phrase of a status; empty for one that is not known.
+/// The reason phrase of a status, or an empty string if the status is unknown.
 pub fn reason(status: u16) -> &'static str {
     match status {
         100 => "Continue",
@@ -172,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_is_what_http_wants() {
+    fn a_head_is_valid_http() {
         let mut head = Vec::new();
         ResponseHead::new(&mut head, 206)
             .number("Content-Length", 10)

@@ -55,7 +55,8 @@ const SIGNED_PARAMETERS: [&str; 16] = [
     "versionId",
 ];
 
-/// Headers that version 2 cannot sign, and that are kept. Others might have a meaning at some origin, and are dropped.
+/// Headers that version 2 cannot sign but that are forwarded. Other unsigned headers might have a
+/// meaning at some origin, and are dropped.
 const UNSIGNED_HEADERS: [&str; 16] = [
     "cache-control",
     "content-disposition",
@@ -102,7 +103,8 @@ pub fn is_link(head: &RequestHead<'_>) -> bool {
 }
 
 impl Link {
-    /// Parses a link, and replaces the content of `translated` with the head of the request that it stands for.
+    /// Parses a presigned request, and replaces the contents of `translated` with the head of the
+    /// equivalent unsigned request.
     pub fn parse(
         head: &RequestHead<'_>,
         target: &Target<'_>,
@@ -185,7 +187,8 @@ pub(crate) fn is_signature(signature: &[u8], secret: &str, message: &[u8]) -> bo
 
 impl<'a> SignedParts<'a> {
     fn add_parameter(&mut self, pair: Pair<'a>) -> Result<(), S3Error> {
-        // Base64 has no spaces, so a plus sign that a mail program has unescaped is still one.
+        // Base64 has no spaces, so a plus sign that a mail program has unescaped is still a plus
+        // sign.
         let plus = if pair.name == SIGNATURE { Plus::Literal } else { Plus::Space };
         let mut value = Vec::new();
         percent::decode(pair.value.unwrap_or_default().as_bytes(), plus, &mut value).map_err(
@@ -217,7 +220,8 @@ impl<'a> SignedParts<'a> {
         Ok(())
     }
 
-    /// A header replaces the parameter of its name, so it has to be what was signed.
+    /// A header replaces the parameter of the same name, so the header's value is what gets
+    /// verified.
     fn add_headers(&mut self, head: &RequestHead<'_>) {
         for (name, _) in head.headers() {
             let name = name.to_ascii_lowercase();
@@ -226,7 +230,7 @@ impl<'a> SignedParts<'a> {
                 self.headers.insert(name, value);
             }
         }
-        // An empty one is signed like a missing one.
+        // An empty `Content-MD5` or `Content-Type` is signed like a missing one.
         self.headers.retain(|name, value| name.starts_with("x-amz-") || !value.is_empty());
     }
 
@@ -267,7 +271,8 @@ impl<'a> SignedParts<'a> {
         if !sent.host().is_empty() {
             write_header("host", sent.host().as_bytes());
         }
-        // Not the client's own, which could name signed headers and so keep them from the origin.
+        // Replace the client's `Connection` header, which could name signed headers and so stop
+        // them from being forwarded.
         write_header("connection", if sent.keep_alive() { b"keep-alive" } else { b"close" });
         for (name, value) in sent.headers() {
             if UNSIGNED_HEADERS.iter().any(|kept| kept.eq_ignore_ascii_case(name)) {

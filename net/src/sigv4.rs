@@ -1,6 +1,11 @@
-//! Signature Version 4 as S3 has it (AWS General Reference, "Signature Version 4 signing process").
-//! `verifier` proves clients, `signer` signs for the origin; both build one `canonical` request.
-//! No secret leaves this room: not in an error, not in a `Debug`.
+//! AWS Signature Version 4 for S3 (AWS General Reference, "Signature Version 4 signing process").
+//!
+//! A signature is an HMAC over the hash of a `canonical` request, with a `key` that is derived from
+//! the secret, day, region and service. `verifier` authenticates clients, using the fields that
+//! `claim` parses. `template` and `presigned` are its fast paths for repeated reads. `signer` signs
+//! origin requests, and `chain` signs and verifies the chunks of streaming bodies.
+//!
+//! No secret appears in an error or in `Debug` output.
 
 mod canonical;
 mod chain;
@@ -22,41 +27,37 @@ pub use key::{form_credential, form_signature, is_form_credential};
 pub use signer::{Signed, SigningIdentity, ToSign, presign, sign};
 pub use verifier::{Verifier, claimed_payload};
 
-/// How far a request's time may be from ours.
+/// The allowed difference between a request's time and this node's clock.
 pub const SKEW_SECONDS_MAX: u64 = 15 * 60;
-/// How long a presigned URL may live.
+/// The longest lifetime of a presigned URL.
 pub const PRESIGN_SECONDS_MAX: u64 = 7 * 24 * 3600;
-/// Names in one SignedHeaders list.
+/// Limit on the names in a `SignedHeaders` list.
 pub const SIGNED_HEADERS_MAX: usize = crate::head::HEADERS_MAX;
-/// Signing keys kept; one for each access key, day and region in use.
+/// Capacity of the signing key cache, which has one key for each access key, day and region in use.
 pub const SIGNING_KEYS_MAX: usize = 1024;
 
-/// The one algorithm.
 pub const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const TERMINATOR: &str = "aws4_request";
 const SERVICE: &str = "s3";
-/// SHA-256 of nothing.
+/// SHA-256 of the empty string.
 const EMPTY_SHA256_HEX: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
-/// A client's credential, as the node's configuration has it.
+/// A client credential from the node's configuration.
 #[derive(Clone, Copy)]
 pub struct Credential<'a> {
-    /// Its place in the configuration; comes back in [`Verified`].
+    /// The credential's position in the configuration. Returned in [`Verified`].
     pub index: usize,
-    /// Its secret key.
     pub secret: &'a str,
 }
 
-/// Where access keys are looked up.
+/// Looks up credentials by access key.
 pub trait Credentials {
-    /// The credential of this access key.
     fn find(&self, access_key: &str) -> Option<Credential<'_>>;
 }
 
-/// What a request proves itself by.
+/// How a request is authenticated.
 #[derive(Debug)]
 pub enum Presented {
-    /// Nothing.
     Anonymous,
     /// Signature Version 2, in a header or the query; not verified.
     SigV2,
@@ -67,24 +68,24 @@ pub enum Presented {
 /// A verified request.
 #[derive(Debug)]
 pub struct Verified {
-    /// Whose: [`Credential::index`].
+    /// The [`Credential::index`] of the signer.
     pub credential: usize,
-    /// Whether by a presigned URL.
+    /// Whether the request used a presigned URL.
     pub presigned: bool,
-    /// What the signature says of the body.
+    /// The payload hash that the signature covers.
     pub payload: PayloadHash,
-    /// For signed chunks: the chain that starts at this request's signature.
+    /// For signed chunks, the signature chain seeded by this request's signature.
     pub chain: Option<Box<ChunkChain>>,
 }
 
-/// What `x-amz-content-sha256` says of a body.
+/// The value of `x-amz-content-sha256`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PayloadHash {
     /// `UNSIGNED-PAYLOAD`.
     Unsigned,
     /// The body's digest.
     Sha256([u8; 32]),
-    /// `STREAMING-AWS4-HMAC-SHA256-PAYLOAD`, with `-TRAILER` or without.
+    /// `STREAMING-AWS4-HMAC-SHA256-PAYLOAD`, with or without `-TRAILER`.
     StreamingSigned {
         /// Whether a signed trailer follows.
         trailer: bool,
@@ -101,7 +102,7 @@ impl PayloadHash {
 
     /// Parses the header's value.
     pub fn parse(value: &[u8]) -> Option<PayloadHash> {
-        // By far the most common first.
+        // A digest is by far the most common value.
         if value.len() == 64 {
             return key::unhex32(value).map(PayloadHash::Sha256);
         }
@@ -133,7 +134,7 @@ impl PayloadHash {
         }
     }
 
-    /// Whether the body comes in S3's own chunks; see [`crate::aws_chunked`].
+    /// Whether the body uses `aws-chunked` encoding; see [`crate::aws_chunked`].
     pub fn is_streaming(&self) -> bool {
         matches!(self, PayloadHash::StreamingSigned { .. } | PayloadHash::StreamingUnsignedTrailer)
     }

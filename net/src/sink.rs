@@ -1,9 +1,8 @@
-//! Where wire text is written: a growing vector, a fixed send buffer, or a mere count.
-//! Writers here never allocate by themselves; what a sink does when it is full is its own affair.
+//! The destination of encoded output: a vector, a fixed send buffer or a byte counter. Encoders do
+//! not allocate themselves, and each sink decides what to do when it is full.
 
-/// Takes bytes in order.
+/// An append-only destination for bytes.
 pub trait Sink {
-    /// Appends `bytes`.
     fn put(&mut self, bytes: &[u8]);
 }
 
@@ -19,7 +18,7 @@ impl<S: Sink + ?Sized> Sink for &mut S {
     }
 }
 
-/// Counts what would have been written: a body's length before its head goes out.
+/// Counts bytes instead of storing them, to find a body's length before its head is sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counted(pub u64);
 

@@ -1,18 +1,18 @@
-//! Bucket and key out of host and path, path-style or virtual-host style. The key is decoded exactly
-//! once and never normalised: `//`, `.`, `..`, `+` and `%2F` are what they are.
+//! Extracts the bucket and key from the host and path, in path style or virtual-hosted style. The
+//! key is decoded exactly once and never normalised: `//`, `.`, `..` and `+` are preserved.
 
 use crate::ascii::{rsplit_once, split_once};
 use crate::percent::{self, Plus};
 use crate::{Code, S3Error};
 
-/// The domain names under which buckets are hosts (`bucket.domain`).
+/// The domains that use virtual-hosted addressing (`bucket.domain`).
 #[derive(Clone, Debug, Default)]
 pub struct Addressing {
-    /// Longest first, so that the closest of overlapping domains decides.
+    /// Longest first, so that the most specific domain matches.
     domains: Vec<String>,
 }
 
-/// What a request is about.
+/// The bucket and key that a request addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Target<'a> {
     /// The bucket; `None` for the service itself.
@@ -27,15 +27,15 @@ pub struct Target<'a> {
     pub is_virtual_host: bool,
 }
 
-/// A path that names no object.
+/// An invalid request path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TargetError {
-    /// Half an escape in the path.
+    /// An incomplete percent escape in the path.
     #[error(
         "Couldn't parse the specified URI: the percent sign at byte {at} of the path is not followed by two hexadecimal digits. Encode a literal percent sign as %25."
     )]
     BadEscape {
-        /// Where, in bytes.
+        /// The byte offset in the path.
         at: usize,
     },
     /// A key or bucket that does not decode to UTF-8.
@@ -57,7 +57,7 @@ impl From<TargetError> for S3Error {
 }
 
 impl Addressing {
-    /// For these domains, each without port and without a leading dot.
+    /// The domains must have no port and no leading dot.
     pub fn new(domains: impl IntoIterator<Item = String>) -> Addressing {
         let mut domains: Vec<String> =
             domains.into_iter().map(|domain| domain.to_ascii_lowercase()).collect();
@@ -65,7 +65,7 @@ impl Addressing {
         Addressing { domains }
     }
 
-    /// Finds bucket and key. `scratch` holds what had to be decoded; it is cleared first.
+    /// Finds the bucket and key. `scratch` is cleared, then holds any decoded text.
     pub fn resolve<'a>(
         &self,
         host: &'a str,
@@ -85,7 +85,7 @@ impl Addressing {
         }
     }
 
-    /// The bucket that the host names, port or no port.
+    /// The bucket that the host names, ignoring any port.
     fn bucket_of_host<'a>(&self, host: &'a str) -> Option<&'a str> {
         if self.domains.is_empty() {
             return None;
@@ -97,15 +97,16 @@ impl Addressing {
             if !back.eq_ignore_ascii_case(domain) {
                 return None;
             }
-            // The domain itself is no bucket's, nor is a longer domain that merely ends so.
+            // Neither the domain itself nor a longer name without the separating dot names a
+            // bucket.
             Some(front.strip_suffix('.').filter(|bucket| !bucket.is_empty()))
         })?
     }
 }
 
 impl Target<'_> {
-    /// Writes the path with the bucket in it, the key as it was sent; bytes that no URI may hold are
-    /// escaped, so that an HTTP client cannot cut it short at a `#`.
+    /// Writes the path-style path, with the key as it was sent. Bytes that are illegal in a URI are
+    /// escaped, so that an HTTP client cannot truncate the path at a `#`.
     pub fn path_style<S: crate::Sink + ?Sized>(&self, sink: &mut S) {
         if let (true, Some(bucket)) = (self.is_virtual_host, self.bucket) {
             sink.put(b"/");
@@ -142,7 +143,8 @@ fn resolve_path_style<'a>(
     Ok(target(Some(bucket), text(key_raw, key_decoded)?, key_raw, path_raw, false))
 }
 
-/// Appends the decoded text, or nothing when it is plain. `starts_at` is its place in the path.
+/// Appends the decoded text, or nothing if it has no escapes. `starts_at` is its offset in the
+/// path.
 fn decode_into(scratch: &mut Vec<u8>, raw: &str, starts_at: usize) -> Result<(), TargetError> {
     if percent::is_plain(raw.as_bytes(), Plus::Literal) {
         return Ok(());
@@ -158,7 +160,7 @@ fn text<'a>(raw: &'a str, decoded: &'a [u8]) -> Result<&'a str, TargetError> {
     std::str::from_utf8(decoded).map_err(|_| TargetError::NotUtf8)
 }
 
-/// Keys of any length: how long one may be, and who minds, is the origin's to say.
+/// Accepts keys of any length. The origin enforces its own limit.
 fn target<'a>(
     bucket: Option<&'a str>,
     key: &'a str,
@@ -246,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_key_is_the_origins_to_refuse() {
+    fn a_long_key_is_left_to_the_origin() {
         check("h", &format!("/b/{}", "%6B".repeat(2000)), Some("b"), Some(&"k".repeat(2000)));
     }
 

@@ -1,13 +1,13 @@
-//! The terms on which a client makes a request: that it pays for it (`x-amz-request-payer`), and which account must
-//! own the bucket (`x-amz-expected-bucket-owner`). They decide whether the origin allows a read, not what it returns.
-//! Presigned URLs carry them as query parameters.
+//! The terms of a request: whether the client pays for it (`x-amz-request-payer`), and which
+//! account must own the bucket (`x-amz-expected-bucket-owner`). They affect whether the origin
+//! allows a read, not what it returns. Presigned URLs carry them as query parameters.
 
 use crate::head::RequestHead;
 use crate::query;
 
 /// The header or parameter by which a client accepts the charges of a requester-pays bucket.
 pub const REQUEST_PAYER: &str = "x-amz-request-payer";
-/// Its only valid value.
+/// The only valid value of [`REQUEST_PAYER`].
 pub const REQUESTER: &str = "requester";
 /// The header or parameter that names the account that must own the bucket.
 pub const EXPECTED_BUCKET_OWNER: &str = "x-amz-expected-bucket-owner";
@@ -25,8 +25,8 @@ pub struct Terms<'a> {
 }
 
 impl<'a> Terms<'a> {
-    /// The terms in a request's headers and query. `None` if a value is unusual or two values conflict, which only
-    /// the origin can judge.
+    /// Reads the terms from a request's headers and query. Returns `None` if a value is unusual or
+    /// two values conflict; the origin must then decide.
     pub fn of(head: &RequestHead<'a>) -> Option<Terms<'a>> {
         let values = |name: &'static str| {
             let in_query = query::pairs(head.query_raw()).filter(move |pair| pair.is(name));

@@ -44,8 +44,8 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-/// What is wrong with the peer and what to change, followed by rustls's own text. `bundle` names
-/// the setting that holds the trusted CAs.
+/// Explains what is wrong with the peer and what to change, followed by rustls's message. `bundle`
+/// names the setting that holds the trusted CAs.
 pub fn explain(error: &Error, bundle: &str) -> String {
     let advice = match error {
         Error::InvalidCertificate(error) => &explain_certificate(error, bundle),
@@ -81,7 +81,7 @@ fn explain_certificate(error: &CertificateError, bundle: &str) -> String {
         Invalid::UnknownIssuer | Invalid::BadSignature => &format!(
             "is self-signed or from an untrusted CA; add its issuer to {bundle}, up to the root"
         ),
-        // What `openssl req -x509` makes. rustls has no variant for it.
+        // `openssl req -x509` creates such certificates. rustls has no error variant for this.
         Invalid::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => &format!(
             "is self-signed as a CA; issue one with CA:FALSE and add its issuer to {bundle}"
         ),

@@ -1,6 +1,8 @@
-//! The decoder: a state machine over lines and data; how the bytes are cut never matters.
-//! Data is handed out as it comes, ahead of its chunk's signature: whoever stores it withholds the last
-//! bytes until the end is `Done`. `verified_bytes` says how much is already covered.
+//! Decodes an `aws-chunked` body. The result does not depend on how the input is split.
+//!
+//! Data is returned as it arrives, before its chunk's signature is verified. A caller that stores
+//! the data must therefore hold back the last bytes until [`Step::Done`]. `verified_bytes` returns
+//! how much has been verified so far.
 
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
@@ -14,54 +16,41 @@ use crate::hop::tokens;
 use crate::sigv4::{ChunkChain, PayloadHash};
 use crate::{Code, S3Error};
 
-/// A body that is not framed or signed as S3 wants.
+/// A framing or signature error in an `aws-chunked` body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AwsChunkedError {
-    /// No `x-amz-decoded-content-length`.
     #[error(
         "You must provide the x-amz-decoded-content-length HTTP header with an aws-chunked body."
     )]
     NoDecodedLength,
-    /// Not one number.
     #[error("The x-amz-decoded-content-length header must be one decimal number.")]
     BadDecodedLength,
-    /// A chunk line that is no hexadecimal size with the extension that the mode wants.
     #[error("A chunk of the aws-chunked body has a malformed size line.")]
     BadChunkLine,
-    /// Over [`CHUNK_LINE_BYTES_MAX`].
     #[error("A size line of the aws-chunked body is longer than {CHUNK_LINE_BYTES_MAX} bytes.")]
     LineTooLong,
-    /// Over [`CHUNK_BYTES_MAX`].
     #[error("A chunk of the aws-chunked body is larger than {CHUNK_BYTES_MAX} bytes.")]
     ChunkTooLarge,
-    /// No CR LF after a chunk.
     #[error("A chunk of the aws-chunked body does not end in CR LF.")]
     BadChunkEnd,
-    /// More or fewer bytes than announced.
     #[error(
         "The aws-chunked body does not have the length that x-amz-decoded-content-length gives."
     )]
     WrongLength,
-    /// The body ended before its last chunk or trailer did.
     #[error("The aws-chunked body ended before its last chunk.")]
     Truncated,
-    /// Bytes after the end.
     #[error("There are bytes after the end of the aws-chunked body.")]
     TrailingBytes,
-    /// A chunk without a signature where one is due.
     #[error("A chunk of the aws-chunked body has no chunk-signature.")]
     NoChunkSignature,
-    /// A chunk or trailer signature that is wrong.
     #[error(
         "The signature we calculated for a chunk or trailer of the body does not match the signature you provided. Check your key and signing method."
     )]
     BadSignature,
-    /// A malformed trailer, or other fields than `x-amz-trailer` announced.
     #[error(
         "The request contained trailing data that was not well-formed or did not conform to our published schema: send exactly the fields that x-amz-trailer announces."
     )]
     BadTrailer,
-    /// Over [`TRAILER_BYTES_MAX`] or [`TRAILER_FIELDS_MAX`].
     #[error(
         "The trailer of the aws-chunked body is longer than {TRAILER_BYTES_MAX} bytes or has more than {TRAILER_FIELDS_MAX} fields."
     )]
@@ -97,17 +86,16 @@ enum State {
     Done,
 }
 
-/// Digits of `x-amz-decoded-content-length`.
+/// Limit on the digits of `x-amz-decoded-content-length`, so that the value fits a `u64`.
 const LENGTH_DIGITS_MAX: usize = 19;
-/// A CR LF too many, which some clients send after a trailer.
+/// Some clients send an extra CR LF after the trailer.
 const SURPLUS_BYTES_MAX: u8 = 2;
 
-/// The decoder of one body.
 #[derive(Debug)]
 pub struct AwsChunkedDecoder {
     state: State,
     line: Vec<u8>,
-    /// Data of this chunk that is yet to come.
+    /// Data bytes left in the current chunk.
     remaining: u64,
     chunk_bytes: u64,
     decoded_bytes: u64,
@@ -131,7 +119,8 @@ struct Signing {
 }
 
 impl AwsChunkedDecoder {
-    /// For a request whose payload is streaming; `chain` comes with a signed one.
+    /// Creates a decoder for a request with a streaming payload. `chain` must be `Some` exactly
+    /// when the payload is signed.
     pub fn of(
         head: &RequestHead<'_>,
         payload: PayloadHash,
@@ -144,7 +133,7 @@ impl AwsChunkedDecoder {
         Ok(AwsChunkedDecoder::new(payload, chain, decoded_length, trailer_names))
     }
 
-    /// For a body of `decoded_length` bytes and these trailer fields, in lower case.
+    /// Creates a decoder for a body of `decoded_length` bytes. `trailer_names` must be lowercase.
     pub fn new(
         payload: PayloadHash,
         chain: Option<Box<ChunkChain>>,
@@ -172,39 +161,38 @@ impl AwsChunkedDecoder {
         }
     }
 
-    /// The length that the head announced.
+    /// The length declared in the request head.
     pub fn decoded_length(&self) -> u64 {
         self.decoded_length
     }
 
-    /// Bytes handed out.
     pub fn decoded_bytes(&self) -> u64 {
         self.decoded_bytes
     }
 
-    /// Bytes handed out whose chunk is complete and, if signed, verified.
+    /// Returned bytes whose chunk is complete and, if signed, verified.
     pub fn verified_bytes(&self) -> u64 {
         self.verified_bytes
     }
 
-    /// Whether the last byte was seen and everything held.
+    /// Whether the body is complete and all signatures were valid.
     pub fn is_done(&self) -> bool {
         self.state == State::Done
     }
 
-    /// The trailer's fields, names in lower case; whole once done.
+    /// The trailer fields, with lowercase names. Complete once `is_done` is true.
     pub fn trailer(&self) -> &[(String, String)] {
         &self.trailer
     }
 
-    /// Says whether the body may end here.
+    /// Call at the end of the input. Fails if the body is truncated.
     pub fn finish(&self) -> Result<(), AwsChunkedError> {
         if self.is_done() { Ok(()) } else { Err(AwsChunkedError::Truncated) }
     }
 
-    /// Decodes from the front of `input` until there is something to say, and moves `input` past what was
-    /// used. Call again with what is left until [`Step::NeedMore`] or [`Step::Done`]; give it every byte of the
-    /// body, also after `Done`. After an error the body is lost.
+    /// Decodes the next step and advances `input` past the consumed bytes. Call repeatedly until
+    /// [`Step::NeedMore`] or [`Step::Done`]. Pass every byte of the body, even after `Done`, so
+    /// that trailing bytes are detected. After an error the body must be discarded.
     pub fn step<'a>(&mut self, input: &mut &'a [u8]) -> Result<Step<'a>, AwsChunkedError> {
         loop {
             match self.state {
@@ -250,7 +238,7 @@ impl AwsChunkedDecoder {
         Some(data)
     }
 
-    /// Collects up to the line feed; false when it is not there yet.
+    /// Buffers input up to the next line feed. Returns false if the line is incomplete.
     fn take_line(&mut self, input: &mut &[u8]) -> Result<bool, AwsChunkedError> {
         let (limit, error) = match self.state {
             State::TrailerLine => {
@@ -258,8 +246,8 @@ impl AwsChunkedDecoder {
             }
             _ => (CHUNK_LINE_BYTES_MAX, AwsChunkedError::LineTooLong),
         };
-        let room = limit + 1 - self.line.len();
-        let window = &input[..input.len().min(room)];
+        let space_left = limit + 1 - self.line.len();
+        let window = &input[..input.len().min(space_left)];
         let end = memchr::memchr(b'\n', window).map(|at| at + 1);
         let taken = end.unwrap_or(window.len());
         self.line.extend_from_slice(&input[..taken]);
@@ -301,7 +289,7 @@ impl AwsChunkedDecoder {
             return Err(AwsChunkedError::WrongLength);
         }
         self.verify_chunk()?;
-        // Without a trailer, what follows is the empty last chunk's own CR LF.
+        // Without a trailer, only the CR LF of the empty last chunk follows.
         self.state = if self.has_trailer { State::TrailerLine } else { State::DataCarriageReturn };
         Ok(())
     }
@@ -331,8 +319,8 @@ impl AwsChunkedDecoder {
         Ok(())
     }
 
-    /// A trailer's line may end in a line feed alone, and a blank line may stand before its signature:
-    /// minio-go writes both.
+    /// Accepts a bare line feed as a line ending, and a blank line before the trailer signature,
+    /// because minio-go sends both.
     fn end_trailer_line(&mut self, line: &[u8]) -> Result<(), AwsChunkedError> {
         self.trailer_bytes += line.len();
         let line = line.strip_suffix(b"\n").unwrap_or(line);

@@ -1,5 +1,6 @@
-//! The encoder: cuts data into chunks of one size, so that the encoded length is known beforehand, and signs
-//! them when the origin wants signed chunks. The data itself stays where it is.
+//! Encodes an `aws-chunked` body, signing the chunks if the origin requires it. Chunks have a fixed
+//! size, so the encoded length is known in advance. The encoder writes only the framing and does
+//! not copy the data.
 
 use sha2::{Digest, Sha256};
 
@@ -8,25 +9,27 @@ use crate::Sink;
 use crate::sigv4::{ChunkChain, PayloadHash};
 use crate::sink::put_hex;
 
-/// Bytes of every chunk but the last: what is gathered of one body before its line can be written.
+/// The size of every chunk but the last. The caller buffers up to this much data before the chunk's
+/// size line can be written.
 pub const ENCODER_CHUNK_BYTES: usize = 64 * 1024;
 /// Hexadecimal digits of a SHA-256 signature.
 const SIGNATURE_HEX_BYTES: u64 = 64;
 
-/// The encoder of one body. It holds none of it: it is told of the data in order, and says what goes around it.
+/// Produces the framing of one body. The caller passes the data in order, and writes it between the
+/// framing.
 #[derive(Debug)]
 pub struct AwsChunkedEncoder {
     chain: Option<ChunkChain>,
     has_trailer: bool,
-    /// Of the chunk at hand, where chunks are signed.
+    /// Hash of the current chunk. Used only for signed chunks.
     sha256: Sha256,
     chunk_bytes: usize,
-    /// Whether a chunk's data stands before what is written next.
+    /// Whether the next output follows chunk data, and so must begin with CR LF.
     follows_data: bool,
 }
 
-/// The encoded length of a body of `decoded_length` bytes. `trailer` gives each field's name and the bytes of
-/// its value.
+/// The encoded length of a body of `decoded_length` bytes. `trailer` gives each field's name and
+/// the length of its value.
 pub fn encoded_length(decoded_length: u64, payload: PayloadHash, trailer: &[(&str, usize)]) -> u64 {
     let is_signed = matches!(payload, PayloadHash::StreamingSigned { .. });
     let extension =
@@ -50,7 +53,7 @@ fn hex_digits(number: u64) -> u64 {
 }
 
 impl AwsChunkedEncoder {
-    /// For a streaming payload; signed chunks, and only they, need a chain.
+    /// `payload` must be streaming, and `chain` must be `Some` exactly when it is signed.
     pub fn new(payload: PayloadHash, chain: Option<ChunkChain>) -> AwsChunkedEncoder {
         let is_signed = matches!(payload, PayloadHash::StreamingSigned { .. });
         assert!(payload.is_streaming(), "only streaming payloads are framed");
@@ -64,7 +67,8 @@ impl AwsChunkedEncoder {
         }
     }
 
-    /// Counts the front of `data` to the chunk at hand; gives its bytes, none where the chunk is full.
+    /// Adds a prefix of `data` to the current chunk. Returns the bytes taken: zero if the chunk is
+    /// full.
     pub fn take(&mut self, data: &[u8]) -> usize {
         let taken = data.len().min(ENCODER_CHUNK_BYTES - self.chunk_bytes);
         if self.chain.is_some() {
@@ -74,17 +78,17 @@ impl AwsChunkedEncoder {
         taken
     }
 
-    /// Whether the chunk at hand is to be written before more is taken.
+    /// Whether the current chunk must be written before more data is taken.
     pub fn is_full(&self) -> bool {
         self.chunk_bytes == ENCODER_CHUNK_BYTES
     }
 
-    /// Whether nothing was taken since the last chunk.
+    /// Whether the current chunk has no data.
     pub fn is_empty(&self) -> bool {
         self.chunk_bytes == 0
     }
 
-    /// Writes what goes before the data that was taken since the last chunk, which is to follow.
+    /// Writes the framing that precedes the current chunk. The caller writes the chunk's data next.
     pub fn put_chunk_line<S: Sink + ?Sized>(&mut self, sink: &mut S) {
         if std::mem::replace(&mut self.follows_data, self.chunk_bytes > 0) {
             sink.put(b"\r\n");
@@ -100,8 +104,8 @@ impl AwsChunkedEncoder {
         self.chunk_bytes = 0;
     }
 
-    /// Writes what goes behind the last chunk's data: the empty chunk and the trailer, which is empty for a payload
-    /// without one.
+    /// Writes the empty last chunk and the trailer. `trailer` must be empty if the payload type has
+    /// none.
     pub fn finish<S: Sink + ?Sized>(mut self, trailer: &[(String, String)], sink: &mut S) {
         assert!(self.has_trailer || trailer.is_empty(), "this payload has no trailer");
         assert!(self.is_empty(), "what was taken was written");
@@ -112,7 +116,7 @@ impl AwsChunkedEncoder {
         sink.put(b"\r\n");
     }
 
-    /// A whole body at once, copied.
+    /// Encodes a complete body into a new buffer.
     pub fn encode(mut self, data: &[u8], trailer: &[(String, String)]) -> Vec<u8> {
         let mut wire = Vec::with_capacity(data.len() + data.len() / ENCODER_CHUNK_BYTES * 128);
         let mut rest = data;

@@ -1,4 +1,5 @@
-//! The documentation's own bodies, bodies of real clients' shapes, random ones, and bad ones.
+//! Tests of `aws-chunked` encoding and decoding: round trips, the formats that real clients send,
+//! and malformed bodies.
 
 use proptest::prelude::*;
 
@@ -39,7 +40,7 @@ fn decoder(payload: PayloadHash, length: u64, trailer_names: Vec<String>) -> Aws
     AwsChunkedDecoder::new(payload, chain_for(payload).map(Box::new), length, trailer_names)
 }
 
-/// Decodes `wire` cut at `cuts`, to the end.
+/// Decodes all of `wire`, split at `cuts`.
 fn run(
     decoder: &mut AwsChunkedDecoder,
     wire: &[u8],
@@ -90,7 +91,7 @@ fn crc_trailer(body: &[u8]) -> Vec<(String, String)> {
 
 proptest! {
     #[test]
-    fn what_is_encoded_decodes_to_itself_however_it_is_cut(
+    fn encoding_round_trips_for_any_split(
         body in proptest::collection::vec(any::<u8>(), 0..300),
         repeat in 0..400usize,
         cuts in proptest::collection::vec(0..140_000usize, 0..8),
@@ -111,7 +112,7 @@ proptest! {
     }
 
     #[test]
-    fn one_changed_byte_is_noticed(at in 0..600usize, change in 1..=255u8) {
+    fn one_changed_byte_is_detected(at in 0..600usize, change in 1..=255u8) {
         let body = [7u8; 300];
         for payload in [SIGNED, SIGNED_TRAILER] {
             let trailer = if payload == SIGNED { Vec::new() } else { crc_trailer(&body) };
@@ -119,8 +120,8 @@ proptest! {
             let at = at % wire.len();
             wire[at] ^= change;
             let mut decoder = decoder(payload, 300, names(&trailer));
-            // Of the framing, only the case of a hexadecimal digit or of a name, and a line end that may be
-            // short, are free.
+            // Some framing changes are harmless: the case of a hexadecimal digit or a name, and a
+            // bare line feed where one is allowed.
             if let Ok(found) = run(&mut decoder, &wire, &[]) {
                 prop_assert_eq!(&found[..], &body[..]);
                 prop_assert_eq!(decoder.trailer(), &trailer[..]);
@@ -139,7 +140,7 @@ fn an_empty_body_is_one_last_chunk() {
     }
 }
 
-/// As botocore, and the other SDKs with default settings, send it.
+/// The format that botocore and the other SDKs send by default.
 #[test]
 fn an_unsigned_body_with_a_trailing_checksum_is_accepted() {
     let wire = b"b\r\nhello world\r\n0\r\nx-amz-checksum-crc32:DUoRhQ==\r\n\r\n";
@@ -150,7 +151,7 @@ fn an_unsigned_body_with_a_trailing_checksum_is_accepted() {
     assert_eq!(decoder.trailer(), [field]);
 }
 
-/// minio-go ends trailer lines in a line feed and sends one empty line more.
+/// minio-go ends trailer lines with a bare line feed and sends an extra empty line.
 #[test]
 fn the_trailers_of_minio_go_are_accepted() {
     let unsigned = b"1\r\na\r\n0\r\nx-amz-checksum-crc32c:wdBDMA==\n\r\n\r\n";
@@ -276,7 +277,7 @@ fn the_decoded_length_is_required_and_one_number() {
         assert_eq!(error, expected);
         assert_eq!(S3Error::from(error).code, code);
     }
-    // The decoded length alone is enough: HTTP's own chunks may carry the body.
+    // `Content-Length` is not required: the body may use HTTP chunked encoding.
     let text = b"PUT /b/k HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\
         x-amz-decoded-content-length: 5\r\nx-amz-trailer: X-A\r\n\r\n";
     let Ok(Parsed::Whole(head, _)) = parse_head(text) else { panic!("well formed") };

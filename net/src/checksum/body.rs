@@ -1,5 +1,5 @@
-//! The checks that one request asks of its body: the signed payload's digest, Content-MD5, checksum
-//! headers and those the trailer will bring. The body must not take effect before `finish` says yes.
+//! Verifies a request body against its signed payload hash, `Content-MD5`, checksum headers and
+//! trailing checksums. The write must not take effect until `finish` succeeds.
 
 use super::{Algorithm, Checksum, Hasher};
 use crate::head::RequestHead;
@@ -8,7 +8,7 @@ use crate::operation::Operation;
 use crate::sigv4::PayloadHash;
 use crate::{Code, S3Error};
 
-/// The checks of one body, fed with its decoded bytes.
+/// The checksums to verify for one body. The caller feeds it the decoded bytes.
 #[derive(Debug, Default)]
 pub struct BodyChecks {
     checks: Vec<Check>,
@@ -18,7 +18,7 @@ pub struct BodyChecks {
 struct Check {
     source: Source,
     hasher: Hasher,
-    /// `None` until the trailer brings it.
+    /// `None` until the trailer supplies the value.
     expected: Option<Checksum>,
 }
 
@@ -30,8 +30,8 @@ enum Source {
 }
 
 impl BodyChecks {
-    /// What the head asks for. A checksum that no body could match is left to the origin, which may
-    /// not know its algorithm; a Content-MD5 is refused.
+    /// Collects the checksums that the head declares. A malformed `Content-MD5` is rejected. Other
+    /// malformed checksum headers are left to the origin, which may not support the algorithm.
     pub fn of(
         head: &RequestHead<'_>,
         payload: PayloadHash,
@@ -64,19 +64,18 @@ impl BodyChecks {
         Ok(checks)
     }
 
-    /// Whether there is nothing to check.
     pub fn is_empty(&self) -> bool {
         self.checks.is_empty()
     }
 
-    /// The next decoded bytes of the body.
+    /// Hashes the next decoded bytes of the body.
     pub fn update(&mut self, data: &[u8]) {
         for check in &mut self.checks {
             check.hasher.update(data);
         }
     }
 
-    /// A field of the trailer.
+    /// Records a trailer field. Fields that are not checksums are ignored.
     pub fn trailer(&mut self, name: &str, value: &str) -> Result<(), S3Error> {
         let Some(algorithm) = Algorithm::of_header(name) else { return Ok(()) };
         let expected =
@@ -89,7 +88,7 @@ impl BodyChecks {
         Ok(())
     }
 
-    /// Whether every check holds.
+    /// Fails if a checksum does not match, or was declared but not sent.
     pub fn finish(self) -> Result<(), S3Error> {
         for check in self.checks {
             let found = check.hasher.finish();
@@ -188,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn every_algorithm_is_held_against_the_body() {
+    fn every_algorithm_verifies_the_body() {
         for algorithm in Algorithm::ALL {
             let name = algorithm.header_name();
             let right = checksum(algorithm, b"123456789").base64();
@@ -209,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signed_payload_is_held_against_the_body() {
+    fn a_signed_payload_hash_verifies_the_body() {
         let put = Operation::PutObject;
         let right = checksum(Algorithm::Sha256, b"123456789").bytes().try_into().expect("32 bytes");
         assert_eq!(run("", PayloadHash::Sha256(right), put, &[]), Ok(()));

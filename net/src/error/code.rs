@@ -1,4 +1,4 @@
-//! The table of error codes: name, status and default message, in S3's own words where it has them.
+//! The table of error codes: name, status and default message. Messages are S3's where S3 has one.
 
 macro_rules! codes {
     ($($code:ident $status:literal $message:literal;)*) => {
@@ -9,10 +9,9 @@ macro_rules! codes {
         }
 
         impl Code {
-            /// Every code.
             pub const ALL: &'static [Code] = &[$(Code::$code,)*];
 
-            /// The code as XML carries it.
+            /// The text of the `Code` element.
             pub fn name(self) -> &'static str {
                 match self { $(Code::$code => stringify!($code),)* }
             }

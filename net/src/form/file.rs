@@ -1,22 +1,22 @@
-//! A form's file as it passes: told apart from what surrounds it, counted, and held against the
-//! lengths that the policy allows. What follows the file is thrown away: S3 ignores it.
+//! Extracts the file from a streaming form, and checks its length against the policy. Anything
+//! after the file is discarded, as in S3.
 
 use memchr::memmem;
 
 use super::LengthRange;
 use crate::{Code, S3Error};
 
-/// Bytes that may follow a file: the buttons of a page, and the last delimiter.
+/// Limit on the bytes after the file, such as submit buttons and the closing delimiter.
 pub const AFTER_FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// The part of a form's body that is its file.
+/// Streaming parser for the file part of a form.
 #[derive(Debug)]
 pub struct FormFile {
-    /// What ends it, with the line end before it.
+    /// The delimiter that ends the file, including the preceding CR LF.
     delimiter: Vec<u8>,
-    /// Bytes of the form that are still to come before it.
+    /// Bytes still to skip before the file begins.
     before_bytes: usize,
-    /// Seen, and perhaps the beginning of the delimiter.
+    /// Bytes held back because they may be the start of the delimiter.
     held: Vec<u8>,
     file_bytes: u64,
     range: LengthRange,
@@ -27,18 +27,18 @@ pub struct FormFile {
 enum Stage {
     Begins,
     Within,
-    /// It has ended, and so many bytes have followed.
+    /// The file has ended. Holds the number of bytes since.
     Ended(u64),
 }
 
-/// A file that is not to be written.
+/// Why a file is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileError {
-    /// It does not end as a form's part does, or could be read in two ways.
+    /// The part is not terminated correctly, or its end is ambiguous.
     Malformed,
-    /// The policy allows no file of so many bytes.
+    /// The file's length is below the policy's range.
     TooSmall(u64, LengthRange),
-    /// Nor one of at least so many.
+    /// The length received so far exceeds the policy's range.
     TooLarge(u64, LengthRange),
 }
 
@@ -57,14 +57,15 @@ impl From<FileError> for S3Error {
 }
 
 impl FormFile {
-    /// The file of a form whose body has so many bytes before it.
+    /// `before_bytes` is the offset of the file's content in the request body.
     pub fn new(boundary: &str, before_bytes: usize, range: LengthRange) -> FormFile {
         let delimiter = format!("\r\n--{boundary}").into_bytes();
         let (held, stage) = (Vec::new(), Stage::Begins);
         FormFile { delimiter, before_bytes, held, file_bytes: 0, range, stage }
     }
 
-    /// Refuses a file that is too short, where all that is still to come of the form is not enough.
+    /// Fails early if the remaining `rest_bytes` of the form cannot hold a file of the minimum
+    /// length.
     pub fn check_rest(&self, rest_bytes: u64) -> Result<(), FileError> {
         let end_bytes = self.delimiter.len() as u64 + 2;
         let most = rest_bytes.saturating_sub(end_bytes);
@@ -74,7 +75,7 @@ impl FormFile {
         Ok(())
     }
 
-    /// Takes the next bytes of the form; appends those of the file.
+    /// Consumes the next bytes of the form, and appends those that belong to the file to `file`.
     pub fn pass(&mut self, mut piece: &[u8], file: &mut Vec<u8>) -> Result<(), FileError> {
         let before = piece.len().min(self.before_bytes);
         self.before_bytes -= before;
@@ -83,7 +84,7 @@ impl FormFile {
             return self.count_after(after + piece.len() as u64);
         }
         self.held.extend_from_slice(piece);
-        // A part whose first bytes are a delimiter is empty to some readers, and not to others.
+        // Parsers disagree on whether a part that starts with a delimiter is empty.
         let dashes = &self.delimiter[2..];
         if self.stage == Stage::Begins {
             if self.held.starts_with(dashes) {
@@ -100,9 +101,9 @@ impl FormFile {
     fn release(&mut self, file: &mut Vec<u8>) -> Result<(), FileError> {
         let Some(at) = memmem::find(&self.held, &self.delimiter) else {
             let keep = self.held.len().min(self.delimiter.len() - 1);
-            return self.give(self.held.len() - keep, file);
+            return self.emit(self.held.len() - keep, file);
         };
-        self.give(at, file)?;
+        self.emit(at, file)?;
         let after = self.held.len() - self.delimiter.len();
         match self.held.get(self.delimiter.len()..self.delimiter.len() + 2) {
             None => Ok(()),
@@ -110,12 +111,12 @@ impl FormFile {
                 self.held = Vec::new();
                 self.count_after(after as u64)
             }
-            // To some readers the delimiter is a longer one, and the file goes on.
+            // Some parsers would not treat this as the delimiter, and would continue the file.
             Some(_) => Err(FileError::Malformed),
         }
     }
 
-    fn give(&mut self, count: usize, file: &mut Vec<u8>) -> Result<(), FileError> {
+    fn emit(&mut self, count: usize, file: &mut Vec<u8>) -> Result<(), FileError> {
         self.file_bytes += count as u64;
         if self.file_bytes > self.range.bytes_max {
             return Err(FileError::TooLarge(self.file_bytes, self.range));
@@ -133,7 +134,7 @@ impl FormFile {
         Ok(())
     }
 
-    /// Says, at the form's end, whether the file is whole and long enough.
+    /// Call at the end of the form. Fails if the file is incomplete or too short.
     pub fn finish(&self) -> Result<(), FileError> {
         if !matches!(self.stage, Stage::Ended(_)) {
             return Err(FileError::Malformed);

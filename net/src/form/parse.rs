@@ -1,18 +1,17 @@
-//! The fields, taken apart. Everything is bounded by [`FORM_HEAD_BYTES_MAX`], and what comes after
-//! the head of the file's part is not read.
+//! Parses the fields of a form, up to [`FORM_HEAD_BYTES_MAX`]. Parsing stops after the headers of
+//! the file part.
 
 use memchr::memmem;
 
 use super::{FileStart, FormError, FormHead, FormParsed};
 
-/// Bytes of a form before its file: S3's 20 KB of fields, and what frames them.
+/// Limit on the bytes before the file: S3's 20 KB of fields, plus their framing.
 pub const FORM_HEAD_BYTES_MAX: usize = 64 << 10;
-/// Bytes of a boundary: RFC 2046's limit.
+/// The limit in RFC 2046.
 pub const BOUNDARY_BYTES_MAX: usize = 70;
-/// Fields of one form.
 pub const FIELDS_MAX: usize = 256;
 
-/// The boundary that a `Content-Type` names.
+/// Extracts the boundary from a `Content-Type` value.
 pub fn boundary(content_type: &[u8]) -> Result<&str, FormError> {
     let text = std::str::from_utf8(content_type).map_err(|_| FormError::NoBoundary)?;
     let mut parts = text.split(';').map(str::trim);
@@ -29,15 +28,15 @@ pub fn boundary(content_type: &[u8]) -> Result<&str, FormError> {
         .ok_or(FormError::NoBoundary)
 }
 
-/// Parses a form as far as its file.
+/// Parses a form up to the start of its file.
 pub fn parse_form(bytes: &[u8], boundary: &str) -> Result<FormParsed, FormError> {
     let delimiter = format!("--{boundary}");
     let mut form = FormHead::default();
-    // What comes before the first delimiter says nothing.
+    // The preamble before the first delimiter is ignored.
     let Some(first) = memmem::find(bytes, delimiter.as_bytes()) else { return partial(bytes) };
     let mut rest = &bytes[first + delimiter.len()..];
     loop {
-        // Two more bytes say whether this was the last delimiter.
+        // The next two bytes show whether this is the closing delimiter.
         let [one, two, ..] = rest else { return partial(bytes) };
         match [*one, *two] {
             [b'-', b'-'] => return Ok(FormParsed::Whole(form)),
@@ -70,7 +69,7 @@ fn partial(bytes: &[u8]) -> Result<FormParsed, FormError> {
     }
 }
 
-/// A part's name, and what it says of itself as a file.
+/// Parses a part's headers. Returns the field name, and the file name and content type.
 fn part_head(head: &[u8]) -> Result<(String, FileStart), FormError> {
     let head = std::str::from_utf8(head).map_err(|_| FormError::Malformed)?;
     let header = |wanted: &str| {
@@ -89,7 +88,7 @@ fn part_head(head: &[u8]) -> Result<(String, FileStart), FormError> {
     Ok((name, file))
 }
 
-/// A parameter of a header's value, quoted or not.
+/// Returns a parameter of a header value, quoted or not.
 fn parameter(value: &str, wanted: &str) -> Option<String> {
     let mut rest = value.split_once(';')?.1;
     loop {
@@ -109,7 +108,8 @@ fn parameter(value: &str, wanted: &str) -> Option<String> {
     }
 }
 
-/// A quoted text whose first quote is read, and what follows it.
+/// Parses a quoted string, starting after the opening quote. Returns its content and the remaining
+/// text.
 fn unquote(text: &str) -> Option<(String, &str)> {
     let mut found = String::new();
     let mut characters = text.char_indices();

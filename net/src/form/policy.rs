@@ -1,6 +1,6 @@
-//! A policy document: until when, and under which conditions, a form may be posted (AWS, "Creating a
-//! POST policy"). Base64 around JSON, bounded in bytes and conditions; whether a form meets it is
-//! `verdict`.
+//! Parses a POST policy: base64-encoded JSON with an expiration time and conditions (AWS, "Creating
+//! a POST policy"). Its size and number of conditions are limited. `verdict` evaluates a policy
+//! against a form.
 
 use std::fmt;
 
@@ -13,60 +13,46 @@ use serde::de::{Deserializer, MapAccess, SeqAccess, Visitor};
 use crate::date::parse_iso_date;
 use crate::{Code, S3Error};
 
-/// Bytes of a policy, in base64: S3's limit on all fields.
+/// Limit on the base64 policy. It equals S3's limit on all fields together.
 pub const POLICY_BYTES_MAX: usize = 20 << 10;
-/// Conditions of one policy: as many as a form may have fields.
+/// One condition for each field that a form may have.
 pub const CONDITIONS_MAX: usize = super::FIELDS_MAX;
 
-/// A policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// From when on it holds no more.
     pub expiration: UnixMillis,
-    /// What must hold.
     pub conditions: Vec<Condition>,
 }
 
-/// What must hold of a form. Fields are named in lower case.
+/// A condition on a form. Field names are lowercase.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// A field has this value.
     Equals {
-        /// Which.
         field: String,
-        /// What.
         value: String,
     },
-    /// A field's value begins so.
     StartsWith {
-        /// Which.
         field: String,
-        /// How.
         prefix: String,
     },
-    /// The file has so many bytes.
+    /// The file's length must be in this range.
     Length(LengthRange),
 }
 
-/// How many bytes a file may have.
+/// The allowed length of a file. Both bounds are inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LengthRange {
-    /// At least.
     pub bytes_min: u64,
-    /// At most.
     pub bytes_max: u64,
 }
 
-/// Why a form is not posted.
+/// Why a policy rejects a form.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PolicyError {
-    /// The policy cannot be read.
     #[error("Invalid Policy: {0}.")]
     Malformed(String),
-    /// It holds no more.
     #[error("Invalid according to Policy: Policy expired.")]
     Expired,
-    /// A condition does not hold.
     #[error("Invalid according to Policy: Policy Condition failed: {0}")]
     Failed(Condition),
     /// No condition covers a field.
@@ -85,7 +71,6 @@ impl From<PolicyError> for S3Error {
 }
 
 impl LengthRange {
-    /// Any length.
     pub const ANY: LengthRange = LengthRange { bytes_min: 0, bytes_max: u64::MAX };
 }
 
@@ -106,23 +91,23 @@ impl fmt::Display for Condition {
 }
 
 impl Policy {
-    /// Reads a policy as the form has it.
+    /// Parses the value of a form's `policy` field.
     pub fn parse(base64: &str) -> Result<Policy, PolicyError> {
         if base64.len() > POLICY_BYTES_MAX {
             return Err(malformed("it is too long"));
         }
-        // Line ends within base64 are let pass by S3, and are part of what was signed.
+        // S3 accepts line breaks in the base64 text. They are part of the signed string.
         let text: Vec<u8> = base64.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();
         let json = BASE64_STANDARD.decode(text).map_err(|_| malformed("it is not in base64"))?;
         Policy::of_json(&json)
     }
 
-    /// Reads a policy.
+    /// Parses a policy from decoded JSON.
     pub fn of_json(json: &[u8]) -> Result<Policy, PolicyError> {
         if json.len() > POLICY_BYTES_MAX {
             return Err(malformed("it is too long"));
         }
-        let document: Document = serde_json::from_slice(&in_plain_json(json))
+        let document: Document = serde_json::from_slice(&to_standard_json(json))
             .map_err(|error| PolicyError::Malformed(format!("invalid JSON: {error}")))?;
         let expiration = parse_iso_date(document.expiration.as_bytes())
             .ok_or_else(|| malformed("'expiration' is not a time such as 2030-01-31T12:00:00Z"))?;
@@ -141,8 +126,8 @@ fn malformed(what: &str) -> PolicyError {
     PolicyError::Malformed(what.to_owned())
 }
 
-/// The JSON with S3's own escapes `\$` and `\v` written as JSON has them.
-fn in_plain_json(json: &[u8]) -> Vec<u8> {
+/// Converts S3's extra escapes `\$` and `\v` to standard JSON escapes.
+fn to_standard_json(json: &[u8]) -> Vec<u8> {
     let mut plain = Vec::with_capacity(json.len());
     let mut bytes = json.iter();
     while let Some(&byte) = bytes.next() {
@@ -163,7 +148,7 @@ struct Document {
     conditions: Vec<Item>,
 }
 
-/// A condition as it is written. Nothing nests any deeper, so neither does the parser.
+/// A condition in its JSON form. Conditions do not nest, which bounds the parser's depth.
 enum Item {
     Exact(Vec<(String, String)>),
     Listed(Vec<Argument>),
@@ -221,7 +206,7 @@ fn listed(arguments: &[Argument]) -> Result<Condition, PolicyError> {
     }
 }
 
-/// S3 takes a number in quotes for a number.
+/// S3 accepts a quoted number.
 fn number(argument: &Argument) -> Option<u64> {
     match argument {
         Argument::Number(number) => Some(*number),
@@ -244,7 +229,7 @@ impl<'de> Visitor<'de> for ItemVisitor {
         formatter.write_str("a condition, in braces or in brackets")
     }
 
-    // As pairs: of two with one name, both must hold.
+    // Collect pairs, not a map: if a name is repeated, both conditions apply.
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Item, A::Error> {
         let mut pairs = Vec::new();
         while let Some(pair) = map.next_entry()? {

@@ -1,5 +1,5 @@
-//! Who signed a form's policy. Where the origin holds the same key, the policy itself is its to
-//! judge; else `policy` reads it and `verdict` does.
+//! The signature of a form's policy. If the origin has the same key, the origin evaluates the
+//! policy. Otherwise `policy` parses it and `verdict` evaluates it.
 
 use subtle::ConstantTimeEq;
 
@@ -7,16 +7,15 @@ use super::FormHead;
 use crate::sigv4::{ALGORITHM, form_signature, is_form_credential};
 use crate::{Code, S3Error, sigv2};
 
-/// What a form proves itself by.
+/// The authentication fields of a form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FormProof<'a> {
-    /// Nothing.
+    /// The form is anonymous.
     None,
     /// A policy signed with Signature Version 2.
     V2 {
-        /// Whose.
         access_key: &'a str,
-        /// Over this policy, in base64.
+        /// The signed policy, in base64.
         policy: &'a str,
         /// In base64.
         signature: &'a str,
@@ -25,7 +24,7 @@ pub enum FormProof<'a> {
     V4 {
         /// Access key and scope.
         credential: &'a str,
-        /// Over this policy, in base64.
+        /// The signed policy, in base64.
         policy: &'a str,
         /// In hexadecimal.
         signature: &'a str,
@@ -33,7 +32,7 @@ pub enum FormProof<'a> {
 }
 
 impl<'a> FormProof<'a> {
-    /// The form's own.
+    /// Extracts the authentication fields.
     pub fn of(form: &'a FormHead) -> FormProof<'a> {
         let Some(policy) = form.field("policy") else { return FormProof::None };
         if let Some(credential) = form.field("x-amz-credential") {
@@ -49,7 +48,7 @@ impl<'a> FormProof<'a> {
         }
     }
 
-    /// Whose it is said to be.
+    /// The access key that the form claims. It is not verified.
     pub fn access_key(&self) -> Option<&'a str> {
         match self {
             FormProof::None => None,
@@ -58,7 +57,8 @@ impl<'a> FormProof<'a> {
         }
     }
 
-    /// Whether there is no signature: nobody can take it for a proof, and the origin has words for it.
+    /// Whether the signature is absent or empty. Such a form cannot be mistaken for an
+    /// authenticated one, so the origin can report the error.
     pub fn is_unsigned(&self) -> bool {
         match self {
             FormProof::None => true,
@@ -68,7 +68,7 @@ impl<'a> FormProof<'a> {
         }
     }
 
-    /// Refuses a form whose proof of version 4 is not whole.
+    /// Rejects a form whose Signature Version 4 fields are missing or malformed.
     pub fn check_whole(form: &FormHead) -> Result<(), S3Error> {
         let invalid = |message: String| Err(S3Error::because(Code::InvalidArgument, message));
         for name in ["x-amz-signature", "x-amz-algorithm", "x-amz-credential", "x-amz-date"] {
@@ -89,7 +89,7 @@ impl<'a> FormProof<'a> {
         }
     }
 
-    /// Whether it was made with this secret; compared in constant time.
+    /// Verifies the signature with `secret`, in constant time.
     pub fn holds(&self, secret: &str) -> bool {
         match self {
             FormProof::None => false,

@@ -1,6 +1,6 @@
-//! The form that goes to the origin in a client's place: the same fields, under a policy that allows
-//! these very fields and nothing else, signed with the origin's key or with none. It keeps the
-//! client's boundary, so that the length of what follows the fields stays what it was.
+//! Builds the form that is forwarded to the origin. It has the client's fields and a new policy
+//! that allows exactly those fields, signed with the origin's key. Without a key, it has no policy.
+//! The client's boundary is reused, so the length of the file part does not change.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use crate::date::{UnixSeconds, amz_date, iso_date};
 use crate::sigv4::{ALGORITHM, SigningIdentity, form_credential, form_signature};
 use crate::{Code, S3Error};
 
-/// How long a policy holds that the node makes: an origin may look at it only when the file has come
-/// whole. Nobody but the origin ever sees it.
+/// Lifetime of a generated policy. It is long because an origin may check the policy only after the
+/// whole file has arrived. Only the origin sees the policy.
 pub const POLICY_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
-/// Fields that are made anew, or end here.
-const MADE_ANEW: [&str; 9] = [
+/// Fields that are regenerated or dropped instead of forwarded.
+const NOT_FORWARDED: [&str; 9] = [
     "awsaccesskeyid",
     "bucket",
     "policy",
@@ -32,19 +32,20 @@ const MADE_ANEW: [&str; 9] = [
     "x-amz-signature",
 ];
 
-/// A form to be sent on.
+/// A form to forward to the origin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FormRewrite {
     boundary: String,
     bucket: String,
-    /// The key first, made whole.
+    /// The first field is the key, with `${filename}` expanded.
     fields: Vec<(String, String)>,
     range: LengthRange,
     file_content_type: Option<String>,
 }
 
 impl FormRewrite {
-    /// The form in place of one that was admitted; or what of it cannot be told on without a doubt.
+    /// Rewrites a form that its policy accepted. Fails if the form cannot be forwarded
+    /// unambiguously.
     pub fn of(
         form: &FormHead,
         (bucket, boundary): (&str, &str),
@@ -57,10 +58,10 @@ impl FormRewrite {
         let mut fields = vec![("key".to_owned(), key)];
         for (name, value) in &form.fields {
             let lower = name.to_ascii_lowercase();
-            let ends_here = lower == "key"
-                || MADE_ANEW.contains(&lower.as_str())
+            let is_dropped = lower == "key"
+                || NOT_FORWARDED.contains(&lower.as_str())
                 || lower.starts_with(IGNORED_PREFIX);
-            if !ends_here {
+            if !is_dropped {
                 fields.push((name.clone(), value.clone()));
             }
         }
@@ -83,18 +84,18 @@ impl FormRewrite {
         })
     }
 
-    /// The key that it writes.
+    /// The object key.
     pub fn key(&self) -> &str {
         self.field("key").expect("it was put there first")
     }
 
-    /// A field's value; names are compared without case.
+    /// Returns a field's value. Names are case-insensitive.
     pub fn field(&self, name: &str) -> Option<&str> {
         let found = self.fields.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
         found.map(|(_, value)| value.as_str())
     }
 
-    /// The fields that say what is written and how it is answered.
+    /// The forwarded fields, which describe the object and the desired response.
     pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
         self.fields.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
@@ -109,7 +110,8 @@ impl FormRewrite {
         }
     }
 
-    /// All before the file's bytes, under a policy signed by `identity`; without one where nobody signs.
+    /// Returns everything before the file's content. Includes a signed policy if `identity` is
+    /// given.
     pub fn head(&self, identity: Option<&SigningIdentity<'_>>, now: UnixMillis) -> String {
         let mut fields = self.fields.clone();
         if let Some(identity) = identity {
@@ -121,7 +123,8 @@ impl FormRewrite {
             head.push_str(&format!("\r\n\r\n{value}\r\n"));
         }
         self.begin_part(&mut head, "file");
-        // The key is whole already; some origins take a part without a name for a field.
+        // The key is already expanded, but some origins treat a part without a file name as a
+        // field.
         head.push_str("; filename=\"file\"\r\n");
         if let Some(content_type) = &self.file_content_type {
             head.push_str(&format!("Content-Type: {content_type}\r\n"));
@@ -130,7 +133,7 @@ impl FormRewrite {
         head
     }
 
-    /// What ends the file, and the form.
+    /// The closing delimiter, which follows the file.
     pub fn end(&self) -> String {
         format!("\r\n--{}--", self.boundary)
     }
@@ -163,7 +166,7 @@ impl FormRewrite {
         fields.push(("x-amz-signature".to_owned(), signature));
     }
 
-    /// A policy that allows these fields as they are.
+    /// Builds a policy that allows exactly these fields and values.
     fn policy(&self, fields: &[(String, String)], now: UnixMillis) -> String {
         let until = iso_date(UnixMillis(now.0 + POLICY_LIFETIME.as_millis() as u64));
         let until = std::str::from_utf8(&until).expect("digits and letters");
@@ -175,7 +178,7 @@ impl FormRewrite {
             .collect();
         if self.range != LengthRange::ANY {
             let LengthRange { bytes_min, bytes_max } = self.range;
-            // Numbers beyond are not the same number to every reader.
+            // JSON parsers disagree on larger numbers.
             let bytes_max = bytes_max.min(i64::MAX as u64);
             conditions.push(format!("[\"content-length-range\",{bytes_min},{bytes_max}]"));
         }
@@ -184,7 +187,8 @@ impl FormRewrite {
     }
 }
 
-/// The key, made whole: an origin finds nothing to put in its place.
+/// Returns the expanded key. Fails if it still contains `${filename}`, which the origin would
+/// expand again.
 fn written_key(form: &FormHead) -> Result<String, S3Error> {
     if let Some(name) = form.repeated_field() {
         return Err(invalid(&format!("The form has the field '{name}' more than once.")));
@@ -206,7 +210,7 @@ fn invalid(message: &str) -> S3Error {
     S3Error::because(Code::InvalidArgument, message.to_owned())
 }
 
-/// A text of JSON; S3 reads a dollar sign that is not escaped as the beginning of a variable.
+/// Encodes a JSON string. S3 treats an unescaped dollar sign as the start of a variable.
 fn json(text: &str) -> String {
     serde_json::Value::from(text).to_string().replace('$', "\\u0024")
 }

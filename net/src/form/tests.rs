@@ -1,4 +1,5 @@
-//! Forms as browsers and SDKs write them, and forms that nobody should.
+//! Tests of form parsing and signatures, with forms as browsers and SDKs send them, and with
+//! malformed forms.
 
 use proptest::prelude::*;
 
@@ -15,7 +16,7 @@ pub(super) fn form(parts: &[(&str, &str)], rest: &str) -> Vec<u8> {
     text.into_bytes()
 }
 
-/// A form of these fields and a file, as far as its file.
+/// Builds and parses a form with these fields and a file part.
 pub(super) fn head_of(fields: &[(&str, &str)], file_name: &str) -> FormHead {
     let parts: Vec<(String, &str)> =
         fields.iter().map(|(name, value)| (format!("name=\"{name}\""), *value)).collect();
@@ -65,7 +66,7 @@ fn a_files_name_is_what_follows_the_last_slash_of_either_kind() {
 }
 
 #[test]
-fn a_field_that_is_there_twice_is_found_whatever_its_case() {
+fn a_repeated_field_is_found_in_any_case() {
     assert_eq!(head_of(&[("key", "a"), ("acl", "b")], "f").repeated_field(), None);
     let twice = head_of(&[("key", "a"), ("acl", "b"), ("KEY", "c")], "f");
     assert_eq!(twice.repeated_field(), Some("KEY"));
@@ -79,7 +80,7 @@ fn a_form_has_no_more_fields_than_are_allowed() {
 }
 
 #[test]
-fn a_proof_that_is_not_whole_is_told_what_it_lacks() {
+fn a_missing_signature_field_is_named_in_the_error() {
     let credential = "AK/20300131/us-east-1/s3/aws4_request";
     let fields = [
         ("x-amz-signature", "s"),
@@ -100,7 +101,7 @@ fn a_proof_that_is_not_whole_is_told_what_it_lacks() {
 }
 
 #[test]
-fn a_form_that_is_not_whole_yet_says_so_at_every_byte() {
+fn every_prefix_of_a_form_head_is_partial() {
     let bytes = form(&[("name=\"key\"", "k"), ("name=\"acl\"", "private")], FILE);
     let body = bytes.len() - "bytes of the file".len();
     for end in 0..body {
@@ -117,7 +118,7 @@ fn a_form_without_a_file_ends_at_its_last_delimiter() {
 }
 
 #[test]
-fn what_is_no_form_is_refused() {
+fn malformed_forms_are_rejected() {
     for bytes in [
         &b"--bound\r\nContent-Type: text/plain\r\n\r\nx\r\n--bound--"[..],
         b"--bound\r\nContent-Disposition: form-data\r\n\r\nx\r\n--bound--",
@@ -145,12 +146,12 @@ fn a_boundary_is_named_by_the_content_type() {
     }
 }
 
-/// AWS's own example of a policy signed with version 4.
+/// AWS's example of a policy signed with Signature Version 4.
 const POLICY: &str = "eyAiZXhwaXJhdGlvbiI6ICIyMDE1LTEyLTMwVDEyOjAwOjAwLjAwMFoiLA0KICAiY29uZGl0aW9ucyI6IFsNCiAgICB7ImJ1Y2tldCI6ICJzaWd2NGV4YW1wbGVidWNrZXQifSwNCiAgICBbInN0YXJ0cy13aXRoIiwgIiRrZXkiLCAidXNlci91c2VyMS8iXSwNCiAgICB7ImFjbCI6ICJwdWJsaWMtcmVhZCJ9LA0KICAgIHsic3VjY2Vzc19hY3Rpb25fcmVkaXJlY3QiOiAiaHR0cDovL3NpZ3Y0ZXhhbXBsZWJ1Y2tldC5zMy5hbWF6b25hd3MuY29tL3N1Y2Nlc3NmdWxfdXBsb2FkLmh0bWwifSwNCiAgICBbInN0YXJ0cy13aXRoIiwgIiRDb250ZW50LVR5cGUiLCAiaW1hZ2UvIl0sDQogICAgeyJ4LWFtei1tZXRhLXV1aWQiOiAiMTQzNjUxMjM2NTEyNzQifSwNCiAgICB7IngtYW16LXNlcnZlci1zaWRlLWVuY3J5cHRpb24iOiAiQUVTMjU2In0sDQogICAgWyJzdGFydHMtd2l0aCIsICIkeC1hbXotbWV0YS10YWciLCAiIl0sDQoNCiAgICB7IngtYW16LWNyZWRlbnRpYWwiOiAiQUtJQUlPU0ZPRE5ON0VYQU1QTEUvMjAxNTEyMjkvdXMtZWFzdC0xL3MzL2F3czRfcmVxdWVzdCJ9LA0KICAgIHsieC1hbXotYWxnb3JpdGhtIjogIkFXUzQtSE1BQy1TSEEyNTYifSwNCiAgICB7IngtYW16LWRhdGUiOiAiMjAxNTEyMjlUMDAwMDAwWiIgfQ0KICBdDQp9";
 const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 
 #[test]
-fn a_policy_of_version_4_is_held_against_the_secret() {
+fn a_sigv4_policy_signature_is_verified() {
     let fields = |signature: &str| {
         whole(&form(
             &[
@@ -172,8 +173,8 @@ fn a_policy_of_version_4_is_held_against_the_secret() {
 }
 
 #[test]
-fn a_policy_of_version_2_is_held_against_the_secret() {
-    // HMAC-SHA1 of "cG9saWN5" under "secret", by another implementation.
+fn a_sigv2_policy_signature_is_verified() {
+    // HMAC-SHA1 of "cG9saWN5" with the key "secret", computed by another implementation.
     let right = whole(&form(
         &[
             ("name=\"AWSAccessKeyId\"", "AK"),
@@ -192,7 +193,7 @@ const V2_SIGNATURE: &str = "xjcOd3+I0tu58AF8jUmwdfvwgBU=";
 
 proptest! {
     #[test]
-    fn whatever_comes_is_read_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
+    fn arbitrary_input_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
         let _ = parse_form(&bytes, "b");
         let mut framed = b"--b\r\nContent-Disposition: ".to_vec();
         framed.extend_from_slice(&bytes);
@@ -201,7 +202,7 @@ proptest! {
     }
 
     #[test]
-    fn what_was_written_is_read(
+    fn fields_round_trip(
         fields in proptest::collection::vec(("[a-z]{1,9}", "[ -~éλ]{0,40}"), 0..9),
     ) {
         let parts: Vec<(String, String)> = fields

@@ -1,5 +1,5 @@
-//! Whether a form meets its policy. S3 holds each condition against the form's fields, and wants each
-//! field covered by a condition, but for a few that carry the proof or are to be ignored.
+//! Evaluates a policy against a form. As in S3, every condition must hold, and every field must be
+//! covered by a condition, except for the file, the policy, its signature and ignored fields.
 
 use nilas_base::UnixMillis;
 
@@ -7,14 +7,14 @@ use super::{Condition, FormHead, FormProof, LengthRange, Policy, PolicyError};
 
 /// Fields that no condition needs to cover.
 const UNCOVERED: [&str; 3] = ["file", "policy", "x-amz-signature"];
-/// Further ones in a form with Signature Version 2.
+/// Additional exempt fields in a form with Signature Version 2.
 const UNCOVERED_IN_VERSION_2: [&str; 2] = ["awsaccesskeyid", "signature"];
-/// What fields are called that nobody looks at.
+/// Fields with this prefix are ignored.
 pub(super) const IGNORED_PREFIX: &str = "x-ignore-";
 
 impl Policy {
-    /// How long the file of a form may be that is posted to this bucket now; or why it is not to be
-    /// posted at all.
+    /// Checks a form that is posted to `bucket` at time `now`. Returns the allowed range of file
+    /// lengths.
     pub fn admits(
         &self,
         form: &FormHead,
@@ -24,8 +24,8 @@ impl Policy {
         if now >= self.expiration {
             return Err(PolicyError::Expired);
         }
-        if let Some(told) = form.field("bucket").filter(|told| *told != bucket) {
-            let (field, value) = ("bucket".to_owned(), told.to_owned());
+        if let Some(named) = form.field("bucket").filter(|named| *named != bucket) {
+            let (field, value) = ("bucket".to_owned(), named.to_owned());
             return Err(PolicyError::Failed(Condition::Equals { field, value }));
         }
         let key = form.key();
@@ -47,16 +47,17 @@ impl Policy {
         Ok(range)
     }
 
-    /// The bucket is a field of every form: its address names it.
+    /// Checks that every field has a condition. `bucket` always counts as a field, because the URL
+    /// names it.
     fn covers_all(&self, form: &FormHead) -> Result<(), PolicyError> {
         let names = form.fields.iter().map(|(name, _)| name.as_str());
         let is_version_2 = matches!(FormProof::of(form), FormProof::V2 { .. });
         for name in names.chain(["bucket"]) {
             let name = name.to_ascii_lowercase();
-            let is_free = UNCOVERED.contains(&name.as_str())
+            let is_exempt = UNCOVERED.contains(&name.as_str())
                 || name.starts_with(IGNORED_PREFIX)
                 || (is_version_2 && UNCOVERED_IN_VERSION_2.contains(&name.as_str()));
-            if !is_free && !self.conditions.iter().any(|one| one.field() == Some(&name)) {
+            if !is_exempt && !self.conditions.iter().any(|one| one.field() == Some(&name)) {
                 return Err(PolicyError::Uncovered(name));
             }
         }
@@ -72,12 +73,12 @@ impl Condition {
         }
     }
 
-    /// Whether it holds; of a field that is not there, none does.
+    /// A condition on a missing field is false.
     fn holds<'a>(&self, value_of: impl Fn(&str) -> Option<&'a str>) -> bool {
         match self {
             Condition::Equals { field, value } => value_of(field) == Some(value),
             Condition::StartsWith { field, prefix } if field == "content-type" => {
-                // Several types are a list, each of which must begin so.
+                // In a list of content types, each one must have the prefix.
                 let begins = |value: &str| value.trim_start().starts_with(prefix);
                 value_of(field)
                     .is_some_and(|list| list.starts_with(prefix) && list.split(',').all(begins))

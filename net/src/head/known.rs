@@ -1,4 +1,5 @@
-//! The headers that a read looks for. The parser recognises each name once, so later lookups compare no text.
+//! The headers that the read path uses. The parser classifies each name once, so later lookups
+//! compare no strings.
 
 /// A header name, or a family of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,11 +22,11 @@ pub(crate) enum Known {
 }
 
 const KNOWN_COUNT: usize = Known::Other as usize + 1;
-/// The order of a head's fields is recorded in full up to so many.
+/// The order of fields is recorded completely for heads with up to this many.
 pub(crate) const ORDERED_FIELDS_MAX: usize = 31;
 
 impl Known {
-    /// Whether it stands for several names.
+    /// Whether the variant covers several header names.
     pub(crate) fn is_family(self) -> bool {
         matches!(self, Known::Condition | Known::OtherAmz | Known::Other)
     }
@@ -51,7 +52,8 @@ impl Known {
     }
 }
 
-/// Compares without case. Setting bit 5 lowers a letter, and turns no other byte of a token into a letter, digit or `-`.
+/// Case-insensitive prefix test. Setting bit 5 lowercases a letter, and turns no other token byte
+/// into a letter, digit or `-`.
 #[inline(always)]
 fn begins<const N: usize>(name: &[u8], lower: &[u8; N]) -> bool {
     let differences =
@@ -59,12 +61,12 @@ fn begins<const N: usize>(name: &[u8], lower: &[u8; N]) -> bool {
     name.first_chunk().is_some_and(|start| differences(start) == 0)
 }
 
-/// Where each known header stands among a head's fields.
+/// The count and last position of each known header.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct KnownFields {
     counts: [u8; KNOWN_COUNT],
     last: [u8; KNOWN_COUNT],
-    /// What the last 32 fields are, in four bits each, none of which is zero.
+    /// The kinds of the last 32 fields, as four nonzero bits each.
     pub(super) order: u128,
 }
 
@@ -81,7 +83,7 @@ impl KnownFields {
         self.counts[known as usize].into()
     }
 
-    /// Its position, if there is exactly one.
+    /// The header's position, if it occurs exactly once.
     #[inline]
     pub(super) fn only(&self, known: Known) -> Option<usize> {
         (self.count(known) == 1).then_some(self.last[known as usize].into())

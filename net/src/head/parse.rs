@@ -1,5 +1,7 @@
-//! The steps of parsing a head: tokens by httparse, then framing, then what each header means.
-//! It refuses every shape that two parsers could read in two ways; it never allocates.
+//! Parses a request head without allocating. `httparse` splits it into tokens; this module then
+//! checks the line endings and interprets the headers that control framing and the connection.
+//!
+//! Any input that two parsers could frame differently is rejected, to prevent request smuggling.
 
 use std::mem::MaybeUninit;
 
@@ -14,10 +16,11 @@ use crate::hop::tokens;
 use crate::percent::is_unreserved;
 
 const USER_METADATA_PREFIX: &str = "x-amz-meta-";
-/// Digits of a Content-Length; any such number fits an u64.
+/// Any number with this many digits fits a `u64`.
 const CONTENT_LENGTH_DIGITS_MAX: usize = 19;
 
-/// Parses the head at the start of `received`. Bytes after it (a body, the next request) are not looked at.
+/// Parses the head at the start of `received`. Later bytes (a body or the next request) are
+/// ignored.
 pub fn parse_head(received: &[u8]) -> Result<Parsed<'_>, HeadError> {
     let window = &received[..received.len().min(HEAD_BYTES_MAX)];
     let mut storage = [const { MaybeUninit::uninit() }; HEADERS_MAX];
@@ -39,7 +42,7 @@ pub fn parse_head(received: &[u8]) -> Result<Parsed<'_>, HeadError> {
     }
     let version = if request.version == Some(0) { Version::Http10 } else { Version::Http11 };
     let target = split_target(request.path.ok_or(HeadError::BadRequestLine)?)?;
-    let facts = Facts::gather(request.headers, version)?;
+    let summary = HeaderSummary::gather(request.headers, version)?;
     let head = RequestHead {
         bytes,
         method: Method::of(method),
@@ -47,12 +50,12 @@ pub fn parse_head(received: &[u8]) -> Result<Parsed<'_>, HeadError> {
         path_raw: target.path_raw,
         query_raw: target.query_raw,
         version,
-        host: facts.host(target.authority, version)?,
-        body: facts.body(version)?,
-        keep_alive: facts.keep_alive(version),
-        expect_continue: facts.expect_continue,
-        expects_otherwise: facts.expects_otherwise,
-        known: facts.known,
+        host: summary.host(target.authority, version)?,
+        body: summary.body(version)?,
+        keep_alive: summary.keep_alive(version),
+        expect_continue: summary.expect_continue,
+        expects_otherwise: summary.expects_otherwise,
+        known: summary.known,
         field_count: request.headers.len(),
         fields: [FieldSpan::default(); HEADERS_MAX],
     };
@@ -70,28 +73,29 @@ fn partial(window: &[u8]) -> Result<Parsed<'_>, HeadError> {
     if window.len() == HEAD_BYTES_MAX { Err(HeadError::HeadTooLarge) } else { Ok(Parsed::Partial) }
 }
 
-/// `from_line` begins with the request line; its line end does not count.
+/// `from_line` starts with the request line. The line ending does not count towards the limit.
 fn refuse_long_line(from_line: &[u8]) -> Result<(), HeadError> {
     let length = memchr::memchr(b'\r', from_line).unwrap_or(from_line.len());
     if length > REQUEST_LINE_BYTES_MAX { Err(HeadError::RequestLineTooLong) } else { Ok(()) }
 }
 
-/// The tokeniser ends a line at every line feed. So each one stands before the request line, before a header's name, or
-/// at the end of one of the last two lines.
+/// Rejects a line feed without a carriage return. The tokeniser ends a line at every line feed, so
+/// it is enough to check three places: before the request line, before each header name, and at the
+/// ends of the last two lines.
 fn refuse_bare_line_feeds(
     bytes: &[u8],
     line_start: usize,
     headers: &[httparse::Header<'_>],
 ) -> Result<(), HeadError> {
     let follows_crlf = |at: usize| bytes[..at].ends_with(b"\r\n");
-    let is_right = bytes.ends_with(b"\r\n\r\n")
+    let is_valid = bytes.ends_with(b"\r\n\r\n")
         && (2..=line_start).step_by(2).all(follows_crlf)
         && line_start.is_multiple_of(2)
         && headers.iter().all(|header| follows_crlf(offset(bytes, header.name.as_bytes())));
-    if is_right { Ok(()) } else { Err(HeadError::BareLineFeed) }
+    if is_valid { Ok(()) } else { Err(HeadError::BareLineFeed) }
 }
 
-/// Says which of several faults made the tokeniser stop.
+/// Converts a tokeniser error to the most specific [`HeadError`].
 fn diagnose(error: httparse::Error, window: &[u8]) -> HeadError {
     match error {
         httparse::Error::TooManyHeaders => HeadError::TooManyHeaders,
@@ -140,7 +144,8 @@ fn split_target(whole: &str) -> Result<TargetParts<'_>, HeadError> {
     Ok(TargetParts { whole, authority, path_raw, query_raw })
 }
 
-/// A name or address and an optional port; no user, no path.
+/// Whether `text` has only the characters of a host name or address with an optional port. User
+/// information and paths are not allowed.
 fn is_host(text: &str) -> bool {
     !text.is_empty()
         && all(text.as_bytes(), |byte| {
@@ -154,61 +159,64 @@ fn offset(bytes: &[u8], part: &[u8]) -> usize {
 
 fn fill_spans(fields: &mut [FieldSpan], bytes: &[u8], headers: &[httparse::Header<'_>]) {
     const { assert!(HEAD_BYTES_MAX <= u16::MAX as usize) };
-    let sixteen = |number: usize| number as u16;
+    let to_u16 = |number: usize| number as u16;
     for (field, header) in fields.iter_mut().zip(headers) {
         *field = FieldSpan {
-            name_start: sixteen(offset(bytes, header.name.as_bytes())),
-            name_length: sixteen(header.name.len()),
-            // An empty value may point nowhere near the buffer.
+            name_start: to_u16(offset(bytes, header.name.as_bytes())),
+            name_length: to_u16(header.name.len()),
+            // An empty value may point outside the buffer.
             value_start: if header.value.is_empty() {
                 0
             } else {
-                sixteen(offset(bytes, header.value))
+                to_u16(offset(bytes, header.value))
             },
-            value_length: sixteen(header.value.len()),
+            value_length: to_u16(header.value.len()),
         };
     }
 }
 
-/// What the headers that concern this hop say, checked.
+/// The validated values of the headers that apply to this connection.
 #[derive(Default)]
-struct Facts<'a> {
+struct HeaderSummary<'a> {
     host: Option<&'a str>,
     content_length: Option<u64>,
     chunked: bool,
     expect_continue: bool,
     expects_otherwise: bool,
-    says_close: bool,
-    says_keep_alive: bool,
+    has_close: bool,
+    has_keep_alive: bool,
     header_bytes: usize,
     metadata_bytes: usize,
     known: KnownFields,
 }
 
-impl<'a> Facts<'a> {
-    fn gather(headers: &[httparse::Header<'a>], version: Version) -> Result<Facts<'a>, HeadError> {
-        let mut facts = Facts::default();
+impl<'a> HeaderSummary<'a> {
+    fn gather(
+        headers: &[httparse::Header<'a>],
+        version: Version,
+    ) -> Result<HeaderSummary<'a>, HeadError> {
+        let mut summary = HeaderSummary::default();
         for (position, header) in headers.iter().enumerate() {
             let known = Known::of(header.name.as_bytes());
-            facts.known.add(known, position);
-            facts.header_bytes += header.name.len() + header.value.len();
+            summary.known.add(known, position);
+            summary.header_bytes += header.name.len() + header.value.len();
             match known {
-                Known::Host => facts.note_host(header.value)?,
-                Known::Expect => facts.note_expect(header.value, version),
-                Known::Connection => facts.note_connection(header.value),
-                Known::ContentLength => facts.note_content_length(header.value)?,
-                Known::TransferEncoding => facts.note_transfer_encoding(header.value)?,
-                Known::OtherAmz => facts.note_metadata(header),
+                Known::Host => summary.note_host(header.value)?,
+                Known::Expect => summary.note_expect(header.value, version),
+                Known::Connection => summary.note_connection(header.value),
+                Known::ContentLength => summary.note_content_length(header.value)?,
+                Known::TransferEncoding => summary.note_transfer_encoding(header.value)?,
+                Known::OtherAmz => summary.note_metadata(header),
                 _ => {}
             }
         }
-        if facts.header_bytes > HEADER_BYTES_MAX {
-            return Err(HeadError::HeadersTooLarge { size_bytes: facts.header_bytes });
+        if summary.header_bytes > HEADER_BYTES_MAX {
+            return Err(HeadError::HeadersTooLarge { size_bytes: summary.header_bytes });
         }
-        if facts.metadata_bytes > USER_METADATA_BYTES_MAX {
-            return Err(HeadError::MetadataTooLarge { size_bytes: facts.metadata_bytes });
+        if summary.metadata_bytes > USER_METADATA_BYTES_MAX {
+            return Err(HeadError::MetadataTooLarge { size_bytes: summary.metadata_bytes });
         }
-        Ok(facts)
+        Ok(summary)
     }
 
     fn note_metadata(&mut self, header: &httparse::Header<'_>) {
@@ -228,7 +236,7 @@ impl<'a> Facts<'a> {
     }
 
     fn note_expect(&mut self, value: &[u8], version: Version) {
-        // A list without an item expects nothing (RFC 9110 §10.1.1).
+        // An empty list states no expectation (RFC 9110 §10.1.1).
         if value.is_empty() {
             return;
         }
@@ -236,14 +244,14 @@ impl<'a> Facts<'a> {
             self.expects_otherwise = true;
             return;
         }
-        // A client of HTTP/1.0 would not understand the interim answer (RFC 9110 §10.1.1).
+        // An HTTP/1.0 client would not understand the interim response (RFC 9110 §10.1.1).
         self.expect_continue = version == Version::Http11;
     }
 
     fn note_connection(&mut self, value: &[u8]) {
         for token in tokens(value) {
-            self.says_close |= token.eq_ignore_ascii_case(b"close");
-            self.says_keep_alive |= token.eq_ignore_ascii_case(b"keep-alive");
+            self.has_close |= token.eq_ignore_ascii_case(b"close");
+            self.has_keep_alive |= token.eq_ignore_ascii_case(b"keep-alive");
         }
     }
 
@@ -293,6 +301,6 @@ impl<'a> Facts<'a> {
     }
 
     fn keep_alive(&self, version: Version) -> bool {
-        !self.says_close && (version == Version::Http11 || self.says_keep_alive)
+        !self.has_close && (version == Version::Http11 || self.has_keep_alive)
     }
 }

@@ -1,4 +1,5 @@
-//! Heads good and bad, each with what is made of it.
+//! Tests of the request head parser: valid heads, malformed heads with the errors that they cause,
+//! and the exact boundary of each limit.
 
 use super::*;
 use crate::{Code, S3Error};
@@ -30,7 +31,7 @@ fn a_head_is_read_in_place() {
 }
 
 #[test]
-fn every_cut_of_a_head_is_partial() {
+fn every_prefix_of_a_head_is_partial() {
     let text = b"PUT /b/k HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\n";
     for cut in 0..text.len() {
         assert!(matches!(parse_head(&text[..cut]), Ok(Parsed::Partial)), "{cut}");
@@ -72,7 +73,7 @@ fn targets_come_in_two_forms() {
 }
 
 #[test]
-fn connections_stay_open_as_the_version_and_the_client_say() {
+fn keep_alive_follows_the_version_and_the_connection_header() {
     for (version, connection, expected) in [
         ("1.1", "", true),
         ("1.1", "Connection: close\r\n", false),
@@ -87,7 +88,7 @@ fn connections_stay_open_as_the_version_and_the_client_say() {
 }
 
 #[test]
-fn an_old_client_needs_no_host_and_gets_no_interim_answer() {
+fn http_1_0_needs_no_host_and_gets_no_interim_response() {
     let (head, _) = whole(b"PUT / HTTP/1.0\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\n");
     assert_eq!((head.host(), head.expect_continue()), ("", false));
     let (head, _) =
@@ -96,13 +97,13 @@ fn an_old_client_needs_no_host_and_gets_no_interim_answer() {
 }
 
 #[test]
-fn equal_content_lengths_are_one() {
+fn repeated_equal_content_lengths_are_accepted() {
     let (head, _) =
         whole(b"PUT / HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\nContent-Length: 05\r\n\r\n");
     assert_eq!(head.content_length(), Some(5));
 }
 
-/// Every refusal with the code it becomes; the head is given without its last empty line.
+/// Each case gives a head without its final empty line, the parse error and the S3 code.
 #[test]
 fn malformed_heads_are_refused_with_a_clear_error() {
     use HeadError as E;
@@ -146,7 +147,7 @@ fn malformed_heads_are_refused_with_a_clear_error() {
 }
 
 #[test]
-fn bodies_of_doubtful_length_are_refused() {
+fn ambiguous_body_lengths_are_rejected() {
     use HeadError as E;
     for (lines, expected, code) in [
         ("Content-Length: +5\r\n", E::BadContentLength, Code::BadRequest),
@@ -233,7 +234,7 @@ fn user_metadata_has_a_limit() {
 }
 
 #[test]
-fn the_whole_head_has_a_limit_while_it_is_still_coming() {
+fn an_incomplete_head_has_a_size_limit() {
     let code = Code::RequestHeaderSectionTooLarge;
     let endless = format!("GET / HTTP/1.1\r\nHost: h\r\na: {}", "v".repeat(HEAD_BYTES_MAX));
     let cut = &endless[..HEAD_BYTES_MAX];

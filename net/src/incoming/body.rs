@@ -1,5 +1,5 @@
-//! The body of a response: where it ends, and whether the connection can carry another request.
-//! The reader holds no bytes, so a body of known length can be received straight into the caller's memory.
+//! Finds the end of a response body, and decides whether the connection can be reused. The reader
+//! buffers nothing, so a body of known length can be received directly into the caller's memory.
 
 use super::ResponseError;
 use crate::chunked::{ChunkedDecoder, Step};
@@ -24,8 +24,8 @@ impl BodyReader {
         BodyReader { framing, keep_alive }
     }
 
-    /// Decodes from the front of `input`, and moves `input` past what was used.
-    /// Call it again with what is left until [`Step::NeedMore`] or [`Step::Done`].
+    /// Decodes the next step and advances `input` past the consumed bytes. Call repeatedly until
+    /// [`Step::NeedMore`] or [`Step::Done`].
     pub fn step<'a>(&mut self, input: &mut &'a [u8]) -> Result<Step<'a>, ResponseError> {
         match &mut self.framing {
             Framing::Chunked(decoder) => decoder.step(input).map_err(|_| ResponseError::BadChunk),
@@ -69,7 +69,6 @@ impl BodyReader {
         if self.is_done() { Ok(()) } else { Err(ResponseError::Truncated) }
     }
 
-    /// Whether the body is complete.
     pub fn is_done(&self) -> bool {
         match &self.framing {
             Framing::Length(remaining) => *remaining == 0,

@@ -1,5 +1,6 @@
-//! Makes a response head readable that has malformed header lines. Some origins store any bytes as an object's
-//! metadata and send them back as they are. Such a line cannot be passed on, but the object can be served without it.
+//! Repairs a response head that has malformed header lines. Some origins store arbitrary bytes as
+//! object metadata and return them unescaped. Such a line cannot be forwarded, but the object can
+//! be served without it.
 
 use super::{RESPONSE_HEAD_BYTES_MAX, ResponseError};
 
@@ -7,12 +8,13 @@ use super::{RESPONSE_HEAD_BYTES_MAX, ResponseError};
 const ESSENTIAL: [&[u8]; 3] = [b"content-length", b"content-range", b"transfer-encoding"];
 const METADATA_PREFIX: &[u8] = b"x-amz-meta-";
 
-/// Rewrites the head at the start of `received`, which [`super::parse_response`] has refused with
-/// [`ResponseError::BadHeader`]. Returns the new head and the bytes that the old one took, or `None` if that is
-/// incomplete.
+/// Rewrites the head at the start of `received`, which [`super::parse_response`] rejected with
+/// [`ResponseError::BadHeader`]. Returns the new head and the length of the old one, or `None` if
+/// the old head is incomplete.
 ///
-/// Folded lines are joined and malformed lines are left out. Omitted metadata is counted in `x-amz-missing-meta`, as S3
-/// does. The new head closes the connection, since the sender may have meant the lines differently.
+/// Folded lines are joined and malformed lines are dropped. Dropped metadata is counted in
+/// `x-amz-missing-meta`, as in S3. The new head closes the connection, since the sender may have
+/// intended different framing.
 pub fn repair_head(received: &[u8]) -> Result<Option<(Vec<u8>, usize)>, ResponseError> {
     let window = &received[..received.len().min(RESPONSE_HEAD_BYTES_MAX)];
     let (mut head, mut used_bytes) = (Vec::new(), 0);

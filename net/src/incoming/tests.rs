@@ -1,5 +1,5 @@
-//! Responses as servers send them, and as they must not.
-//! Each is read whole and in pieces of every size, with the same result.
+//! Tests of the response parser with valid and invalid responses. Each is parsed whole and in
+//! pieces of every size, and must give the same result.
 
 use super::*;
 use crate::chunked::Step;
@@ -102,7 +102,7 @@ fn headers_keep_their_order_and_a_void_length_is_left_out() {
 }
 
 #[test]
-fn a_doubtful_header_or_body_is_refused() {
+fn an_ambiguous_header_or_body_is_rejected() {
     use ResponseError::*;
     for (rest, expected) in [
         ("Content-Length: 1\r\nContent-Length: 2\r\n\r\nab", DifferingContentLengths),

@@ -42,13 +42,13 @@ const PADDING_BYTES: usize = 124;
 const STRING_BYTES_MAX: usize = 4096;
 const ALLOCATION: &[u8] = b"base:allocation";
 
-/// An error reply to an option. The client may go on with another option.
+/// An error reply to an option. The client may continue with another option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Refusal {
     /// The option is not known.
     Unsupported = 0x8000_0001,
-    /// The server will not do it now.
+    /// The server's policy forbids it.
     Policy = 0x8000_0002,
     /// The option is malformed, or out of order.
     Invalid = 0x8000_0003,
@@ -69,7 +69,7 @@ pub enum Step {
     List,
     /// Look up this export, and call [`Negotiation::accept`] or [`Negotiation::refuse`].
     Describe(String),
-    /// The same, but an accepted export ends the negotiation.
+    /// As `Describe`, but an accepted export ends the negotiation.
     Open(String),
     /// Run the TLS handshake, and pass only decrypted input from then on.
     StartTls,
@@ -86,7 +86,7 @@ pub struct Negotiation {
     is_structured: bool,
     /// The export for which `base:allocation` was selected.
     allocation_export: Option<String>,
-    /// The option that is being answered, and the export that it names.
+    /// The current option, and the export that it names.
     option: u32,
     export: String,
 }
@@ -254,12 +254,12 @@ impl Negotiation {
     }
 }
 
-/// As much of a message as the protocol allows in a string.
+/// Truncates a message to the protocol's string limit.
 pub(super) fn shortened(message: &str) -> &[u8] {
     &message.as_bytes()[..message.floor_char_boundary(STRING_BYTES_MAX)]
 }
 
-/// Consumes a string that follows its length.
+/// Consumes a length-prefixed string.
 fn string<'a>(data: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = data.try_get_u32().ok()? as usize;
     data.split_off(..length)

@@ -8,7 +8,7 @@ use super::*;
 
 const DISK: Export = Export { size_bytes: 1 << 20, is_read_only: false };
 
-fn begun(requires_tls: bool, flags: u32) -> Negotiation {
+fn start_negotiation(requires_tls: bool, flags: u32) -> Negotiation {
     let mut negotiation = Negotiation::new(requires_tls);
     let step = negotiation.step(&mut &flags.to_be_bytes()[..], &mut Vec::new());
     assert_eq!(step, Ok(Step::Continue));
@@ -48,7 +48,7 @@ fn the_client_and_the_server_agree_on_an_export_or_its_refusal() {
 
 #[test]
 fn nothing_is_revealed_or_remembered_before_tls() {
-    let mut negotiation = begun(true, FIXED_NEWSTYLE);
+    let mut negotiation = start_negotiation(true, FIXED_NEWSTYLE);
     for number in [OPT_LIST, OPT_INFO, OPT_GO, OPT_STRUCTURED_REPLY, OPT_SET_META_CONTEXT, 99] {
         assert_eq!(send(&mut negotiation, number, &[]), refused(Refusal::TlsRequired));
         assert_eq!(send(&mut negotiation, number, b"x"), refused(Refusal::TlsRequired));
@@ -63,14 +63,14 @@ fn nothing_is_revealed_or_remembered_before_tls() {
         (injected, Violation::DataBeforeTls),
         (option(OPT_EXPORT_NAME, b"disk"), Violation::TlsRequired),
     ] {
-        let step = begun(true, FIXED_NEWSTYLE).step(&mut &input[..], &mut Vec::new());
+        let step = start_negotiation(true, FIXED_NEWSTYLE).step(&mut &input[..], &mut Vec::new());
         assert_eq!(step, Err(violation));
     }
 }
 
 #[test]
 fn a_malformed_option_is_refused_and_the_negotiation_goes_on() {
-    let mut negotiation = begun(false, FIXED_NEWSTYLE);
+    let mut negotiation = start_negotiation(false, FIXED_NEWSTYLE);
     assert_eq!(send(&mut negotiation, OPT_SET_META_CONTEXT, &[0; 8]), refused(Refusal::Invalid));
     send(&mut negotiation, OPT_STRUCTURED_REPLY, &[]);
     for (number, data) in [
@@ -87,7 +87,7 @@ fn a_malformed_option_is_refused_and_the_negotiation_goes_on() {
 
 #[test]
 fn the_allocation_context_applies_only_to_the_export_that_it_was_selected_for() {
-    let mut negotiation = begun(false, FIXED_NEWSTYLE);
+    let mut negotiation = start_negotiation(false, FIXED_NEWSTYLE);
     send(&mut negotiation, OPT_STRUCTURED_REPLY, &[]);
     let query = b"\0\0\0\x01a\0\0\0\x01\0\0\0\x0fbase:allocation";
     assert_eq!(send(&mut negotiation, OPT_SET_META_CONTEXT, query).1, [REP_META_CONTEXT, REP_ACK]);
@@ -109,7 +109,7 @@ proptest! {
     ) {
         let request = Request { command, flags: client::FLAG_FUA, cookie: !offset, offset, length };
         prop_assert_eq!(Request::parse(&mut &client::encode(&request)[..]), Ok(Some(request)));
-        let terms = begun(false, FIXED_NEWSTYLE).accept(Export { size_bytes, ..DISK }, &mut Vec::new());
+        let terms = start_negotiation(false, FIXED_NEWSTYLE).accept(Export { size_bytes, ..DISK }, &mut Vec::new());
         let is_inside = u128::from(offset) + u128::from(length) <= u128::from(size_bytes);
         prop_assert_eq!(terms.check(&request).is_ok(), is_inside && length > 0);
     }

@@ -28,11 +28,9 @@ const CHUNK_ERROR: u16 = 0x8001;
 /// `STATE_HOLE` and `STATE_ZERO`.
 const HOLE_OF_ZEROS: u32 = 3;
 
-/// What a request asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
 pub enum Command {
-    /// Read a range.
     Read = 0,
     /// Write the payload that follows.
     Write = 1,
@@ -66,9 +64,9 @@ pub enum Errno {
 /// Why a request failed. The connection stays usable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// What every client sees.
+    /// Sent to every client.
     pub errno: Errno,
-    /// What clients with structured replies see.
+    /// Sent only to clients that use structured replies.
     pub message: String,
 }
 
@@ -84,15 +82,13 @@ pub struct Extent {
 /// A request, without the payload of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// What it asks for.
     pub command: Command,
-    /// The command flags.
     pub flags: u16,
     /// Chosen by the client, and repeated in the reply.
     pub cookie: u64,
-    /// The start of its range, in bytes.
+    /// The start of the range, in bytes.
     pub offset: u64,
-    /// The length of its range, in bytes.
+    /// The length of the range, in bytes.
     pub length: u32,
 }
 
@@ -114,17 +110,17 @@ impl Request {
         Ok(Some(Request { command, flags, cookie, offset, length }))
     }
 
-    /// The bytes that follow it, even if it is refused.
+    /// The length of the payload, which follows even if the request is refused.
     pub fn payload_bytes(&self) -> usize {
         if self.command == Command::Write { self.length as usize } else { 0 }
     }
 
-    /// Whether it changes the export.
+    /// Whether the request changes the export.
     pub fn is_write(&self) -> bool {
         matches!(self.command, Command::Write | Command::Trim | Command::WriteZeroes)
     }
 
-    /// Whether its reply must wait for a flush: it is one, or a write with FUA.
+    /// Whether the reply must wait for a flush: true for `FLUSH` and for writes with FUA.
     pub fn needs_flush(&self) -> bool {
         self.command == Command::Flush || self.is_write() && self.flags & FUA != 0
     }

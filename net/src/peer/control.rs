@@ -3,7 +3,6 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// A message of a control connection.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Control {
     /// A packet of the membership protocol.
@@ -12,14 +11,15 @@ pub enum Control {
     Event(u64, Event),
     /// Events follow in order from here.
     Start {
-        /// The first one. The receiver has a gap if it has not seen the one before.
+        /// The number of the first event. The receiver has a gap if it has not seen the previous
+        /// one.
         next: u64,
         /// The sender's latest event: the receiver has caught up once it has applied it.
         head: u64,
     },
-    /// A write with an unknown outcome may still take effect for so many milliseconds.
+    /// A write with an unknown outcome may still take effect for this many milliseconds.
     Hold(Scope, u32),
-    /// How far the sender has heard from other nodes.
+    /// The latest events that the sender has received from other nodes.
     Progress(Vec<Progress>),
     /// A digest of the members and weights by which the sender now places keys.
     Placement(u64),
@@ -31,9 +31,9 @@ pub enum Control {
     Leave,
     /// The receiver has applied everything up to an event.
     Ack {
-        /// That event.
+        /// The number of that event.
         seen: u64,
-        /// The latest purge that it could not make durable, or zero.
+        /// The latest purge that the receiver could not make durable, or zero.
         failed_purge: u64,
     },
 }
@@ -47,12 +47,12 @@ pub enum Event {
     EndWrite {
         /// The number of its `BeginWrite`.
         begin: u64,
-        /// What it may have changed.
+        /// The objects that the write may have changed.
         scope: Scope,
-        /// Whether it may still take effect.
+        /// Whether the write may still take effect.
         is_ambiguous: bool,
     },
-    /// Purge part of this bucket, and take none of it from peers until the end.
+    /// Purge part of this bucket, and fetch none of that part from peers until `EndPurge`.
     BeginPurge(String, PurgeTarget),
     /// The purge that started with this event has ended.
     EndPurge(u64),
@@ -61,50 +61,44 @@ pub enum Event {
 /// The objects that a write may change.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub struct Scope {
-    /// The bucket.
     pub bucket: String,
-    /// The keys; `None` for all of the bucket.
+    /// `None` means the whole bucket.
     pub keys: Option<Vec<String>>,
 }
 
 /// The part of a bucket that is purged.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum PurgeTarget {
-    /// One object.
     Key(String),
-    /// All objects under a prefix.
     Prefix(String),
-    /// All of it.
     Bucket,
 }
 
 /// The latest event of an incarnation that a node knows of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Progress {
-    /// Whose event.
     pub incarnation: u64,
-    /// Its number.
+    /// The event's number.
     pub number: u64,
-    /// How long ago it was heard.
+    /// Time since the event was received.
     pub age_ms: u64,
 }
 
 /// The write-back layout of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct LayoutUse {
-    /// A digest of where the layout is.
+    /// A digest of the layout's location.
     pub id: [u8; 16],
     /// Whether keys may be dirty; `None` until the node has read the layout.
     pub has_policy: Option<bool>,
 }
 
-/// Names a table that the catalog should be asked about now.
+/// Names a table to refresh from its catalog now.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Hint {
     /// The catalog's name in the configuration.
     pub catalog: String,
     /// The levels of the namespace.
     pub namespace: Vec<String>,
-    /// The table.
     pub table: String,
 }

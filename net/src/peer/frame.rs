@@ -33,12 +33,12 @@ pub enum Frame {
     Message(u32, Message),
     /// Object bytes, at least one. A frame is delivered in pieces as it arrives, so that it is never copied.
     Data(u32, Bytes),
-    /// A request or response of a service that has its own format and version, on a data connection. In a handshake,
-    /// what a node says about itself beyond the messages.
+    /// On a data connection, a request or response of a service that has its own format and
+    /// version. In a handshake, additional information about the sending node.
     Opaque(u32, Bytes),
 }
 
-/// Why the bytes are not this protocol. The connection cannot be used any further.
+/// A protocol violation. The connection cannot be used afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The preamble is missing.
@@ -94,7 +94,7 @@ fn header(length: usize, stream: u32, kind: u8) -> [u8; HEADER_BYTES] {
 #[derive(Debug, Default)]
 pub struct FrameDecoder {
     input: Bytes,
-    /// The start of a preamble, header or message whose end has not arrived.
+    /// An incomplete preamble, header or payload.
     partial: Vec<u8>,
     expects: Expects,
 }

@@ -8,14 +8,12 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// The longest name of a node.
 pub const NAME_BYTES_MAX: usize = 253;
 
-/// A message of the handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Handshake {
-    /// Who dials, and why.
+    /// Identifies the dialer and the connection's purpose.
     Hello(Hello),
-    /// Who accepts.
+    /// Identifies the acceptor.
     Welcome {
-        /// Its name.
         name: String,
         /// See [`Member::incarnation`].
         incarnation: u64,
@@ -24,47 +22,42 @@ pub enum Handshake {
     },
     /// The sender closes the connection.
     Rejected(Rejection),
-    /// The dialer as a member.
+    /// Describes the dialer as a member.
     Introduce {
-        /// The dialer.
         member: Member,
         /// As in `Welcome`, for the acceptor.
         rank_to_beat: Option<u64>,
     },
-    /// The acceptor as a member, and where the dialer's events are to continue.
+    /// Describes the acceptor as a member, and tells the dialer where to resume its events.
     Resume {
-        /// The acceptor.
         member: Member,
-        /// Its other live members, for a dialer that joins.
+        /// The acceptor's other live members, for a dialer that is joining.
         others: Vec<Member>,
-        /// The last event that it has applied of the dialer's incarnation; `None` at first contact.
+        /// The last event of the dialer's incarnation that the acceptor has applied; `None` at
+        /// first contact.
         seen: Option<u64>,
-        /// How long it has been running.
+        /// The acceptor's uptime.
         uptime_ms: u64,
     },
 }
 
-/// The first message of a connection.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Hello {
     /// Identifies the dialer's origins.
     pub origin_id: [u8; 16],
-    /// The dialer's name.
     pub name: String,
     /// See [`Member::incarnation`].
     pub incarnation: u64,
     /// The node that the dialer wants to reach; `None` for a seed.
     pub expected_name: Option<String>,
-    /// What the connection is for.
     pub purpose: Purpose,
-    /// How long the dialer tolerates silence while it waits for a response.
+    /// The dialer's idle timeout while it waits for a response.
     pub timeout_ms: u32,
 }
 
-/// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Purpose {
-    /// The introduction alone, with a seed or a member that was declared dead.
+    /// Only the handshake, with a seed or with a member that was declared dead.
     Join,
     /// The dialer's gossip and invalidations.
     Control,
@@ -75,18 +68,17 @@ pub enum Purpose {
 /// Why a node refuses another.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Rejection {
-    /// Their origins differ.
+    /// The nodes have different origins.
     Origin,
     /// The dialer expected another node at this address.
     Name {
-        /// The name that it expected.
         expected: String,
         /// The name of the node that listens there.
         actual: String,
     },
     /// Two running nodes have this name.
     Duplicate(String),
-    /// The cluster has as many members as it can have.
+    /// The cluster has reached its member limit.
     Full,
 }
 
@@ -109,17 +101,16 @@ pub struct Member {
     pub incarnation: u64,
     /// Orders the descriptions of one name: the highest is current.
     pub rank: u64,
-    /// Where it accepts peer connections.
+    /// The address for peer connections.
     pub address: SocketAddr,
-    /// Its share of the keys while it is active, relative to the other weights.
+    /// The member's relative share of the keys while it is active.
     pub weight: u64,
-    /// Whether it owns keys.
     pub state: MemberState,
-    /// When it became active, in milliseconds since 1970; zero if it never did.
+    /// When the member became active, in Unix milliseconds; zero if it never did.
     pub active_since_ms: u64,
 }
 
-/// The stages of a member's life, in order. It receives invalidations in all of them.
+/// The lifecycle of a member, in order. A member receives invalidations in every state.
 #[derive(
     Clone,
     Copy,
@@ -135,12 +126,12 @@ pub struct Member {
     serde::Deserialize,
 )]
 pub enum MemberState {
-    /// It is catching up or recovering its cache device, and owns nothing yet.
+    /// Catching up or recovering its cache device. Owns no keys yet.
     Starting,
-    /// It owns keys.
+    /// Owns keys.
     Active,
-    /// It owns nothing, and hands its cached data to the new owners.
+    /// Owns no keys, and hands its cached data to the new owners.
     Draining,
-    /// The same, while it shuts down.
+    /// As `Draining`, while shutting down.
     Leaving,
 }

@@ -1,6 +1,6 @@
-//! The messages of a data connection. Each request has one response, which data frames may follow. A second response
-//! on the same stream aborts those. Versions are named by ETag and length: digests, eras and block numbers are local
-//! to a node.
+//! The messages of a data connection. Each request has one response, which data frames may follow.
+//! A second response on the same stream aborts the data. Object versions are identified by ETag and
+//! length, because digests, eras and block numbers are local to a node.
 
 use std::fmt;
 
@@ -11,19 +11,15 @@ use crate::range::{RangeForm, SingleRange};
 /// A request about one object.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Request {
-    /// The bucket.
     pub bucket: String,
-    /// The key.
     pub key: String,
-    /// As whom the origin is asked.
+    /// The identity to use for origin requests.
     pub identity: Identity,
-    /// Whether it is the requesting node's own read and not a client's.
+    /// Whether the requesting node reads for itself rather than for a client.
     pub is_own: bool,
-    /// What is wanted.
     pub operation: Operation,
 }
 
-/// What a request wants.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Operation {
     /// The current version and its first bytes: [`Response::Opened`] or [`Response::Refused`].
@@ -32,7 +28,8 @@ pub enum Operation {
     Fill(Fill),
     /// Whether any version is cached: [`Response::Done`] or [`Response::Miss`].
     Knows,
-    /// Bring these bytes into the responder's cache, as if read so many times: [`Response::Loaded`].
+    /// Load these bytes into the responder's cache, as if they had been read the given number of
+    /// times: [`Response::Loaded`].
     Load(Span, u8),
     /// Which of these bytes are cached: [`Response::Resident`].
     Resident(Span),
@@ -41,7 +38,7 @@ pub enum Operation {
 /// See [`Operation::Open`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Open {
-    /// Whether any bytes are wanted.
+    /// Whether any object bytes are requested.
     pub has_body: bool,
     /// The bytes to send; `None` for the start of the object.
     pub range: Option<OpenRange>,
@@ -55,12 +52,12 @@ pub struct Open {
     pub revalidate: bool,
 }
 
-/// A [`SingleRange`] as it is sent.
+/// The wire form of a [`SingleRange`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum OpenRange {
     /// The first and the last byte. Nothing is selected if the last comes before the first.
     Bytes(u64, u64),
-    /// So many last bytes.
+    /// A suffix of this length.
     Last(u64),
 }
 
@@ -93,23 +90,19 @@ pub struct Fill {
     pub length: u64,
     /// The bytes to send.
     pub span: Span,
-    /// Whether the responder is asked as a donor, which sends only what it has cached.
+    /// Whether the responder acts as a donor, which sends only what it has cached.
     pub is_cache_only: bool,
 }
 
-/// A range of bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Span {
-    /// The first byte.
     pub start: u64,
-    /// How many bytes.
     pub length: u64,
 }
 
-/// An identity at the origin, with the terms that the client attached.
+/// An identity at the origin, with the client's requester-pays and expected-owner options.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Identity {
-    /// What signs the origin request.
     pub credential: Credential,
     /// See [`crate::terms::Terms`].
     pub requester_pays: bool,
@@ -117,12 +110,12 @@ pub struct Identity {
     pub expected_owner: Option<String>,
 }
 
-/// What signs an origin request.
+/// The credential that signs an origin request.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Credential {
     /// The responder's own credentials.
     Node,
-    /// Nothing.
+    /// The request is not signed.
     Anonymous,
     /// A configured key.
     Key(OriginKey),
@@ -130,12 +123,10 @@ pub enum Credential {
     Vended(OriginKey, u64),
 }
 
-/// A key of the origin. `Debug` hides the secrets.
+/// An access key for the origin. `Debug` hides the secrets.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct OriginKey {
-    /// The access key.
     pub access_key: String,
-    /// The secret key.
     pub secret_key: String,
     /// The token of temporary credentials.
     pub session_token: Option<String>,
@@ -147,40 +138,32 @@ impl fmt::Debug for OriginKey {
     }
 }
 
-/// The response to a request.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Response {
     /// The current version. Its first bytes follow.
     Opened(Description, Lifetime, Body),
     /// The origin responded with 403 or 404.
-    Refused {
-        /// Its status.
-        status: u16,
-        /// Its headers.
-        headers: Vec<(String, Vec<u8>)>,
-        /// Its body.
-        body: Vec<u8>,
-    },
+    Refused { status: u16, headers: Vec<(String, Vec<u8>)>, body: Vec<u8> },
     /// The requested bytes follow.
     Bytes(Body),
     /// The bytes are cached now.
     Loaded {
-        /// How many of them the object has.
+        /// How many of the requested bytes lie within the object.
         read_bytes: u64,
         /// The object's length.
         object_bytes: u64,
-        /// Whether some were missing.
+        /// Whether some of the bytes were not cached before.
         waited: bool,
     },
     /// These bytes are cached.
     Resident(Vec<Span>),
-    /// Yes.
+    /// Success, or a positive result.
     Done,
-    /// The responder does not have it and will not fetch it.
+    /// The responder does not have the data and will not fetch it.
     Miss,
     /// The responder is at a limit.
     Busy,
-    /// The responder could not get it from the origin.
+    /// The responder could not fetch the data from the origin.
     Failed,
 }
 
@@ -197,9 +180,9 @@ impl Response {
 /// The object bytes that follow a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Body {
-    /// Which bytes.
     pub span: Span,
-    /// Whether the responder had to get the first of them from the origin, so that they count as a miss.
+    /// Whether the responder had to fetch the first bytes from the origin, so that they count as a
+    /// miss.
     pub is_from_origin: bool,
 }
 
@@ -208,11 +191,9 @@ pub struct Body {
 pub struct Description {
     /// The quoted ETag.
     pub etag: String,
-    /// The length in bytes.
     pub length: u64,
-    /// `Last-Modified`.
     pub last_modified: Option<String>,
-    /// The header lines of every response.
+    /// The header lines that every response for this version carries.
     pub headers: Vec<u8>,
     /// The header lines of the checksums; `None` if the origin was not asked for them.
     pub checksums: Option<Vec<u8>>,
@@ -221,8 +202,8 @@ pub struct Description {
 /// How much longer the responder would use a mapping. The requester counts from when it sent the request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Lifetime {
-    /// Until it revalidates the mapping; zero if the mapping serves this request only.
+    /// Time until the responder revalidates the mapping; zero if it is valid for this request only.
     pub fresh_ms: u32,
-    /// Until it asks the origin again whether the request's identity may read the object.
+    /// Time until the responder checks again with the origin that the identity may read the object.
     pub allowed_ms: u32,
 }

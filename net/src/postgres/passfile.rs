@@ -1,11 +1,11 @@
-//! libpq's password file: lines of `host:port:database:user:password`, of which the first match counts.
-//! A field of `*` matches anything, and a backslash escapes the next character.
+//! libpq's password file: lines of `host:port:database:user:password`. The first match is used. A
+//! field of `*` matches anything, and a backslash escapes the next character.
 
 use nilas_base::Secret;
 
 use super::{ConnectionString, Host};
 
-/// The directories that builds of libpq have as their default, whose sockets match `localhost`.
+/// The default socket directories of common libpq builds. Sockets in them match `localhost`.
 const DEFAULT_SOCKET_DIRECTORIES: [&str; 3] = ["/var/run/postgresql", "/run/postgresql", "/tmp"];
 
 /// The password for one of a string's hosts. `pg_receivewal` looks under the database `replication`, and `psql` under

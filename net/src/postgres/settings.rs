@@ -1,5 +1,5 @@
-//! The meaning of each keyword of a connection string. One that cannot matter to physical replication is ignored, and one
-//! whose demand cannot be met is refused.
+//! Interprets the keywords of a connection string. Keywords that cannot affect physical replication
+//! are ignored. Keywords that require something unsupported are rejected.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -48,7 +48,7 @@ const REQUIREMENTS: [(&str, Requirement); 3] = [
     ("prefer", Requirement::Prefer),
     ("require", Requirement::Require),
 ];
-/// With their minor versions.
+/// Each name with its minor version.
 const TLS_VERSIONS: [(&str, u8); 4] =
     [("TLSv1", 0), ("TLSv1.1", 1), ("TLSv1.2", 2), ("TLSv1.3", 3)];
 

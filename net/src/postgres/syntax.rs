@@ -1,5 +1,6 @@
-//! Splits a connection string into keywords and values, by libpq's rules for either form.
-//! Strings in the subset that release 28b3ed13 accepted are read as they were there.
+//! Splits a connection string into keywords and values, by libpq's rules for the keyword and URI
+//! forms. For compatibility, strings in the subset that release 28b3ed13 accepted keep the meaning
+//! that they had in that release.
 
 use std::iter::Peekable;
 use std::str::Chars;
@@ -114,12 +115,13 @@ fn malformed_uri() -> Invalid {
     )
 }
 
-/// `text` follows the scheme.
+/// `text` is the URI without its scheme.
 fn split_uri(mut text: &str) -> Result<Pairs, Invalid> {
     let mut pairs = Pairs::default();
     if let Some((login, rest)) = text.split_once('@').filter(|(login, _)| !login.contains('/')) {
         let (user, password) = login.split_once(':').map_or((login, None), |(a, b)| (a, Some(b)));
-        // In `HOST?password=a@b`, libpq takes all before the @ for the user, whose name the server's errors repeat.
+        // In `HOST?password=a@b`, libpq treats everything before the @ as the user name, which the
+        // server repeats in its errors.
         if user.contains('?') {
             return Err(malformed_uri());
         }
@@ -145,7 +147,7 @@ fn split_uri(mut text: &str) -> Result<Pairs, Invalid> {
         let pair = parameter.split_once('=').filter(|(_, value)| !value.contains('='));
         let (keyword, value) = pair.ok_or_else(malformed_uri)?;
         match (decode(keyword)?, decode(value)?) {
-            // As JDBC writes it.
+            // JDBC's spelling.
             (keyword, value) if keyword == "ssl" && value == "true" => {
                 pairs.push("sslmode", "require".to_owned());
             }

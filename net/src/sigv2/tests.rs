@@ -1,4 +1,5 @@
-//! The links were made by botocore, at the time [`NOW`] and for 600 seconds.
+//! Tests of Signature Version 2 URLs. botocore generated them at the time [`NOW`], with a lifetime
+//! of 600 seconds.
 
 use super::*;
 use crate::head::{Parsed, parse_head};
@@ -33,7 +34,7 @@ impl Credentials for One {
     }
 }
 
-/// The translated head.
+/// Verifies a request and returns its translated head.
 fn send_to(host: &str, line: &str, headers: &str, now: UnixMillis) -> Result<String, S3Error> {
     let text = format!("{} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n", line.replace("KEY", KEY));
     let Ok(Parsed::Whole(head, _)) = parse_head(text.as_bytes()) else { panic!("{text}") };

@@ -1,6 +1,9 @@
-//! The canonical request: what both sides of a signature must spell alike.
-//! Path: decoded once and encoded again, never normalised. Query: the same, sorted by name, then value.
-//! Headers: in the order of SignedHeaders, values trimmed, runs of white space one space, repeats joined.
+//! Builds the canonical request, which the signer and the verifier must produce identically.
+//!
+//! - The path is decoded once and encoded again, never normalised.
+//! - The query is recoded in the same way, and sorted by name, then value.
+//! - Headers follow the order of `SignedHeaders`. Values are trimmed, runs of whitespace become one
+//!   space, and repeated headers are joined with commas.
 
 use sha2::{Digest, Sha256};
 
@@ -8,7 +11,7 @@ use crate::ascii::{same_name, split};
 use crate::percent::{BadEscape, Plus, Slash, recode};
 use crate::query;
 
-/// Scratch for canonical requests; its memory is used again and again.
+/// Reusable buffers for building canonical requests.
 #[derive(Debug, Default)]
 pub(super) struct Canonical {
     text: Vec<u8>,
@@ -16,7 +19,8 @@ pub(super) struct Canonical {
     pairs: Vec<PairSpan>,
 }
 
-/// An encoded pair in `Canonical::query`: `start..middle` the name, `middle..end` the value.
+/// An encoded pair in `Canonical::query`. The name is `start..middle` and the value is
+/// `middle..end`.
 #[derive(Clone, Copy, Debug)]
 struct PairSpan {
     start: usize,
@@ -24,7 +28,7 @@ struct PairSpan {
     end: usize,
 }
 
-/// What a canonical request is made of.
+/// The inputs of a canonical request.
 pub(super) struct Parts<'a, H> {
     pub(super) method: &'a str,
     pub(super) path_raw: &'a str,
@@ -36,7 +40,7 @@ pub(super) struct Parts<'a, H> {
 }
 
 impl Canonical {
-    /// Builds the request and gives its SHA-256.
+    /// Builds the canonical request and returns its SHA-256.
     pub(super) fn digest<'h, H>(&mut self, parts: &Parts<'_, H>) -> Result<[u8; 32], BadEscape>
     where
         H: Iterator<Item = (&'h [u8], &'h [u8])> + Clone,
@@ -58,12 +62,12 @@ impl Canonical {
         Ok(Sha256::digest(&self.text).into())
     }
 
-    /// The request last built.
+    /// The most recently built canonical request.
     pub(super) fn text(&self) -> &[u8] {
         &self.text
     }
 
-    /// A presigned URL's own signature is not part of what it signs.
+    /// Omits `X-Amz-Signature`, since a signature cannot cover itself.
     fn put_query(&mut self, query_raw: &str) -> Result<(), BadEscape> {
         self.query.clear();
         self.pairs.clear();
@@ -107,7 +111,7 @@ impl Canonical {
     }
 
     fn put_value(&mut self, value: &[u8]) {
-        // Without an early exit, so that it is vectorised.
+        // No early exit, so that the loop is vectorised.
         if value.iter().fold(true, |is_plain, byte| is_plain & (*byte > b' ')) {
             return self.text.extend_from_slice(value);
         }

@@ -1,10 +1,11 @@
-//! The chain of chunk signatures: each covers its chunk and the signature before it, from the request's
-//! own to the trailer's (AWS, "Signature calculations: transferring payload in multiple chunks").
+//! Chunk signatures form a chain: each covers its chunk and the previous signature, from the
+//! request's signature to the trailer's (AWS, "Signature calculations: transferring payload in
+//! multiple chunks").
 
 use super::EMPTY_SHA256_HEX;
 use super::key::{SigningKey, hex32};
 
-/// The next link to sign or verify. Holds a derived key, never the secret.
+/// The state needed to compute the next signature. Holds a derived key, never the secret.
 #[derive(Clone, Debug)]
 pub struct ChunkChain {
     key: SigningKey,
@@ -29,7 +30,8 @@ impl ChunkChain {
         self.sign_link(b"AWS4-HMAC-SHA256-PAYLOAD", signed)
     }
 
-    /// The signature of the trailer: `trailer_sha256` is of its lines, `name:value` and a line feed each.
+    /// The signature of the trailer. `trailer_sha256` covers its lines, each as `name:value` and a
+    /// line feed.
     pub fn sign_trailer(&mut self, trailer_sha256: [u8; 32]) -> [u8; 32] {
         self.sign_link(b"AWS4-HMAC-SHA256-TRAILER", [&hex32(&trailer_sha256), b"", b""])
     }

@@ -1,5 +1,6 @@
-//! What a request claims, before anything is proved: the Authorization header or the presigned query,
-//! taken apart and checked for form. `verifier` holds it against a secret.
+//! Parses a request's authentication fields from its `Authorization` header or presigned query, and
+//! validates their format. The result is an unverified claim, which `verifier` checks against the
+//! secret.
 
 use std::borrow::Cow;
 
@@ -12,7 +13,7 @@ use crate::percent::{self, Plus};
 use crate::query::{self, Pair};
 use crate::{Code, S3Error};
 
-/// A request's claim.
+/// The unverified authentication of a request.
 pub(super) enum Claim<'a> {
     Anonymous,
     SigV2,
@@ -21,13 +22,13 @@ pub(super) enum Claim<'a> {
 
 /// A well-formed claim of Signature Version 4.
 pub(super) struct SignedClaim<'a> {
-    /// Access key and scope, as one text.
+    /// The access key and scope, as one string.
     pub(super) credential: Cow<'a, str>,
     pub(super) signed_headers: Cow<'a, str>,
     pub(super) signature: Cow<'a, str>,
     pub(super) time: UnixSeconds,
     pub(super) amz_date: [u8; 16],
-    /// Seconds that a presigned URL lives; `None` for the header form.
+    /// The lifetime of a presigned URL; `None` for header authentication.
     pub(super) expires_seconds: Option<u64>,
 }
 
@@ -38,7 +39,7 @@ impl SignedClaim<'_> {
     }
 }
 
-/// Memory for the decoded credential and signed headers of a presigned query.
+/// Buffers for the decoded credential and signed headers of a presigned query.
 pub(super) type Decoded = [Vec<u8>; 2];
 
 /// Reads the claim of a request.
@@ -67,13 +68,14 @@ pub(super) fn read<'a>(
     from_header(head, text, service).map(Claim::V4)
 }
 
-/// The access key that a request claims, proved or not; `None` where none can be told from what
-/// follows it, which may be a secret. Looked for in the order in which a claim is read.
+/// The access key that a request claims, without verifying it. Returns `None` if the key cannot be
+/// separated from the text after it, which may be a secret. Sources are tried in the order that
+/// authentication uses.
 pub fn claimed_access_key(head: &RequestHead<'_>) -> Option<String> {
     if let Some(authorization) = head.header("authorization") {
         let text = std::str::from_utf8(authorization).ok()?;
         let access_key = match text.strip_prefix("AWS ") {
-            Some(second_version) => second_version.rsplit_once(':')?.0.trim(),
+            Some(version_2) => version_2.rsplit_once(':')?.0.trim(),
             None => of_credential(text.split_once("Credential=")?.1.split([',', ' ']).next()?)?,
         };
         return Some(access_key.to_owned());
@@ -146,7 +148,8 @@ fn header_time(head: &RequestHead<'_>) -> Result<UnixSeconds, S3Error> {
     time.ok_or_else(refusal::no_date)
 }
 
-/// The checks that both forms share; `malformed` words the refusal for the form at hand.
+/// Checks common to header and query authentication. `malformed` builds the error for the form in
+/// use.
 fn check_form(
     claim: &SignedClaim<'_>,
     service: &str,
@@ -179,7 +182,7 @@ fn check_form(
     Ok(())
 }
 
-/// The parameters of a presigned query, as found.
+/// The raw authentication parameters of a presigned query.
 #[derive(Default)]
 struct Presign<'a> {
     is_v4: bool,
@@ -263,7 +266,7 @@ fn text(pair: Option<Pair<'_>>) -> Result<Cow<'_, str>, S3Error> {
         .map_err(|bad| S3Error::because(Code::InvalidURI, format!("In a query parameter, {bad}.")))
 }
 
-/// The same without an allocation, for values that usually have escapes.
+/// As `text`, but decodes into `memory` to avoid allocating. For values that usually have escapes.
 fn text_in<'a>(pair: Option<Pair<'a>>, memory: &'a mut Vec<u8>) -> Result<Cow<'a, str>, S3Error> {
     memory.clear();
     match pair.and_then(|pair| pair.value) {
@@ -305,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn the_access_key_is_found_wherever_it_stands() {
+    fn the_access_key_is_found_in_the_header_or_query() {
         let v4 = "AWS4-HMAC-SHA256 Credential=AK/20240101/r/s3/aws4_request, SignedHeaders=host, \
                   Signature=5ec4e7";
         assert_eq!(claimed("/b/k", v4), "AK");
@@ -319,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_a_secret_is_not_taken() {
+    fn a_possible_secret_is_not_returned_as_an_access_key() {
         for authorization in
             ["Bearer secret", "AWS secret", "AWS4-HMAC-SHA256 Credential=secret", "secret"]
         {

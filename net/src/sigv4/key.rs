@@ -1,5 +1,6 @@
-//! Signing keys: derived from a secret for one day, region and service, and kept, since deriving costs
-//! more than verifying. A kept key is bound to the secret it came from, so a rotated secret never lingers.
+//! Signing keys, which are derived from a secret for one day, region and service. They are cached
+//! because deriving a key costs more than verifying a signature. A cached key is used only with the
+//! secret that it was derived from, so rotating a secret takes effect at once.
 
 use hmac::{Hmac, Mac};
 use nilas_base::HashMap;
@@ -18,12 +19,12 @@ pub(super) struct Scope<'a> {
     pub(super) region: &'a str,
     pub(super) service: &'a str,
     pub(super) terminator: &'a str,
-    /// All but the access key.
+    /// The scope as text, without the access key.
     pub(super) text: &'a str,
 }
 
 impl<'a> Scope<'a> {
-    /// `None` when parts are missing. The access key may hold slashes.
+    /// Returns `None` if parts are missing. The access key may contain slashes.
     pub(super) fn parse(credential: &'a str) -> Option<Scope<'a>> {
         let (rest, terminator) = rsplit_once(credential, b'/')?;
         let (rest, service) = rsplit_once(rest, b'/')?;
@@ -34,7 +35,7 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// An HMAC-SHA256 keyed with a signing key, ready to be copied and fed.
+/// An HMAC-SHA256 initialised with a signing key. It is cloned for each signature.
 #[derive(Clone)]
 pub(super) struct SigningKey(Hmac<Sha256>);
 
@@ -54,7 +55,7 @@ impl SigningKey {
         SigningKey(keyed(&key))
     }
 
-    /// Signs the text whose pieces these are.
+    /// Signs the concatenation of `pieces`.
     #[inline]
     pub(super) fn sign(&self, pieces: &[&[u8]]) -> [u8; 32] {
         let mut mac = self.0.clone();
@@ -93,20 +94,20 @@ fn keyed(key: &[u8]) -> Hmac<Sha256> {
     Hmac::new_from_slice(key).expect("HMAC takes a key of any length")
 }
 
-/// The signature of a form's policy, in hexadecimal; `None` of a malformed credential.
+/// The hexadecimal signature of a form's policy, or `None` if the credential is malformed.
 pub fn form_signature(secret: &str, credential: &str, policy: &str) -> Option<String> {
     let scope = Scope::parse(credential)?;
     let key = SigningKey::derive(secret, scope.date, scope.region);
     Some(hex::encode(key.sign(&[policy.as_bytes()])))
 }
 
-/// The credential of a form that is signed at this time.
+/// The `x-amz-credential` field of a form signed at `amz_date`.
 pub fn form_credential(access_key: &str, amz_date: &str, region: &str) -> String {
     let date = amz_date.get(..8).unwrap_or_default();
     format!("{access_key}/{date}/{region}/{SERVICE}/{TERMINATOR}")
 }
 
-/// Whether a form's credential is one for S3, of the day of its time.
+/// Whether a form's credential is well formed, is for S3, and has the same day as `amz_date`.
 pub fn is_form_credential(credential: &str, amz_date: &str) -> bool {
     parse_amz_date(amz_date.as_bytes()).is_some()
         && Scope::parse(credential).is_some_and(|scope| {
@@ -128,7 +129,8 @@ pub(super) fn hex32(bytes: &[u8; 32]) -> [u8; 64] {
     text
 }
 
-/// The reverse, of either case. Digits and letters alternate at random, so it does not branch on them.
+/// Decodes hexadecimal of either case. Digits and letters alternate unpredictably, so this does not
+/// branch on them.
 pub(super) fn unhex32(text: &[u8]) -> Option<[u8; 32]> {
     let text: &[u8; 64] = text.try_into().ok()?;
     let nibble = |at: usize| (text[at] & 15) + 9 * (text[at] >> 6);
@@ -136,8 +138,8 @@ pub(super) fn unhex32(text: &[u8]) -> Option<[u8; 32]> {
     is_hex.then(|| std::array::from_fn(|at| nibble(2 * at) << 4 | nibble(2 * at + 1)))
 }
 
-/// Equality in a time that depends on the lengths only. The differences are gathered first, since `subtle` makes a call
-/// for each element.
+/// Compares in a time that depends only on the lengths. The differences are accumulated first,
+/// because `subtle` makes a call for each element.
 #[inline]
 pub(super) fn same_secret(one: &[u8], other: &[u8]) -> bool {
     let ((words, rest), (other_words, other_rest)) = (one.as_chunks(), other.as_chunks());
@@ -151,28 +153,30 @@ pub(super) fn same_secret(one: &[u8], other: &[u8]) -> bool {
 /// Signing keys by credential text (access key and scope).
 #[derive(Default)]
 pub(super) struct KeyCache {
-    keys: HashMap<Box<str>, Kept>,
+    keys: HashMap<Box<str>, CachedKey>,
 }
 
-struct Kept {
+struct CachedKey {
     secret: Box<[u8]>,
     key: SigningKey,
 }
 
 impl KeyCache {
-    /// The key kept for this credential text, if it came from this very secret.
+    /// Returns the cached key for `credential`, if it was derived from `secret`.
     pub(super) fn find(&self, credential: &str, secret: &str) -> Option<&SigningKey> {
-        let kept = self.keys.get(credential)?;
-        same_secret(&kept.secret, secret.as_bytes()).then_some(&kept.key)
+        let cached = self.keys.get(credential)?;
+        same_secret(&cached.secret, secret.as_bytes()).then_some(&cached.key)
     }
 
-    /// Keeps a key. Only for keys that verified a request: a stranger cannot fill the cache.
-    pub(super) fn keep(&mut self, credential: &str, secret: &str, key: SigningKey) {
-        // Yesterday's keys are the bulk of a full cache; today's come back at one derivation each.
+    /// Caches a key. Call this only after the key has verified a request, so that unauthenticated
+    /// clients cannot fill the cache.
+    pub(super) fn insert(&mut self, credential: &str, secret: &str, key: SigningKey) {
+        // A full cache holds mostly keys of earlier days. Each current key costs one derivation to
+        // restore.
         if self.keys.len() >= SIGNING_KEYS_MAX {
             self.keys.clear();
         }
-        self.keys.insert(credential.into(), Kept { secret: secret.as_bytes().into(), key });
+        self.keys.insert(credential.into(), CachedKey { secret: secret.as_bytes().into(), key });
     }
 }
 
@@ -210,8 +214,8 @@ mod tests {
     }
 
     #[test]
-    fn a_forms_credential_is_of_its_day_and_of_s3() {
-        for (credential, amz_date, is_one) in [
+    fn a_form_credential_must_match_its_date_and_service() {
+        for (credential, amz_date, is_valid) in [
             ("a/b/20130524/us-east-1/s3/aws4_request", "20130524T000000Z", true),
             ("a/20130524/us-east-1/s3/aws4_request", "20130525T000000Z", false),
             ("a/20130524/us-east-1/s3/aws4_request", "20130524", false),
@@ -221,28 +225,32 @@ mod tests {
             ("a//us-east-1/s3/aws4_request", "20130524T000000Z", false),
             ("20130524/us-east-1/s3/aws4_request", "20130524T000000Z", false),
         ] {
-            assert_eq!(is_form_credential(credential, amz_date), is_one, "{credential} {amz_date}");
+            assert_eq!(
+                is_form_credential(credential, amz_date),
+                is_valid,
+                "{credential} {amz_date}"
+            );
         }
         let own = form_credential("a/b", "20130524T000000Z", "us-east-1");
         assert!(is_form_credential(&own, "20130524T000000Z"), "{own}");
     }
 
     #[test]
-    fn a_kept_key_is_not_found_under_another_secret() {
+    fn a_cached_key_is_not_found_under_another_secret() {
         let mut cache = KeyCache::default();
-        cache.keep("c", "old", SigningKey::derive("old", "d", "r"));
+        cache.insert("c", "old", SigningKey::derive("old", "d", "r"));
         assert!(cache.find("c", "old").is_some());
         assert!(cache.find("c", "new").is_none());
-        cache.keep("c", "new", SigningKey::derive("new", "d", "r"));
+        cache.insert("c", "new", SigningKey::derive("new", "d", "r"));
         assert!(cache.find("c", "old").is_none());
     }
 
     #[test]
-    fn the_cache_has_a_ceiling() {
+    fn the_cache_size_is_limited() {
         let mut cache = KeyCache::default();
         let key = SigningKey::derive("s", "d", "r");
         for number in 0..3 * SIGNING_KEYS_MAX {
-            cache.keep(&number.to_string(), "s", key.clone());
+            cache.insert(&number.to_string(), "s", key.clone());
             assert!(cache.keys.len() <= SIGNING_KEYS_MAX);
         }
     }

@@ -1,5 +1,6 @@
-//! Presigned URLs that have been verified, so that reading further ranges through one costs no signature.
-//! A URL that signs only `host` depends on nothing but the method, the target, that header and the secret.
+//! A cache of verified presigned URLs, so that further range reads through a URL need no signature
+//! computation. If a URL signs only `host`, its signature depends only on the method, the target,
+//! that header and the secret.
 
 use std::hash::BuildHasher;
 
@@ -9,12 +10,11 @@ use super::key::same_secret;
 use crate::date::UnixSeconds;
 use crate::head::{Known, RequestHead};
 
-/// A URL replaces the one in its slot.
+/// The cache is direct-mapped: a URL replaces the one in its slot.
 const SLOTS: usize = 256;
 /// Longer URLs are verified each time. With their secrets, all slots take about 300 KiB at most.
 const URL_BYTES_MAX: usize = 1024;
 
-/// One verifier's URLs.
 #[derive(Default)]
 pub(super) struct VerifiedUrls {
     /// Empty until a URL is inserted.
@@ -29,7 +29,7 @@ pub(super) struct VerifiedUrl {
     host: Vec<u8>,
     pub(super) access_key: String,
     pub(super) secret: String,
-    /// When it was signed, and for how many seconds.
+    /// The signing time, and the lifetime in seconds.
     pub(super) lifetime: Option<(UnixSeconds, u64)>,
 }
 
@@ -39,7 +39,7 @@ impl VerifiedUrls {
             return None;
         }
         let url = &self.slots[slot(head)];
-        // The target contains the signature, which the time of a comparison must not reveal.
+        // The target contains the signature, so compare it in constant time.
         let is_same = same_secret(url.target.as_bytes(), head.target().as_bytes())
             && url.method == head.method().name()
             && head.only(Known::Host) == Some(&url.host);

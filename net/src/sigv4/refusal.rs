@@ -1,5 +1,5 @@
-//! The refusals of authentication, worded as S3 words them where it does.
-//! They may repeat what the client sent, but neither a secret nor the signature that would have been right.
+//! Authentication errors, with S3's messages where S3 has one. They may repeat what the client
+//! sent, but never contain a secret or the correct signature.
 
 use nilas_base::UnixMillis;
 
@@ -120,7 +120,8 @@ pub(super) fn bad_payload_hash(value: &[u8]) -> S3Error {
     .with("ArgumentValue", String::from_utf8_lossy(value))
 }
 
-/// `canonical` is the canonical request as it was hashed; session tokens in it are hidden.
+/// `canonical` is the canonical request that was hashed. Its session tokens are hidden in the
+/// error.
 pub(super) fn mismatch(claim: &SignedClaim<'_>, canonical: &[u8], digest: [u8; 32]) -> S3Error {
     let string_to_sign = format!(
         "{}\n{}\n{}\n{}",
@@ -139,7 +140,7 @@ pub(super) fn mismatch(claim: &SignedClaim<'_>, canonical: &[u8], digest: [u8; 3
         .with("CanonicalRequest", canonical)
 }
 
-/// Hides the values of session tokens, in the header's line and in the query's.
+/// Hides session tokens in both the headers and the query.
 fn without_tokens(canonical: &str) -> String {
     let lines = canonical.split('\n').map(|line| {
         if line.starts_with("x-amz-security-token:") {

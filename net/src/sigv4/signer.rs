@@ -1,5 +1,5 @@
-//! Signs requests for the origin. What is signed: the host, content headers that S3 acts on and every
-//! `x-amz-*`; what a client library may add or change on the way out is left unsigned.
+//! Signs origin requests. The signature covers `Host`, `Content-MD5`, `Content-Type` and every
+//! `x-amz-*` header. Other headers are unsigned, because an HTTP client may add or change them.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -13,13 +13,14 @@ use super::{ALGORITHM, PayloadHash, SERVICE, TERMINATOR};
 use crate::date::{UnixSeconds, amz_date};
 use crate::percent::{self, BadEscape};
 
-/// Derived keys that a thread keeps. Most nodes sign with one key; vended credentials add one for each busy table.
+/// Derived keys cached per thread. Most nodes sign with one key; vended credentials add one for
+/// each busy table.
 const RECENT_KEYS_MAX: usize = 16;
 /// Enough for the names of a read's signed headers.
 const SIGNED_NAMES_BYTES_USUAL: usize = 96;
 
 thread_local! {
-    /// Deriving a key takes twice the hashing of a signature. The newest comes first.
+    /// Cached because deriving a key takes twice the hashing of a signature. Newest first.
     static RECENT_KEYS: RefCell<VecDeque<RecentKey>> = RefCell::default();
     static CANONICAL: RefCell<Canonical> = RefCell::default();
 }
@@ -30,12 +31,10 @@ struct RecentKey {
     key: SigningKey,
 }
 
-/// Whose signature.
+/// The credentials and region to sign with.
 #[derive(Clone, Copy)]
 pub struct SigningIdentity<'a> {
-    /// Access key.
     pub access_key: &'a str,
-    /// Secret key.
     pub secret: &'a str,
     /// Session token of temporary credentials.
     pub session_token: Option<&'a str>,
@@ -49,10 +48,9 @@ impl std::fmt::Debug for SigningIdentity<'_> {
     }
 }
 
-/// A request to sign, without any header of authentication.
+/// A request to sign, without authentication headers.
 #[derive(Clone, Copy, Debug)]
 pub struct ToSign<'a> {
-    /// Method.
     pub method: &'a str,
     /// The Host header that will be sent.
     pub host: &'a str,
@@ -62,20 +60,20 @@ pub struct ToSign<'a> {
     pub query_raw: &'a str,
     /// The headers that will be sent; only those that are signed matter.
     pub headers: &'a [(&'a str, &'a [u8])],
-    /// What is said of the body.
+    /// The value to send in `x-amz-content-sha256`.
     pub payload: PayloadHash,
 }
 
-/// The proof of a request.
+/// The result of signing a request.
 #[derive(Clone, Debug)]
 pub struct Signed {
-    /// Headers to add, names in lower case.
+    /// Headers to add, with lowercase names.
     pub headers: Vec<(&'static str, String)>,
     /// The chain to sign a streamed body's chunks with.
     pub chain: ChunkChain,
 }
 
-/// Signs by headers.
+/// Signs a request with an `Authorization` header.
 pub fn sign(
     identity: &SigningIdentity<'_>,
     request: &ToSign<'_>,
@@ -84,7 +82,7 @@ pub fn sign(
     let time = amz_date(UnixSeconds::from(now));
     let time_text = ascii(&time);
     let payload_hash = request.payload.header_value();
-    let mut headers = Vec::with_capacity(request.headers.len() + OWN.len());
+    let mut headers = Vec::with_capacity(request.headers.len() + SIGNER_HEADERS.len());
     headers.extend(request.headers.iter().copied().filter(|(name, _)| is_signed(name)));
     headers.push(("host", request.host.as_bytes()));
     headers.push(("x-amz-content-sha256", payload_hash.as_bytes()));
@@ -117,16 +115,18 @@ pub fn sign(
         std::str::from_utf8(&hex32(&signature)).expect("hexadecimal digits are ASCII"),
     ]
     .concat();
-    let mut proof = vec![
+    let mut auth_headers = vec![
         ("authorization", authorization),
         ("x-amz-content-sha256", payload_hash.into_owned()),
         ("x-amz-date", time_text),
     ];
-    proof.extend(identity.session_token.map(|token| ("x-amz-security-token", token.to_owned())));
-    Ok(Signed { headers: proof, chain: ChunkChain::new(key, time, &scope, signature) })
+    auth_headers
+        .extend(identity.session_token.map(|token| ("x-amz-security-token", token.to_owned())));
+    Ok(Signed { headers: auth_headers, chain: ChunkChain::new(key, time, &scope, signature) })
 }
 
-/// Signs by query: gives the whole query of a URL that lives for `expires_seconds`. Only the host is signed.
+/// Returns the complete query of a presigned URL that is valid for `expires_seconds`. `Host` is the
+/// only signed header.
 pub fn presign(
     identity: &SigningIdentity<'_>,
     request: &ToSign<'_>,
@@ -197,14 +197,16 @@ fn signing_key(identity: &SigningIdentity<'_>, scope: &str) -> SigningKey {
     })
 }
 
-/// Replaced or added by this signer; a caller's own would be signed twice over.
-const OWN: [&str; 4] = ["host", "x-amz-content-sha256", "x-amz-date", "x-amz-security-token"];
+/// Headers that the signer supplies. The caller's copies are skipped, so that they are not signed
+/// twice.
+const SIGNER_HEADERS: [&str; 4] =
+    ["host", "x-amz-content-sha256", "x-amz-date", "x-amz-security-token"];
 
 fn is_signed(name: &str) -> bool {
     let is_amz = name.get(..6).is_some_and(|prefix| prefix.eq_ignore_ascii_case("x-amz-"));
     let is_content =
         ["content-md5", "content-type"].iter().any(|known| known.eq_ignore_ascii_case(name));
-    (is_amz || is_content) && !OWN.iter().any(|own| own.eq_ignore_ascii_case(name))
+    (is_amz || is_content) && !SIGNER_HEADERS.iter().any(|own| own.eq_ignore_ascii_case(name))
 }
 
 /// Sorts the headers by name, and lists each name once. The values of a name keep their order.

@@ -1,10 +1,15 @@
-//! Templates of reads that were signed in their headers. A client signs all its reads alike: the same credential, the
-//! same header names in the same order. Only the path, some values, the time and the signature differ.
+//! A fast path for verifying header-signed reads. A client signs all its reads alike, with the same
+//! credential and the same header names in the same order. Only the path, some values, the time and
+//! the signature differ.
 //!
-//! After one full verification, a template holds all that follows from the parts that do not change: the signing key,
-//! which fields are signed, and that no `x-amz-` header is unsigned. The next read with those parts only has its canonical
-//! request filled in and its signature computed. Nothing is taken on trust: the credential, its secret and the time are
-//! checked each time. A template can only accept. Whatever it does not accept goes to the full verification.
+//! After one full verification, a template stores everything that follows from the constant parts:
+//! the signing key, the positions of the signed headers, and the fact that no `x-amz-` header is
+//! unsigned. For the next matching read, the verifier only fills in the canonical request and
+//! computes the signature. The credential, its secret and the time are still checked on every
+//! request.
+//!
+//! A template never rejects a request. Anything that it does not accept goes to the full
+//! verification.
 
 use std::hash::BuildHasher;
 
@@ -19,19 +24,18 @@ use crate::date::{UnixSeconds, parse_amz_date};
 use crate::head::{Known, Method, ORDERED_FIELDS_MAX, RequestHead};
 use crate::percent::is_canonical_path;
 
-/// A template replaces the one in its slot.
+/// The cache is direct-mapped: a template replaces the one in its slot.
 const SLOTS: usize = 64;
 /// A longer `Authorization` header gets no template. With the names, all slots take less than 256 KiB.
 const AUTHORIZATION_BYTES_MAX: usize = 1024;
 const NAMES_BYTES_MAX: usize = 1024;
 const CANONICAL_BYTES_USUAL: usize = 1024;
 const SIGNATURE_DIGITS: usize = 64;
-/// The only query that a read may have here. Some SDKs add it, and it is its own canonical form.
+/// The only query that templates support. Some SDKs add it, and it is already canonical.
 const GET_OBJECT_QUERY: &str = "x-id=GetObject";
-/// Where the time stands in a string to sign.
+/// The offset of the timestamp in a string to sign.
 const TIME_OFFSET: usize = ALGORITHM.len() + 1;
 
-/// One verifier's templates.
 #[derive(Default)]
 pub(super) struct Templates {
     /// Empty until a template is inserted.
@@ -45,8 +49,8 @@ struct Template {
     authorization: Vec<u8>,
     /// See [`RequestHead::order`].
     order: u128,
-    /// The fields whose names `order` does not tell, and that could be signed: the position of each, and the end of its
-    /// name in `names`.
+    /// The fields that could be signed and whose names `order` does not determine. Each entry is
+    /// the field's position and the end of its name in `names`.
     named: Vec<(usize, usize)>,
     names: Vec<u8>,
     access_key: String,
@@ -55,13 +59,14 @@ struct Template {
     key: Option<(SigningKey, PayloadHash)>,
     /// For each signed header, its position among the fields and the end of its label in `labels`.
     signed: Vec<(usize, usize)>,
-    /// What stands before each value in the canonical request, and then what follows the last one.
+    /// The constant text of the canonical request: the label before each header value, then
+    /// everything after the last value.
     labels: Vec<u8>,
-    /// The value of `x-amz-content-sha256`, which ends `labels`.
+    /// The length of the `x-amz-content-sha256` value at the end of `labels`.
     payload_bytes: usize,
-    /// The last one. Its time and digest are replaced.
+    /// The previous string to sign. Each request overwrites its timestamp and digest.
     string_to_sign: Vec<u8>,
-    /// What the time in `string_to_sign` means.
+    /// The parsed timestamp in `string_to_sign`.
     time: Option<UnixSeconds>,
 }
 
@@ -98,7 +103,8 @@ impl Templates {
         })
     }
 
-    /// Makes a template of a request that has passed the full verification, in the memory of the one that it replaces.
+    /// Creates a template from a fully verified request, reusing the memory of the template that it
+    /// replaces.
     pub(super) fn insert(
         &mut self,
         head: &RequestHead<'_>,
@@ -181,7 +187,8 @@ impl Template {
             && head.only(Known::AmzContentSha256) == payload
     }
 
-    /// Puts a time into the string to sign, if it is of the credential's day. A leap second is signed as the next second.
+    /// Writes a timestamp into the string to sign. Returns `None` unless it is on the credential's
+    /// day. Leap seconds are left to the full verification, which signs them as the next second.
     fn set_time(&mut self, text: &[u8; 16]) -> Option<UnixSeconds> {
         let last = self.string_to_sign[TIME_OFFSET..].first_chunk_mut::<16>()?;
         if last != text {
@@ -219,14 +226,15 @@ impl Template {
     }
 }
 
-/// Whether single spaces between words are all of a value's white space, as in Java's `amz-sdk-request`.
+/// Whether the only whitespace in a value is single spaces between words, as in Java's
+/// `amz-sdk-request`.
 fn has_single_spaces(value: &[u8]) -> bool {
     all(value, |byte| byte >= b' ')
         && value.trim_ascii().len() == value.len()
         && !value.array_windows().any(|pair| pair == b"  ")
 }
 
-/// The `Authorization` header of a read: what stands before the signature's digits, and those.
+/// Splits a read's `Authorization` header into its prefix and the signature's digits.
 #[inline]
 fn split_authorization<'a>(
     head: &RequestHead<'a>,
@@ -299,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_template_accepts_other_reads_until_their_key_or_time_is_over() {
+    fn a_template_accepts_other_reads_only_with_a_current_key_and_time() {
         let later = UnixMillis(NOW.0 + 61_000);
         let other = request("/b/day%3D1/other", GET_OBJECT_QUERY, "a; b", later);
         assert!(accepts(&other, &KEY, NOW));

@@ -1,5 +1,6 @@
-//! The documentation's own examples, requests of other signers, our own signer, and bad claims.
-//! Examples: AWS, "Signature Calculations for the Authorization Header" and its siblings.
+//! Tests of Signature Version 4: AWS's examples, round trips through the signer, and malformed
+//! requests. The examples are from AWS, "Signature Calculations for the Authorization Header" and
+//! related pages.
 
 use nilas_base::UnixMillis;
 use proptest::prelude::*;
@@ -189,7 +190,7 @@ fn the_documented_chunked_upload_with_a_trailer_verifies() {
 }
 
 #[test]
-fn requests_without_our_signature_are_told_apart() {
+fn anonymous_and_sigv2_requests_are_recognised() {
     for (line, headers, expected) in [
         ("GET /b/k", "", "Anonymous"),
         ("GET /b/k?versionId=1", "", "Anonymous"),
@@ -330,7 +331,7 @@ fn bad_presigned_urls_are_refused_with_a_clear_error() {
 }
 
 #[test]
-fn a_vended_credential_is_told_its_cure() {
+fn the_error_for_a_vended_credential_explains_the_fix() {
     let token = "x-amz-security-token: TOKEN\r\nRange:";
     let text =
         get_example().replace("AKIAIOSFODNN7EXAMPLE/", "ASIAVENDED/").replace("Range:", token);
@@ -431,7 +432,7 @@ fn identity(session_token: Option<&str>) -> SigningIdentity<'_> {
 
 proptest! {
     #[test]
-    fn what_we_sign_verifies(
+    fn signed_requests_verify(
         key in "[a-z +%#?@=:&/.~ü*'()!$,;]{0,24}",
         pairs in proptest::collection::vec(("[a-zA-Z -]{1,6}", "[a-z +/=&%ü]{0,6}"), 0..5),
         value in "[ -~]{0,12}",
@@ -440,7 +441,7 @@ proptest! {
     ) {
         let mut path = b"/bucket/".to_vec();
         if raw_path {
-            // As a careless client sends it, all that may stand in a target unescaped.
+            // Like a careless client, leave unescaped everything that a target can contain.
             path.extend(key.replace(['%', '?', ' '], "").bytes());
         } else {
             percent::encode_path(key.as_bytes(), &mut path);
@@ -466,7 +467,7 @@ proptest! {
     }
 
     #[test]
-    fn what_we_presign_verifies(key in "[a-z +%#?@=:&/.~ü]{0,24}", token in proptest::option::of("[+/=a-z]{1,9}")) {
+    fn presigned_urls_verify(key in "[a-z +%#?@=:&/.~ü]{0,24}", token in proptest::option::of("[+/=a-z]{1,9}")) {
         let mut path = b"/b/".to_vec();
         percent::encode_path(key.as_bytes(), &mut path);
         let path = String::from_utf8(path).expect("ASCII");
@@ -522,9 +523,9 @@ impl Credentials for Rotated {
 }
 
 #[test]
-fn a_url_that_was_verified_before_is_judged_like_a_new_one() {
+fn a_cached_url_gives_the_same_result_as_a_new_one() {
     let (good, mut verifier) = (presigned(PRESIGNED), Verifier::new());
-    let mut judge = |text: &str, secret, now| {
+    let mut verify = |text: &str, secret, now| {
         verifier.authenticate(&parsed(&good), &One, NOW).expect("valid");
         let again = verifier.authenticate(&parsed(text), &Rotated(secret), now);
         let new = Verifier::new().authenticate(&parsed(text), &Rotated(secret), now);
@@ -532,7 +533,7 @@ fn a_url_that_was_verified_before_is_judged_like_a_new_one() {
         again.is_ok()
     };
     let with = |header: &str| good.replace(HOST, &format!("{HOST}{header}\r\n"));
-    assert!(judge(&with("Range: bytes=1-2"), Some(SECRET), NOW));
+    assert!(verify(&with("Range: bytes=1-2"), Some(SECRET), NOW));
     for text in [
         good.replace("GET", "PUT"),
         good.replace("test.txt", "test.txu"),
@@ -541,9 +542,9 @@ fn a_url_that_was_verified_before_is_judged_like_a_new_one() {
         with("x-amz-acl: public-read"),
         with("Authorization: AWS a:b"),
     ] {
-        assert!(!judge(&text, Some(SECRET), NOW), "{text}");
+        assert!(!verify(&text, Some(SECRET), NOW), "{text}");
     }
-    assert!(!judge(&good, Some("rotated"), NOW) && !judge(&good, None, NOW));
-    assert!(!judge(&good, Some(SECRET), UnixMillis(NOW.0 + 86_400_000)));
-    assert!(!judge(&good, Some(SECRET), UnixMillis(NOW.0 - 16 * 60_000)));
+    assert!(!verify(&good, Some("rotated"), NOW) && !verify(&good, None, NOW));
+    assert!(!verify(&good, Some(SECRET), UnixMillis(NOW.0 + 86_400_000)));
+    assert!(!verify(&good, Some(SECRET), UnixMillis(NOW.0 - 16 * 60_000)));
 }

@@ -1,5 +1,9 @@
-//! Proves a request: its claim, held against the secret of the access key it names.
-//! With the signing key kept, a header-signed request is verified without allocating.
+//! Authenticates a request by checking its signature with the secret of the access key that it
+//! names.
+//!
+//! `authenticate` tries two fast paths, a matching `template` and a cached `presigned` URL, and
+//! then the full verification, which alone can reject a request. Once its signing key is cached, a
+//! header-signed request is verified without allocating.
 
 use nilas_base::UnixMillis;
 
@@ -17,7 +21,7 @@ use crate::date::UnixSeconds;
 use crate::head::{Known, RequestHead};
 use crate::{Code, S3Error, query};
 
-/// Verifies requests; one a shard. Keeps signing keys and scratch memory.
+/// Verifies request signatures. Each shard has one, with its own key cache and buffers.
 #[derive(Default)]
 pub struct Verifier {
     keys: KeyCache,
@@ -34,13 +38,12 @@ impl std::fmt::Debug for Verifier {
 }
 
 impl Verifier {
-    /// One that keeps no key yet.
     pub fn new() -> Verifier {
         Verifier::default()
     }
 
-    /// What the request proves itself by, proved. Bodies are not looked at: the payload hash, chunk
-    /// signatures and checksums are for whoever streams the body.
+    /// Authenticates a request from its head. The code that streams the body must verify the
+    /// payload hash, chunk signatures and checksums.
     pub fn authenticate<C: Credentials + ?Sized>(
         &mut self,
         head: &RequestHead<'_>,
@@ -48,14 +51,15 @@ impl Verifier {
         now: UnixMillis,
     ) -> Result<Presented, S3Error> {
         let verified = self.templates.verify(head, credentials, now);
-        match verified.or_else(|| self.recall(head, credentials, now)) {
+        match verified.or_else(|| self.verify_cached_url(head, credentials, now)) {
             Some(verified) => Ok(Presented::V4(verified)),
             None => self.authenticate_for(SERVICE, None, head, credentials, now),
         }
     }
 
-    /// Accepts a presigned URL that was verified before. Every refusal is left to the full verification.
-    fn recall<C: Credentials + ?Sized>(
+    /// Accepts a presigned URL that was verified before. Rejections are left to the full
+    /// verification.
+    fn verify_cached_url<C: Credentials + ?Sized>(
         &self,
         head: &RequestHead<'_>,
         credentials: &C,
@@ -73,7 +77,8 @@ impl Verifier {
         })
     }
 
-    /// The same for the S3 Vectors API, whose clients sign the body's SHA-256 without sending it in a header.
+    /// As `authenticate`, for the S3 Vectors API, whose clients sign the body's SHA-256 without
+    /// sending it in a header.
     pub fn authenticate_vectors<C: Credentials + ?Sized>(
         &mut self,
         head: &RequestHead<'_>,
@@ -153,8 +158,8 @@ impl Verifier {
             S3Error::because(Code::InvalidURI, format!("Couldn't parse the specified URI: {bad}."))
         })?;
         let derived;
-        let kept = keys.find(&claim.credential, credential.secret);
-        let key = match kept {
+        let cached = keys.find(&claim.credential, credential.secret);
+        let key = match cached {
             Some(key) => key,
             None => {
                 derived = SigningKey::derive_for(
@@ -172,9 +177,9 @@ impl Verifier {
         }
         let chain = matches!(payload, PayloadHash::StreamingSigned { .. })
             .then(|| Box::new(ChunkChain::new(key.clone(), claim.amz_date, scope.text, expected)));
-        if kept.is_none() {
+        if cached.is_none() {
             let key = key.clone();
-            keys.keep(&claim.credential, credential.secret, key);
+            keys.insert(&claim.credential, credential.secret, key);
         }
         let presigned = claim.expires_seconds.is_some();
         Ok(Verified { credential: credential.index, presigned, payload, chain })
@@ -201,7 +206,7 @@ fn check_time(
             Err(refusal::too_skewed(time, now))
         }
         Some(_) if time.0 > current.0 + SKEW_SECONDS_MAX => Err(refusal::not_yet_valid(time, now)),
-        // To the millisecond: a lifetime of zero has always passed.
+        // Compare milliseconds, so that a lifetime of zero has always expired.
         Some(expires_seconds) if now.0 >= (time.0 + expires_seconds).saturating_mul(1000) => {
             Err(refusal::expired(time, expires_seconds, now))
         }
@@ -209,7 +214,7 @@ fn check_time(
     }
 }
 
-/// Every `x-amz-*` header must be signed, lest someone in between adds one.
+/// Every `x-amz-*` header must be signed, so that an intermediary cannot add one.
 fn refuse_unsigned_headers(head: &RequestHead<'_>, signed_headers: &str) -> Result<(), S3Error> {
     let amz = [Known::AmzDate, Known::AmzContentSha256, Known::OtherAmz];
     if amz.into_iter().all(|known| head.count(known) == 0) {
@@ -225,19 +230,19 @@ fn refuse_unsigned_headers(head: &RequestHead<'_>, signed_headers: &str) -> Resu
     Ok(())
 }
 
-/// What a request that proves nothing says of its body: unsigned where it says nothing.
+/// The payload hash of an unauthenticated request. Defaults to unsigned.
 pub fn claimed_payload(head: &RequestHead<'_>) -> Result<PayloadHash, S3Error> {
     let Some(text) = head.headers_named("x-amz-content-sha256").next() else {
         return Ok(PayloadHash::Unsigned);
     };
     match PayloadHash::parse(text) {
-        // Chunks can only be signed by somebody.
+        // Signed chunks require a signed request.
         None | Some(PayloadHash::StreamingSigned { .. }) => Err(refusal::bad_payload_hash(text)),
         Some(payload) => Ok(payload),
     }
 }
 
-/// The text that was signed for the payload, and what it means.
+/// Returns the payload hash as it was signed, and its parsed value.
 fn payload_hash<'a>(
     head: &RequestHead<'a>,
     claim: &SignedClaim<'_>,

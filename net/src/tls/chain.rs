@@ -1,6 +1,7 @@
-//! Finds and checks a peer's certificate chain by OpenSSL's rules. For rustls, each certificate of a CA file is only a name
-//! and a key, at which checking ends. Here the chain goes on through that file up to its root, and every certificate
-//! in it must be valid, fit for its purpose and not revoked.
+//! Builds and verifies a peer's certificate chain by OpenSSL's rules. rustls treats each
+//! certificate in a CA file as only a name and a key, and stops checking there. This module follows
+//! the chain through that file up to its root, and requires every certificate in the chain to be
+//! current, allowed for its purpose and not revoked.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use super::provider;
 use super::revocation::{self, List};
 use super::x509::{Algorithms, Certificate};
 
-/// These two bound the work that a peer can cause.
+/// These two limits bound the work that a peer can cause.
 const CHAIN_LENGTH_MAX: usize = 10;
 const ISSUERS_TRIED_MAX: usize = 100;
 
@@ -20,7 +21,7 @@ const CLIENT_AUTHENTICATION: &[u8] = &[0x2B, 6, 1, 5, 5, 7, 3, 2];
 const NETSCAPE_SERVER: u8 = 0x40;
 const NETSCAPE_CLIENT: u8 = 0x80;
 
-/// What rustls has no error for. Each text continues "its certificate".
+/// Failures for which rustls has no error. Each message follows the words "its certificate".
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Problem {
     #[error("is from a CA that has expired or is not valid yet; renew the CA's certificate")]
@@ -49,7 +50,7 @@ pub(super) enum Role {
     Client,
 }
 
-/// What the other side has presented.
+/// The certificates that the peer presented.
 pub(super) struct Peer<'a> {
     pub(super) role: Role,
     pub(super) leaf: &'a CertificateDer<'a>,
@@ -58,7 +59,8 @@ pub(super) struct Peer<'a> {
 }
 
 impl Peer<'_> {
-    /// Whether rustls finds a chain to one of these. It evaluates name constraints, but not revocation.
+    /// Whether rustls finds a chain to one of `anchors`. It evaluates name constraints, but not
+    /// revocation.
     pub(super) fn reaches(&self, anchors: &[TrustAnchor<'_>], algorithms: Algorithms) -> bool {
         let usage = match self.role {
             Role::Server => webpki::KeyUsage::server_auth(),
@@ -75,16 +77,18 @@ impl Peer<'_> {
 pub(super) struct Store {
     pub(super) certificates: Vec<Certificate>,
     pub(super) lists: Vec<List>,
-    /// Whether a chain must end at a self-signed certificate. Otherwise any trusted one will do, if its issuer is not trusted.
+    /// Whether a chain must end at a self-signed certificate. Otherwise it may end at any trusted
+    /// certificate whose issuer is not in the store.
     pub(super) needs_root: bool,
-    /// Whether each CA must have a list. Otherwise one without a list has revoked nothing.
+    /// Whether each CA must have a revocation list. Otherwise a CA without a list is assumed to
+    /// have revoked nothing.
     pub(super) needs_lists: bool,
     pub(super) algorithms: Algorithms,
 }
 
 /// A chain that was accepted.
 pub(super) struct Chain {
-    /// They were applied to the leaf's alternative names, but not to its common name.
+    /// Name constraints were applied to the leaf's alternative names, but not to its common name.
     pub(super) has_name_constraints: bool,
 }
 
@@ -133,7 +137,8 @@ impl<'a> Search<'a> {
         if is_trusted && last.is_self_signed() {
             return self.check();
         }
-        // The store comes first, so that a peer cannot get around what it says about a CA.
+        // Prefer issuers from the store, so that a peer cannot bypass a CA's restrictions by
+        // sending another certificate for it.
         let mut issuers = self.issuers(last, &store.certificates)?;
         let are_trusted = !issuers.is_empty();
         if !are_trusted && !is_trusted {
@@ -203,7 +208,8 @@ impl<'a> Search<'a> {
         Ok(Chain { has_name_constraints })
     }
 
-    /// Has rustls verify just this path. It refuses a leaf of version 1, and one that is marked as a CA.
+    /// Verifies exactly this path with rustls, which rejects a version 1 leaf and a leaf that is
+    /// marked as a CA.
     fn meets_name_constraints(&self) -> bool {
         let path: Vec<CertificateDer<'_>> =
             self.path.iter().map(|it| CertificateDer::from(it.der.as_slice())).collect();

@@ -1,5 +1,5 @@
-//! The handshake, which is rustls's alone. It is fed one record at a time, so that it ends exactly at a record's
-//! end and has consumed nothing of what follows. Its keys then pass to `traffic`.
+//! Runs the TLS handshake in rustls. rustls receives one record at a time, so the handshake ends
+//! exactly at a record boundary and consumes no later bytes. Its keys then pass to `traffic`.
 
 use std::sync::Arc;
 
@@ -91,13 +91,13 @@ impl Handshake {
                 self.partial_bytes = 0;
             }
             *received = rest;
-            // Also after a mere header, which shows whether the peer speaks TLS at all.
+            // Process even a bare header, which shows whether the peer speaks TLS at all.
             self.process(output)?;
         }
         Ok(())
     }
 
-    /// What the last record lacks: of its header first, and then of its payload.
+    /// The bytes missing from the last record: first from its header, then from its payload.
     fn missing_bytes(&self) -> usize {
         let partial = &self.incoming[self.incoming.len() - self.partial_bytes..];
         HEADER_BYTES + partial.first_chunk().map_or(0, payload_bytes) - partial.len()
@@ -111,7 +111,8 @@ impl Handshake {
                 Err(error) => break error,
             }
         };
-        // rustls hands out what it has queued, which ends with the alert, before it looks at any input.
+        // rustls returns its queued output, which ends with the alert, before it reads any more
+        // input.
         while self.common().wants_write() {
             self.step(output)?;
         }
@@ -143,7 +144,8 @@ impl Handshake {
     }
 }
 
-/// Does what rustls asks for. Returns the input that it has consumed, and the result of [`Handshake::step`].
+/// Handles one rustls state. Returns the bytes of input consumed, and the result of
+/// [`Handshake::step`].
 fn follow<Data>(
     status: UnbufferedStatus<'_, '_, Data>,
     output: &mut BytesMut,
@@ -162,7 +164,8 @@ fn follow<Data>(
             Ok(true)
         }
         ConnectionState::BlockedHandshake | ConnectionState::WriteTraffic(_) => Ok(false),
-        // Data and closure take a record after the handshake's last one, and early data is not enabled.
+        // Data and closure need a record after the handshake's last one, and early data is not
+        // enabled.
         _ => Err(Error::HandshakeNotComplete),
     });
     (status.discard, result)

@@ -27,12 +27,12 @@ pub struct Authorities {
 }
 
 impl Authorities {
-    /// Those of a PEM file, with the revocation lists in it and in `crls`.
+    /// Loads the CAs of a PEM file, with the revocation lists in that file and in `crls`.
     pub fn from_pem(pem: &[u8], crls: Option<&[u8]>) -> Result<Authorities, String> {
         Authorities::new(Trust::from_pem(pem)?, crls)
     }
 
-    /// Those of the system's store that can be parsed.
+    /// Loads the system's CAs, skipping any that cannot be parsed.
     pub fn from_store(
         certificates: Vec<CertificateDer<'static>>,
         crls: Option<&[u8]>,
@@ -57,7 +57,7 @@ impl Authorities {
 pub struct Identity(CertifiedKey);
 
 impl Identity {
-    /// From two PEM files. No error quotes them.
+    /// Parses two PEM files. Errors never quote their contents.
     pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Identity, String> {
         let chain = certificates(chain)?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| {
@@ -107,7 +107,8 @@ pub fn server_end_point(session: &Session) -> Option<Vec<u8>> {
     end_point_hash(session.peer_certificates().first()?)
 }
 
-/// The same for a certificate; `None` if it is malformed, or its signature algorithm does not name a known hash.
+/// The `tls-server-end-point` hash of a certificate; `None` if it is malformed, or its signature
+/// algorithm does not name a known hash.
 pub fn end_point_hash(certificate: &[u8]) -> Option<Vec<u8>> {
     let hash = match Certificate::parse(certificate)?.signed.algorithm.as_slice() {
         // RSASSA-PKCS1-v1_5. MD5 and SHA-1 are replaced by SHA-256.

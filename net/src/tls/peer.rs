@@ -1,17 +1,16 @@
-//! What the certificate of a session's peer says about it, for callers that authorise by certificate.
-//! The handshake has verified the certificate before any of this is available.
+//! The identity in a peer's certificate, for callers that authorise by certificate. It is available
+//! only after the handshake has verified the certificate.
 
 use sha2::{Digest, Sha256};
 use webpki::EndEntityCert;
 
 use super::Session;
 
-/// See the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerCertificate {
-    /// Its SHA-256 digest in hexadecimal.
+    /// The certificate's SHA-256 digest in hexadecimal.
     pub fingerprint: String,
-    /// The URIs among its subject alternative names.
+    /// The URIs among the subject alternative names.
     pub uris: Vec<String>,
 }
 

@@ -1,5 +1,6 @@
-//! The protection of single records in one direction, in place (RFC 8446, section 5; for TLS 1.2, RFC 5288 and RFC 7905).
-//! A key and its sequence number live in one value that cannot be cloned or rewound, so no nonce is used twice.
+//! Encrypts and decrypts single records in place (RFC 8446, section 5; for TLS 1.2, RFC 5288 and
+//! RFC 7905). A key and its sequence number live in one value that cannot be cloned or rewound, so
+//! no nonce is used twice.
 
 use bytes::{BufMut, BytesMut};
 use ring::aead::{self, Aad, LessSafeKey, UnboundKey};
@@ -17,9 +18,9 @@ pub(super) const OVERHEAD_BYTES_MAX: usize = HEADER_BYTES + EXPLICIT_NONCE_BYTES
 pub(super) const HEADER_BYTES: usize = 5;
 const EXPLICIT_NONCE_BYTES: usize = 8;
 const TAG_BYTES: usize = 16;
-/// What may follow the header of an incoming record (RFC 8446, section 5.2).
+/// Limit on the payload of an incoming record (RFC 8446, section 5.2).
 const PAYLOAD_BYTES_MAX: usize = RECORD_PLAINTEXT_BYTES_MAX + 256;
-/// Where the part of the nonce begins that TLS 1.2 with AES-GCM sends along.
+/// The offset in the nonce of the explicit part, which TLS 1.2 with AES-GCM sends in each record.
 const EXPLICIT_NONCE_AT: usize = aead::NONCE_LEN - EXPLICIT_NONCE_BYTES;
 
 /// Content type, version and payload length.
@@ -56,7 +57,7 @@ pub(super) struct RecordKey {
 }
 
 impl RecordKey {
-    /// From a sequence number and secrets as rustls hands them out.
+    /// Takes a sequence number and secrets as rustls exports them.
     pub(super) fn new(
         (sequence, secrets): (u64, ConnectionTrafficSecrets),
         is_tls13: bool,
@@ -85,7 +86,8 @@ impl RecordKey {
         (sequence, Nonce::new(&self.iv, sequence).0)
     }
 
-    /// Appends one record to `output`. `fill` appends its plaintext, which is encrypted where it lies.
+    /// Appends one record to `output`. `fill` appends the plaintext, which is then encrypted in
+    /// place.
     pub(super) fn seal(
         &mut self,
         kind: ContentType,

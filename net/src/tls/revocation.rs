@@ -23,12 +23,13 @@ pub(super) struct List {
     this_update: u64,
     next_update: Option<u64>,
     serials: BTreeSet<Vec<u8>>,
-    /// Which of the CA's certificates it covers; `None` for all.
+    /// Which of the CA's certificates the list covers; `None` for all.
     scope: Option<IssuingDistributionPoint>,
 }
 
 impl List {
-    /// `None` also for a list that cannot be judged alone: a delta, an indirect one, or one for only some reasons.
+    /// Returns `None` for a malformed list, and for one that cannot be evaluated on its own: a
+    /// delta list, an indirect list, or a list for only some revocation reasons.
     pub(super) fn parse(der: &[u8]) -> Option<List> {
         let (signed, all) = Signed::parse(der)?;
         let has_version = all.first()?.tag() == Tag::Integer;
@@ -95,8 +96,9 @@ impl List {
     }
 }
 
-/// Fails if a certificate is revoked, or if its CA's lists are unusable. Returns whether a list covers it.
-/// `issuer` is `None` for a trusted certificate whose issuer is unknown; its lists are as trusted as it is.
+/// Fails if a certificate is revoked, or if its CA's lists are unusable. Returns whether a list
+/// covers it. `issuer` is `None` for a trusted certificate whose issuer is unknown; its lists are
+/// then used without a signature check.
 pub(super) fn check(
     lists: &[List],
     certificate: &Certificate,
@@ -112,7 +114,7 @@ pub(super) fn check(
             return Err(Problem::ListNotSignedByCa.into());
         }
     }
-    // A later list may lift a hold. Lists of the same second all apply.
+    // A later list may lift a hold. Lists issued in the same second all apply.
     let is_replaced = |old: &List| {
         let mut later = lists.iter().filter(|new| new.this_update > old.this_update);
         later.any(|new| new.scope == old.scope && new.is_current(now))

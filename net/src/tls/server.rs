@@ -56,7 +56,7 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// From a chain, leaf first, and the leaf's key.
+    /// Takes a PEM chain, leaf first, and the leaf's key.
     pub fn new(
         chain_pem: &[u8],
         key_pem: &[u8],
@@ -91,7 +91,8 @@ impl Acceptor {
         Session::accept(Arc::clone(&self.config))
     }
 
-    /// A configuration with the same certificate, for a listener that asks clients for none.
+    /// A configuration with the same certificate, for a listener that does not request client
+    /// certificates.
     pub fn without_client_auth(&self) -> Arc<ServerConfig> {
         let mut config = ServerConfig::builder_with_details(provider(), self.time.clone())
             .with_safe_default_protocol_versions()

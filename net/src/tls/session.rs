@@ -31,10 +31,10 @@ pub struct Session {
 }
 
 enum State {
-    /// With the plaintext that waits for its end.
+    /// Holds the plaintext that waits for the handshake to finish.
     Handshake(Box<Handshake>, Vec<u8>),
     Traffic(Box<Traffic>),
-    /// The handshake has failed or was given up.
+    /// The handshake has failed or was cancelled.
     Abandoned,
 }
 
@@ -48,12 +48,12 @@ impl Session {
         Session::new(Handshake::accept(config), BytesMut::new())
     }
 
-    /// A client's side; its ClientHello is the first output.
+    /// Starts a client session. Its ClientHello is the first output.
     pub fn connect(config: Arc<ClientConfig>, server: IpAddr) -> Result<Session, Error> {
         Session::connect_to_name(config, server.into())
     }
 
-    /// The same for a server that is given as text: a DNS name or an IP address.
+    /// As `connect`, for a DNS name or an IP address given as text.
     pub fn connect_to_host(config: Arc<ClientConfig>, host: &str) -> Result<Session, Error> {
         let name = host.to_owned().try_into().map_err(|_| Error::UnsupportedNameType)?;
         Session::connect_to_name(config, name)
@@ -86,7 +86,7 @@ impl Session {
     /// An error is final; the output may then hold an alert for the peer.
     pub fn decrypt(&mut self, mut received: &[u8], plaintext: &mut Vec<u8>) -> Result<(), Error> {
         self.failure.clone().map_or(Ok(()), Err)?;
-        let result = self.shake_hands(&mut received).and_then(|()| match &mut self.state {
+        let result = self.drive_handshake(&mut received).and_then(|()| match &mut self.state {
             State::Traffic(traffic) => traffic.receive(received, plaintext, &mut self.output),
             State::Handshake(..) => Ok(()),
             State::Abandoned => Err(Error::HandshakeNotComplete),
@@ -126,8 +126,8 @@ impl Session {
         result.inspect_err(|error| self.fail(error))
     }
 
-    /// Consumes what belongs to the handshake.
-    fn shake_hands(&mut self, received: &mut &[u8]) -> Result<(), Error> {
+    /// Consumes the bytes that belong to the handshake.
+    fn drive_handshake(&mut self, received: &mut &[u8]) -> Result<(), Error> {
         let State::Handshake(handshake, _) = &mut self.state else { return Ok(()) };
         handshake.receive(received, &mut self.output)?;
         if handshake.is_complete()
@@ -160,8 +160,9 @@ impl Session {
         self.encrypt_chained(plaintext, &mut iter::empty(), slab)
     }
 
-    /// The same for `plaintext` and the slices that follow it, which share records. `plaintext` is refilled from
-    /// `following`, so it ends up empty only if all is encrypted.
+    /// As `encrypt`, for `plaintext` and the slices in `following`, which share records.
+    /// `plaintext` is refilled from `following`, so it is empty on return only if everything was
+    /// consumed.
     pub fn encrypt_chained<'a>(
         &mut self,
         plaintext: &mut &'a [u8],
@@ -184,13 +185,14 @@ impl Session {
             };
             let key = key.map_err(io::Error::other)?;
             move_output(&mut self.output, slab);
-            // Output that did not fit leaves no room, so no record overtakes it.
-            let room = (slab.capacity() - slab.len()).saturating_sub(OVERHEAD_BYTES_MAX);
-            if room == 0 {
+            // If pending output did not fit, the slab is full, so no record can overtake that
+            // output.
+            let free_bytes = (slab.capacity() - slab.len()).saturating_sub(OVERHEAD_BYTES_MAX);
+            if free_bytes == 0 {
                 break;
             }
             // One record at a time, so that the cipher finds the copy in the first-level cache.
-            let bytes_max = room.min(RECORD_PLAINTEXT_BYTES_MAX);
+            let bytes_max = free_bytes.min(RECORD_PLAINTEXT_BYTES_MAX);
             key.seal(ContentType::ApplicationData, slab, |slab| source.copy_to(slab, bytes_max));
         }
         Ok(())
@@ -229,7 +231,7 @@ fn move_output(output: &mut BytesMut, slab: &mut BytesMut) {
     let count = output.len().min(slab.capacity() - slab.len());
     slab.put((&mut *output).take(count));
     if output.is_empty() {
-        // Output is rare after the handshake, so its memory is not kept.
+        // Output is rare after the handshake, so free its memory.
         *output = BytesMut::new();
     }
 }

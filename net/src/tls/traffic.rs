@@ -19,7 +19,8 @@ use super::record::{HEADER_BYTES, Header, RecordKey, check_header, payload_bytes
 const IDLE_RECORDS_MAX: u32 = 32;
 /// Records under one TLS 1.3 key: at most 2^36 bytes, so that Java, which asks for an update at 2^37, never has to.
 const TLS13_RECORDS_PER_KEY_MAX: u64 = 1 << 22;
-/// Records that a key is still good for when it is retired: a key update, or a warning and a closing alert.
+/// Records reserved at the end of a key's life, for a key update or for a warning and a closing
+/// alert.
 const RESERVED_RECORDS: u64 = 2;
 
 const WARNING: u8 = 1;
@@ -40,7 +41,8 @@ pub(super) struct Traffic {
     /// The beginning of an incomplete handshake message.
     partial_message: Vec<u8>,
     idle_records: u32,
-    /// Several requests get one update, so a peer that does not read cannot make output pile up.
+    /// Several requests share one update, so a peer that does not read cannot make output
+    /// accumulate.
     is_update_requested: bool,
     has_declined_renegotiation: bool,
     /// Whether this side has sent its last record.
@@ -198,8 +200,8 @@ impl Traffic {
         Ok(written)
     }
 
-    /// The header of the record that `received` completes, and what `partial_record` lacks of it. If there is
-    /// none, `received` is kept for later.
+    /// If `received` completes a record, returns its header and the bytes that `partial_record`
+    /// lacks. Otherwise buffers `received`.
     fn next_record<'a>(
         &mut self,
         received: &mut &'a [u8],
@@ -222,7 +224,8 @@ impl Traffic {
         Ok(rest.map(|rest| (header, rest)))
     }
 
-    /// Processes one record. Returns how much application data it has left at the start of `bytes`.
+    /// Processes one record. Returns the length of the application data, which it leaves at the
+    /// start of `bytes`.
     fn open(
         &mut self,
         header: &Header,
@@ -270,7 +273,7 @@ impl Traffic {
         Ok(())
     }
 
-    /// After a TLS 1.2 handshake, a handshake message can only begin another one.
+    /// After a TLS 1.2 handshake, any handshake message is an attempt to renegotiate.
     fn decline_renegotiation(&mut self, output: &mut BytesMut) -> Result<(), Error> {
         if std::mem::replace(&mut self.has_declined_renegotiation, true) {
             return Err(PeerMisbehaved::TooManyRenegotiationRequests.into());
@@ -280,7 +283,8 @@ impl Traffic {
         Ok(())
     }
 
-    /// TLS 1.3 handshake messages, of which a record may hold several or a part. Returns whether it ends in a key update.
+    /// Processes TLS 1.3 handshake messages. A record may hold several, or part of one. Returns
+    /// whether the record ends with a key update.
     fn receive_messages(&mut self, content: &[u8]) -> Result<bool, Error> {
         let mut messages = std::mem::take(&mut self.partial_message);
         messages.reserve_exact(content.len());

@@ -1,5 +1,6 @@
 //! Trusted CAs and certificate revocation lists (CRLs), for verifying either side of a connection.
-//! Revocation is checked along the whole chain; a CA without a CRL has revoked nothing.
+//! Revocation is checked along the whole chain. A CA without a CRL is assumed to have revoked
+//! nothing.
 
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ pub struct Trust {
 }
 
 impl Trust {
-    /// These CAs, without CRLs.
+    /// Trusts these CAs, without CRLs.
     pub fn from_anchors(anchors: &[TrustAnchor<'static>]) -> Trust {
         Trust {
             roots: anchors.iter().cloned().collect(),
@@ -49,7 +50,8 @@ impl Trust {
         Ok(trust)
     }
 
-    /// Adds the certificates that can be parsed, and returns their number. Large bundles often have others.
+    /// Adds the certificates that can be parsed, and returns their number. Large bundles often
+    /// contain some that cannot.
     pub fn add_parsable(&mut self, certificates: Vec<CertificateDer<'_>>) -> usize {
         certificates.into_iter().filter_map(|der| self.add(der).ok()).count()
     }
@@ -81,13 +83,13 @@ impl Trust {
         }
         self.add_lists(&crls)?;
         if !self.anchors.is_empty() {
-            // In front, because rustls consults only the first CRL of each issuer.
+            // Insert at the front, because rustls consults only the first CRL of each issuer.
             self.anchor_crls.splice(..0, crls);
         }
         Ok(())
     }
 
-    /// The configuration of an HTTP/1.1 client that verifies servers against this.
+    /// The configuration of an HTTP/1.1 client that trusts these CAs.
     pub fn client_config(self) -> Result<Arc<ClientConfig>, String> {
         let standard = WebPkiServerVerifier::builder_with_provider(self.roots.into(), provider())
             .with_crls(self.anchor_crls)

@@ -13,7 +13,8 @@ use super::chain::{Peer, Role, Store};
 #[derive(Debug)]
 pub(super) struct Verifier<V: ?Sized> {
     pub(super) standard: Arc<V>,
-    /// The CAs of which only a name and a key are known, so that rustls has checked all there is.
+    /// The CAs of which only a name and a key are known. Nothing remains to check for them after
+    /// rustls.
     pub(super) anchors: Vec<TrustAnchor<'static>>,
     pub(super) store: Store,
 }

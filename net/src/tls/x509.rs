@@ -99,10 +99,10 @@ pub(super) struct Certificate {
     pub(super) addresses: Vec<Vec<u8>>,
     /// `None` without basic constraints.
     pub(super) is_ca: Option<bool>,
-    /// The most CAs that may follow it in a chain.
+    /// The most intermediate CAs that may follow this certificate in a chain.
     pub(super) path_length_max: Option<usize>,
     pub(super) key_usage: Option<KeyUsage>,
-    /// Its extended key usage, and the bits of that extension's predecessor.
+    /// The extended key usage. `netscape_type` is that extension's predecessor.
     pub(super) purposes: Option<Vec<Vec<u8>>>,
     pub(super) netscape_type: Option<u8>,
     pub(super) distribution_points: Vec<DistributionPointName>,
@@ -198,14 +198,15 @@ impl Certificate {
         Some(())
     }
 
-    /// The first one in its subject.
+    /// The first common name in the subject.
     pub(super) fn common_name(&self) -> Option<Vec<u8>> {
         let name: Name = AnyRef::new(Tag::Sequence, &self.subject).ok()?.decode_as().ok()?;
         let mut attributes = name.0.iter().flat_map(|part| part.0.iter());
         attributes.find(|it| it.oid.as_bytes() == COMMON_NAME).map(|it| it.value.value().to_vec())
     }
 
-    /// Whether it names itself as its issuer. The signature proves nothing, and old roots use SHA-1 for it.
+    /// Whether the certificate names itself as its issuer. The signature is not checked: it proves
+    /// nothing, and old roots use SHA-1 for it.
     pub(super) fn is_self_signed(&self) -> bool {
         let ids = self.key_id.as_ref().zip(self.issuer_key_id.as_ref());
         self.issuer == self.subject && ids.is_none_or(|(own, issuer)| own == issuer)
@@ -219,7 +220,7 @@ impl Certificate {
         }
     }
 
-    /// Whether its key has made a signature with this algorithm.
+    /// Whether `signature` verifies with this certificate's key and `algorithm`.
     pub(super) fn has_signed(
         &self,
         algorithm: &dyn SignatureVerificationAlgorithm,

@@ -1,4 +1,4 @@
-//! Files as they end, in whatever pieces they come.
+//! Tests of finding the end of a file, however the input is split.
 
 use proptest::prelude::*;
 
@@ -6,8 +6,8 @@ use super::*;
 
 const SIX: LengthRange = LengthRange { bytes_min: 3, bytes_max: 6 };
 
-/// The file of a form that comes in these pieces.
-fn passed(pieces: &[&[u8]], before: usize, range: LengthRange) -> Result<Vec<u8>, FileError> {
+/// Extracts the file from a form that arrives in `pieces`.
+fn extract(pieces: &[&[u8]], before: usize, range: LengthRange) -> Result<Vec<u8>, FileError> {
     let mut file = FormFile::new("bound", before, range);
     let mut bytes = Vec::new();
     for piece in pieces {
@@ -18,7 +18,7 @@ fn passed(pieces: &[&[u8]], before: usize, range: LengthRange) -> Result<Vec<u8>
 }
 
 fn whole(text: &str) -> Result<Vec<u8>, FileError> {
-    passed(&[text.as_bytes()], 0, LengthRange::ANY)
+    extract(&[text.as_bytes()], 0, LengthRange::ANY)
 }
 
 #[test]
@@ -36,11 +36,11 @@ fn a_file_ends_at_its_delimiter() {
     ] {
         assert_eq!(whole(text).as_deref(), Ok(file.as_bytes()), "{text:?}");
     }
-    assert_eq!(passed(&[b"hea", b"dabc\r\n--bou", b"nd--"], 4, SIX).as_deref(), Ok(&b"abc"[..]));
+    assert_eq!(extract(&[b"hea", b"dabc\r\n--bou", b"nd--"], 4, SIX).as_deref(), Ok(&b"abc"[..]));
 }
 
 #[test]
-fn a_file_whose_end_is_in_doubt_is_refused() {
+fn a_file_with_an_ambiguous_end_is_rejected() {
     for text in [
         "",
         "abc",
@@ -56,10 +56,10 @@ fn a_file_whose_end_is_in_doubt_is_refused() {
 }
 
 #[test]
-fn a_file_of_another_length_than_is_allowed_is_refused() {
+fn a_file_outside_the_length_range_is_rejected() {
     let of = |count: usize| {
         let text = format!("{}\r\n--bound--", "x".repeat(count));
-        passed(&[text.as_bytes()], 0, SIX).map(|file| file.len())
+        extract(&[text.as_bytes()], 0, SIX).map(|file| file.len())
     };
     assert_eq!(of(2), Err(FileError::TooSmall(2, SIX)));
     assert_eq!((of(3), of(6)), (Ok(3), Ok(6)));
@@ -72,7 +72,7 @@ fn a_file_of_another_length_than_is_allowed_is_refused() {
 }
 
 #[test]
-fn what_is_left_of_a_form_says_that_its_file_is_too_short() {
+fn a_short_file_is_detected_from_the_remaining_length() {
     let file = FormFile::new("bound", 0, SIX);
     let end = "\r\n--bound--".len() as u64;
     assert_eq!(file.check_rest(end + 2), Err(FileError::TooSmall(2, SIX)));
@@ -80,10 +80,10 @@ fn what_is_left_of_a_form_says_that_its_file_is_too_short() {
 }
 
 #[test]
-fn no_more_follows_a_file_than_is_allowed() {
+fn bytes_after_the_file_are_limited() {
     let of = |count: u64| {
         let text = format!("abc\r\n--bound--{}", " ".repeat(count as usize - 2));
-        passed(&[&text.as_bytes()[..20], &text.as_bytes()[20..]], 0, LengthRange::ANY)
+        extract(&[&text.as_bytes()[..20], &text.as_bytes()[20..]], 0, LengthRange::ANY)
     };
     assert_eq!(of(AFTER_FILE_BYTES_MAX).as_deref(), Ok(&b"abc"[..]));
     assert_eq!(of(AFTER_FILE_BYTES_MAX + 1), Err(FileError::Malformed));
@@ -91,19 +91,19 @@ fn no_more_follows_a_file_than_is_allowed() {
 
 proptest! {
     #[test]
-    fn however_a_form_is_cut_its_file_is_the_same(
+    fn the_file_is_the_same_for_any_split(
         content in "[\r\n\\-bound]{0,60}",
         before in 0..9_usize,
         cuts in proptest::collection::vec(0..100_usize, 0..6),
     ) {
         let text = format!("{}{content}\r\n--bound--\r\n", "h".repeat(before));
-        let uncut = passed(&[text.as_bytes()], before, LengthRange::ANY);
+        let uncut = extract(&[text.as_bytes()], before, LengthRange::ANY);
         let mut cuts: Vec<usize> = cuts.into_iter().map(|cut| cut.min(text.len())).collect();
         cuts.extend([0, text.len()]);
         cuts.sort_unstable();
         let pieces: Vec<&[u8]> =
             cuts.windows(2).map(|pair| &text.as_bytes()[pair[0]..pair[1]]).collect();
-        let cut = passed(&pieces, before, LengthRange::ANY);
+        let cut = extract(&pieces, before, LengthRange::ANY);
         prop_assert_eq!(&cut, &uncut);
         if !format!("\r\n{content}\r\n").contains("\r\n--bound") {
             prop_assert_eq!(uncut.as_deref(), Ok(content.as_bytes()));

@@ -1,4 +1,5 @@
-//! Policies as S3's documents have them, what is none, and forms held against them.
+//! Tests of POST policies: parsing the documented syntax, rejecting invalid policies, and
+//! evaluating forms against them.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -16,7 +17,7 @@ fn policy(conditions: &str) -> Policy {
     Policy::of_json(json.as_bytes()).unwrap_or_else(|error| panic!("{json}: {error}"))
 }
 
-/// What a form of these fields comes to, posted to `lake`.
+/// Evaluates a form with these fields, posted to the bucket `lake`.
 fn verdict(conditions: &str, fields: &[(&str, &str)]) -> Result<LengthRange, PolicyError> {
     policy(conditions).admits(&head_of(fields, "f.txt"), "lake", NOON)
 }
@@ -58,7 +59,7 @@ fn s3s_own_escapes_are_read() {
 }
 
 #[test]
-fn what_is_no_policy_is_refused() {
+fn invalid_policies_are_rejected() {
     let deep = format!("{{{UNTIL}, \"conditions\": {}1{}}}", "[".repeat(5000), "]".repeat(5000));
     let with = |conditions: &str| format!("{{{UNTIL}, \"conditions\": {conditions}}}");
     for json in [
@@ -97,7 +98,7 @@ fn what_is_no_policy_is_refused() {
 }
 
 #[test]
-fn a_policy_has_a_greatest_length_and_so_many_conditions() {
+fn policy_length_and_condition_count_are_limited() {
     let of = |count: usize| {
         let conditions = vec!["{\"a\":\"b\"}"; count].join(",");
         Policy::of_json(format!("{{{UNTIL}, \"conditions\": [{conditions}]}}").as_bytes())
@@ -178,7 +179,7 @@ fn every_field_must_be_covered() {
 }
 
 #[test]
-fn all_ranges_of_lengths_hold_at_once() {
+fn length_ranges_are_intersected() {
     let range = |first: &str, second: &str| {
         let conditions = format!(
             "{{\"bucket\":\"lake\"}},[\"content-length-range\",{first}],[\"content-length-range\",{second}]"
@@ -192,7 +193,7 @@ fn all_ranges_of_lengths_hold_at_once() {
 
 proptest! {
     #[test]
-    fn a_verdict_is_that_of_the_rules_one_by_one(
+    fn evaluation_matches_a_simple_model(
         fields in proptest::collection::btree_map("[ab]", "[xy]{0,2}", 0..3),
         conditions in proptest::collection::vec(("[ab]", any::<bool>(), "[xy]{0,2}"), 0..4),
     ) {

@@ -1,4 +1,5 @@
-//! What is sent on says what was admitted, and its policy allows just that.
+//! Tests that a rewritten form has the accepted fields, and that its new policy allows those fields
+//! and no others.
 
 use proptest::prelude::*;
 
@@ -46,7 +47,7 @@ fn plain_fields() -> Vec<(&'static str, &'static str)> {
 }
 
 #[test]
-fn the_same_fields_go_on_under_the_origins_proof() {
+fn fields_are_forwarded_with_the_origins_signature() {
     let form = rewritten(&plain_fields(), "a/f.txt").expect("it can be told on");
     assert_eq!(form.key(), "up/f.txt");
     let head = form.head(Some(&IDENTITY), NOW);
@@ -85,7 +86,7 @@ fn the_new_policy_allows_these_fields_alone() {
 }
 
 #[test]
-fn who_signs_nothing_sends_no_policy() {
+fn an_unsigned_form_has_no_policy() {
     let form = rewritten(&plain_fields(), "f").expect("it can be told on");
     let sent = read(&form.head(None, NOW));
     assert_eq!(FormProof::of(&sent), FormProof::None);
@@ -93,7 +94,7 @@ fn who_signs_nothing_sends_no_policy() {
 }
 
 #[test]
-fn what_could_be_read_in_two_ways_is_not_told_on() {
+fn an_ambiguous_form_is_not_forwarded() {
     let invalid = Code::InvalidArgument;
     let malformed = Code::MalformedPOSTRequest;
     for (fields, file_name, code) in [
@@ -137,7 +138,7 @@ fn a_boundary_is_quoted_where_it_must_be() {
 
 proptest! {
     #[test]
-    fn whatever_is_told_on_is_admitted_as_what_it_was(
+    fn a_rewritten_form_keeps_its_fields_and_satisfies_its_policy(
         fields in proptest::collection::btree_map("x-[a-z]{1,5}", "[ -~é\r\n]{0,20}", 0..6),
         key in "[ -~é]{1,20}",
         file_name in "[a-z.]{0,9}",

@@ -104,7 +104,7 @@ impl Pair {
         Pair::new(acceptor().accept(), peer.unwrap())
     }
 
-    /// The slices must reach the peer. Returns the lengths of the records.
+    /// Asserts that the slices reach the peer. Returns the lengths of the records.
     fn send(&mut self, slices: &[&[u8]], slab_bytes: usize) -> Vec<usize> {
         let wire = records(&mut self.session, slices, slab_bytes);
         assert!(self.deliver(&wire) == slices.concat());
@@ -129,7 +129,7 @@ impl Pair {
         wire
     }
 
-    /// The peer's plaintext must reach the session, in pieces of this size.
+    /// Asserts that the peer's plaintext reaches the session when delivered in pieces of this size.
     fn receive(&mut self, plaintext: &[u8], piece_bytes: usize) {
         let mut arrived = Vec::new();
         for piece in self.peer_records(plaintext).chunks(piece_bytes) {
@@ -166,7 +166,7 @@ fn data_and_closure_pass_however_slices_slabs_and_receives_are_cut() {
     }
 }
 
-/// Receives `wire` behind `plaintext`, into buffers of this size, and decrypts it there.
+/// Receives `wire` after `plaintext`, into buffers of this size, and decrypts it in place.
 fn decrypt_in_place(
     session: &mut Session,
     wire: &[u8],
