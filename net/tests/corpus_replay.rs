@@ -1,5 +1,5 @@
-//! The fuzz targets without a fuzzer: every file of the corpus, and thousands of seeded mutations of them.
-//! A failure prints the input, to be kept as a file of the corpus once it is mended.
+//! Runs the fuzz targets without a fuzzer, on every corpus file and on thousands of seeded
+//! mutations. A failure prints its input; add that to the corpus with the fix.
 
 use std::path::Path;
 
@@ -32,15 +32,15 @@ mod sigv4;
 #[path = "../fuzz/targets/tls.rs"]
 mod tls;
 
-/// Mutations of one target.
+/// Mutated inputs per target.
 const MUTATIONS: usize = 4000;
-/// Changes made to one input.
+/// Limit on the changes to one input.
 const CHANGES_MAX: u64 = 4;
 
 fn replay(target: &str, run: impl Fn(&[u8]) + std::panic::RefUnwindSafe) {
     let corpus = corpus(target);
     for input in &corpus {
-        run_shown(target, input, &run);
+        run_and_report(target, input, &run);
     }
     let mut rng = Rng::from_seed(corpus.len() as u64);
     for _ in 0..MUTATIONS {
@@ -48,7 +48,7 @@ fn replay(target: &str, run: impl Fn(&[u8]) + std::panic::RefUnwindSafe) {
         for _ in 0..=rng.below(CHANGES_MAX) {
             mutate(&mut rng, &mut input, &corpus);
         }
-        run_shown(target, &input, &run);
+        run_and_report(target, &input, &run);
     }
 }
 
@@ -63,8 +63,8 @@ fn corpus(target: &str) -> Vec<Vec<u8>> {
     paths.iter().map(|path| std::fs::read(path).expect("the corpus can be read")).collect()
 }
 
-fn run_shown(target: &str, input: &[u8], run: &(impl Fn(&[u8]) + std::panic::RefUnwindSafe)) {
-    // What failed is in the panic before; this one says on which input.
+fn run_and_report(target: &str, input: &[u8], run: &(impl Fn(&[u8]) + std::panic::RefUnwindSafe)) {
+    // The first panic says what failed. This one adds the input.
     if std::panic::catch_unwind(|| run(input)).is_err() {
         panic!("{target} fails on {:?}", input.escape_ascii().to_string());
     }
@@ -74,8 +74,8 @@ fn pick<'a, T>(rng: &mut Rng, from: &'a [T]) -> &'a T {
     &from[rng.below(from.len() as u64) as usize]
 }
 
-/// Bytes that mean something to some parser.
-const TELLING: &[u8] = b"\r\n\t \0:;,=&%+-/?#\"'*.~0159afAFxz\x7f\x80\xff";
+/// Bytes that are significant to some parser.
+const SPECIAL_BYTES: &[u8] = b"\r\n\t \0:;,=&%+-/?#\"'*.~0159afAFxz\x7f\x80\xff";
 
 fn mutate(rng: &mut Rng, input: &mut Vec<u8>, corpus: &[Vec<u8>]) {
     let at = rng.below(input.len() as u64 + 1) as usize;
@@ -83,7 +83,7 @@ fn mutate(rng: &mut Rng, input: &mut Vec<u8>, corpus: &[Vec<u8>]) {
     match rng.below(7) {
         0 => input.truncate(at),
         1 => drop(input.drain(at..to)),
-        2 => input.insert(at, *pick(rng, TELLING)),
+        2 => input.insert(at, *pick(rng, SPECIAL_BYTES)),
         3 => {
             let copy = input[at..to].to_vec();
             input.splice(at..at, copy);
@@ -94,8 +94,8 @@ fn mutate(rng: &mut Rng, input: &mut Vec<u8>, corpus: &[Vec<u8>]) {
             input.splice(at.., other[from..].iter().copied());
         }
         5 if at < input.len() => input[at] ^= 1 << rng.below(8),
-        _ if at < input.len() => input[at] = *pick(rng, TELLING),
-        _ => input.push(*pick(rng, TELLING)),
+        _ if at < input.len() => input[at] = *pick(rng, SPECIAL_BYTES),
+        _ => input.push(*pick(rng, SPECIAL_BYTES)),
     }
 }
 

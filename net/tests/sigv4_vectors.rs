@@ -74,7 +74,7 @@ fn every_request_that_botocore_signs_verifies() {
 }
 
 #[test]
-fn one_changed_character_of_a_target_is_noticed() {
+fn one_changed_character_of_a_target_is_detected() {
     let (now, cases) = cases();
     for case in &cases {
         let changed =
@@ -85,7 +85,7 @@ fn one_changed_character_of_a_target_is_noticed() {
 }
 
 #[test]
-fn the_keys_that_botocore_means_are_the_keys_that_are_read() {
+fn keys_encoded_by_botocore_are_decoded_correctly() {
     let addressing = Addressing::new(["s3.local".to_owned()]);
     let (_, cases) = cases();
     let mut checked = 0;

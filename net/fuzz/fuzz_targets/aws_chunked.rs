@@ -1,4 +1,4 @@
-//! The libFuzzer door to `targets/aws_chunked.rs`.
+//! The libFuzzer entry point for `targets/aws_chunked.rs`.
 #![no_main]
 
 #[path = "../targets/aws_chunked.rs"]

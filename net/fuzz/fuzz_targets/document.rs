@@ -1,4 +1,4 @@
-//! The libFuzzer door to `targets/document.rs`.
+//! The libFuzzer entry point for `targets/document.rs`.
 #![no_main]
 
 #[path = "../targets/document.rs"]

@@ -1,4 +1,4 @@
-//! The libFuzzer door to `targets/form.rs`.
+//! The libFuzzer entry point for `targets/form.rs`.
 #![no_main]
 
 #[path = "../targets/form.rs"]

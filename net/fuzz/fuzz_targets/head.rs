@@ -1,4 +1,4 @@
-//! The libFuzzer door to `targets/head.rs`.
+//! The libFuzzer entry point for `targets/head.rs`.
 #![no_main]
 
 #[path = "../targets/head.rs"]

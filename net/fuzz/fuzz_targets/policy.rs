@@ -1,4 +1,4 @@
-//! The libFuzzer door to `targets/policy.rs`.
+//! The libFuzzer entry point for `targets/policy.rs`.
 #![no_main]
 
 #[path = "../targets/policy.rs"]

@@ -1,4 +1,4 @@
-//! The libFuzzer door to `targets/proxy.rs`.
+//! The libFuzzer entry point for `targets/proxy.rs`.
 #![no_main]
 
 #[path = "../targets/proxy.rs"]

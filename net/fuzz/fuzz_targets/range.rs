@@ -1,4 +1,4 @@
-//! The libFuzzer door to `targets/range.rs`.
+//! The libFuzzer entry point for `targets/range.rs`.
 #![no_main]
 
 #[path = "../targets/range.rs"]

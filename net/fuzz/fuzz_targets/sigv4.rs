@@ -1,4 +1,4 @@
-//! The libFuzzer door to `targets/sigv4.rs`.
+//! The libFuzzer entry point for `targets/sigv4.rs`.
 #![no_main]
 
 #[path = "../targets/sigv4.rs"]

@@ -1,4 +1,4 @@
-//! The libFuzzer door to `targets/tls.rs`.
+//! The libFuzzer entry point for `targets/tls.rs`.
 #![no_main]
 
 #[path = "../targets/tls.rs"]

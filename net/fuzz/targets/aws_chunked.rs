@@ -1,6 +1,6 @@
-//! Any bytes as a chunked body, S3's kind and HTTP's: no panic, limits hold, and how the bytes are cut
-//! changes nothing. Any bytes as content: what is encoded decodes to itself.
-//! The first byte chooses the mode, the second the cut.
+//! Fuzzes `aws-chunked` and HTTP chunked decoding: no input panics, limits hold, and the result
+//! does not depend on how the input is split. The input is also used as content, which must
+//! round-trip. The first byte selects the mode and the second the piece size.
 
 use nilas_base::UnixMillis;
 use nilas_net::aws_chunked::{AwsChunkedDecoder, AwsChunkedEncoder, encoded_length};
@@ -18,7 +18,7 @@ pub fn run(data: &[u8]) {
     let [mode, cut, wire @ ..] = data else { return };
     let payload = MODES[usize::from(*mode) % MODES.len()];
     let cut = usize::from(*cut) + 1;
-    // As long as the bytes say, or as these bodies of the corpus are.
+    // Try the lengths of the corpus's bodies and the length of the input.
     for length in [0, 5, 11, wire.len() as u64] {
         let whole = decode(payload, length, wire, wire.len().max(1));
         assert_eq!(whole, decode(payload, length, wire, cut));
@@ -38,7 +38,7 @@ fn chain(payload: PayloadHash) -> Option<ChunkChain> {
     matches!(payload, PayloadHash::StreamingSigned { .. }).then_some(signed.chain)
 }
 
-/// The body handed out, and how it ended.
+/// Returns the decoded body and a description of the outcome.
 fn decode(payload: PayloadHash, length: u64, wire: &[u8], cut: usize) -> (Vec<u8>, String) {
     let names = if payload == MODES[1] { Vec::new() } else { vec![TRAILER.to_owned()] };
     let mut decoder = AwsChunkedDecoder::new(payload, chain(payload).map(Box::new), length, names);

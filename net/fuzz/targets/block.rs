@@ -1,5 +1,6 @@
-//! The stored formats of a block device. The input is the body of a head, of a map part and of a pack's index, each
-//! with a correct checksum so that it reaches the code behind it. It is also a log of records with one-byte lengths.
+//! Fuzzes the stored formats of a block device. The input is used as the body of a head, of a map
+//! part and of a pack's index, each with a correct checksum so that it reaches the parser. It is
+//! also used as a log of records with one-byte lengths.
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};

@@ -1,5 +1,5 @@
-//! Any bytes as the body of a list of deletes, as the source of a copy, as the query of a listing and
-//! as percent-encoded text: what is decoded and encoded again is decoded to the same.
+//! Fuzzes the parsers of DeleteObjects bodies, copy sources, listing queries and percent-encoding.
+//! Decoded text must survive being encoded and decoded again.
 
 use nilas_net::copy_source::parse_copy_source;
 use nilas_net::delete_list::{KEYS_MAX, parse_delete_list};

@@ -1,5 +1,6 @@
-//! Any bytes as a request head: no panic, no doubt about where it ends, and what was read can be
-//! written and read again. The rooms that read a head are walked through as well.
+//! Fuzzes the request head parser: no input panics, the end of a head is unambiguous, and a parsed
+//! head can be written and parsed again. Each head also goes through target resolution,
+//! classification, and the query, condition and range parsers.
 
 use nilas_base::UnixMillis;
 use nilas_net::conditional::{Conditions, Validators};
@@ -12,7 +13,7 @@ use nilas_net::range::RangeForm;
 use nilas_net::target::Addressing;
 use nilas_net::{S3Error, query};
 
-/// Prefixes looked at of one input.
+/// Limit on the prefixes checked per input.
 const CUTS_MAX: usize = 64;
 
 pub fn run(data: &[u8]) {
@@ -48,7 +49,7 @@ fn check_whole(head: &RequestHead<'_>, bytes: &[u8]) {
     assert!(!(head.is_chunked() && head.header("content-length").is_some()));
 }
 
-/// However much of a good head has come, it is never refused and never whole too early.
+/// Every proper prefix of a valid head must parse as partial.
 fn check_cuts(bytes: &[u8]) {
     let step = (bytes.len() / CUTS_MAX).max(1);
     for cut in (0..bytes.len()).step_by(step) {
@@ -74,7 +75,7 @@ fn check_round_trip(head: &RequestHead<'_>) {
             assert_eq!((again.body(), again.host()), (head.body(), head.host()));
             assert!(again.headers().eq(head.headers()));
         }
-        // The space after each colon may have been what was too much.
+        // The added space after each colon may push the head over the limit.
         other => assert!(text.len() > HEAD_BYTES_MAX, "{other:?}"),
     }
 }

@@ -8,7 +8,7 @@ use nilas_net::incoming::{
     repair_head,
 };
 
-/// Pieces of one input, since each piece of a head has it parsed again.
+/// Limit on the pieces per input, since the head is parsed again for each piece.
 const PIECES_MAX: usize = 256;
 
 #[derive(Debug, Default, PartialEq)]

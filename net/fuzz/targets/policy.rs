@@ -1,5 +1,6 @@
-//! Any bytes as a policy and a form that is held against it: neither panics, and a form that may be told
-//! on says the same as the client's, under a policy that admits it. A zero byte parts the two.
+//! Fuzzes POST policies and the forms evaluated against them. Nothing panics, and a rewritten form
+//! has the client's fields and satisfies its new policy. A zero byte separates the policy from the
+//! form.
 
 use nilas_base::UnixMillis;
 use nilas_net::form::{FormParsed, FormProof, FormRewrite, LengthRange, Policy, parse_form};
@@ -22,7 +23,7 @@ pub fn run(data: &[u8]) {
         SigningIdentity { access_key: "a", secret: "s", session_token: None, region: "r" };
     let head = rewrite.head(Some(&identity), NOW);
     let Ok(FormParsed::Whole(sent)) = parse_form(head.as_bytes(), "b") else {
-        // Told on, it can be longer than what is read of a form.
+        // Rewriting can push a form over the parser's limit.
         assert!(head.len() > nilas_net::form::FORM_HEAD_BYTES_MAX, "{head}");
         return;
     };

@@ -1,5 +1,5 @@
-//! Any bytes as the PROXY header of a connection, against an oracle that reads it field by field from a reader
-//! and computes its checksum bit by bit; and cut anywhere, the verdict never goes back.
+//! Fuzzes the PROXY header parser against a reference implementation that reads field by field and
+//! computes the checksum bit by bit. More input must never change a final result.
 
 use std::io::{Cursor, Read};
 use std::net::{IpAddr, SocketAddr};
@@ -32,13 +32,13 @@ pub fn run(data: &[u8]) {
     }
 }
 
-/// How long the header says that it is.
+/// The length that the header declares.
 fn announced(data: &[u8]) -> Option<usize> {
     let length = data.get(14..16)?;
     Some(16 + usize::from(length[0]) * 256 + usize::from(length[1]))
 }
 
-/// Whose connection a header that is all there says it is; `None` where it is no header.
+/// The client address in a complete header, or `None` if the header is invalid.
 fn oracle(header: &[u8]) -> Option<Option<SocketAddr>> {
     let mut rest = Cursor::new(header);
     let signature: [u8; 12] = next(&mut rest)?;
@@ -56,7 +56,7 @@ fn oracle(header: &[u8]) -> Option<Option<SocketAddr>> {
         let skipped = skipped.iter().find(|(known, _)| *known == family);
         let has_bad_checksum = skipped
             .and_then(|(_, skipped)| fields(header, 16 + skipped))
-            .is_some_and(|fields| !holds(header, &fields));
+            .is_some_and(|fields| !checksum_matches(header, &fields));
         return (!has_bad_checksum).then_some(None);
     }
     let (source, at) = match (family >> 4, family & 15) {
@@ -76,7 +76,8 @@ fn oracle(header: &[u8]) -> Option<Option<SocketAddr>> {
     let [high, low]: [u8; 2] = next(&mut rest)?;
     let port = u16::from(high) * 256 + u16::from(low);
     let is_known = family >> 4 < 3 && family & 15 == 1;
-    holds(header, &fields(header, at)?).then_some(is_known.then_some(SocketAddr::new(source, port)))
+    checksum_matches(header, &fields(header, at)?)
+        .then_some(is_known.then_some(SocketAddr::new(source, port)))
 }
 
 fn next<const N: usize>(rest: &mut Cursor<&[u8]>) -> Option<[u8; N]> {
@@ -84,7 +85,7 @@ fn next<const N: usize>(rest: &mut Cursor<&[u8]>) -> Option<[u8; N]> {
     rest.read_exact(&mut bytes).ok().map(|()| bytes)
 }
 
-/// Types, and where their values begin and end; `None` where they do not end with the header.
+/// The type, start and end of each TLV value, or `None` if the fields are malformed.
 fn fields(header: &[u8], mut at: usize) -> Option<Vec<(u8, usize, usize)>> {
     let mut found = Vec::new();
     if at > header.len() {
@@ -101,12 +102,12 @@ fn fields(header: &[u8], mut at: usize) -> Option<Vec<(u8, usize, usize)>> {
         at = end;
     }
     let mut checksums = found.iter().filter(|(kind, ..)| *kind == 3);
-    let is_right = checksums.next().is_none_or(|(_, from, to)| to - from == 4);
-    (is_right && checksums.next().is_none()).then_some(found)
+    let is_valid = checksums.next().is_none_or(|(_, from, to)| to - from == 4);
+    (is_valid && checksums.next().is_none()).then_some(found)
 }
 
-/// Whether the checksum holds, if there is one.
-fn holds(header: &[u8], fields: &[(u8, usize, usize)]) -> bool {
+/// Whether the checksum is correct or absent.
+fn checksum_matches(header: &[u8], fields: &[(u8, usize, usize)]) -> bool {
     let Some(&(_, from, to)) = fields.iter().find(|(kind, ..)| *kind == 3) else { return true };
     let mut state = u32::MAX;
     for (at, byte) in header.iter().enumerate() {

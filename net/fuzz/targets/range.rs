@@ -1,5 +1,5 @@
-//! Any bytes as a Range header, against an oracle that splits text with the standard library; as an HTTP
-//! date; as an entity tag. The first byte is the object's length.
+//! Fuzzes the `Range` parser against a reference implementation that uses the standard library. The
+//! input is also used as an HTTP date and as an entity tag. The first byte is the object's length.
 
 use nilas_base::{ByteRange, UnixMillis};
 use nilas_net::conditional::{Conditions, Validators, Verdict};
@@ -54,14 +54,14 @@ fn date(text: &[u8]) {
     }
 }
 
-/// A tag that equals the object's is never found unequal, and the two headers never agree.
+/// `If-Match` and `If-None-Match` with the same tag must give opposite results, or both be relayed.
 fn tag(text: &[u8]) {
     let verdict = |name: &str| {
         let mut wire = format!("GET / HTTP/1.1\r\nHost: h\r\n{name}: ").into_bytes();
         wire.extend_from_slice(text);
         wire.extend_from_slice(b"\r\n\r\n");
         let Ok(Parsed::Whole(head, length)) = parse_head(&wire) else { return None };
-        // The bytes may have brought a head's end with them.
+        // The input may itself contain line endings.
         let is_one_header = length == wire.len() && head.headers().len() == 2;
         let validators = Validators { etag: b"\"abc\"", last_modified: None };
         is_one_header.then(|| Conditions::of(&head).verdict(validators, UnixMillis(0)))

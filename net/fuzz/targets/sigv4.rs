@@ -1,6 +1,6 @@
-//! Any bytes as a signed request: no panic, no secret in an answer. And whatever path, query and header
-//! values the bytes make, what our signer signs our verifier accepts, and a changed request it does not.
-//! A link of version 2 verifies only if it means the same as one that was signed.
+//! Fuzzes signature verification. No request causes a panic or puts a secret in a response. For any
+//! path, query and header value, the verifier accepts what the signer signed, and rejects it once
+//! it is changed. A version 2 URL verifies only if it is equivalent to one that was signed.
 
 use nilas_base::UnixMillis;
 use nilas_net::head::{Parsed, parse_head};
@@ -70,7 +70,7 @@ fn raw(data: &[u8]) {
     let Ok(Parsed::Whole(head, _)) = parse_head(data) else { return };
     let mut verifier = Verifier::new();
     let first = verifier.authenticate(&head, &One, NOW);
-    // The second time, a signing key may be kept: the answer is the same.
+    // A cached signing key must not change the result.
     let second = verifier.authenticate(&head, &One, NOW);
     assert_eq!(first.is_ok(), second.is_ok());
     if let Err(error) = first {
@@ -86,7 +86,7 @@ fn raw(data: &[u8]) {
 }
 
 fn round_trip(data: &[u8]) {
-    // Longer ones go over the limits of a head.
+    // Longer inputs exceed the limits of a head.
     if data.len() > 900 {
         return;
     }
