@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// `wait` doubled so many `times`, but at most `wait_max`. A `wait` above that limit stays as it is.
+/// Doubles `wait` the given number of `times`, up to `wait_max`. A `wait` above that limit is
+/// returned unchanged.
 pub fn doubled(wait: Duration, times: u32, wait_max: Duration) -> Duration {
     wait.saturating_mul(1_u32.checked_shl(times).unwrap_or(u32::MAX)).min(wait_max.max(wait))
 }

@@ -1,20 +1,21 @@
-//! The one clock. Real nodes read the system's; simulated ones move theirs by hand.
+//! The source of time for all code. Real nodes read the system clock. Simulations advance their
+//! clock explicitly.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Nanoseconds since the clock was made; never goes back.
+/// Nanoseconds since the clock was created. Never decreases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Monotonic(pub u64);
 
 impl Monotonic {
-    /// This time and `later` after it.
+    /// This time plus `later`, saturating.
     pub fn after(self, later: Duration) -> Monotonic {
         Monotonic(self.0.saturating_add(u64::try_from(later.as_nanos()).unwrap_or(u64::MAX)))
     }
 
-    /// How long after `earlier`; zero when it was not.
+    /// The time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Monotonic) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
@@ -24,7 +25,7 @@ impl Monotonic {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UnixMillis(pub u64);
 
-/// Tells monotonic and wall time; clones tell the same time.
+/// Provides monotonic and wall time. Clones share the same time.
 #[derive(Clone, Debug)]
 pub struct Clock(Source);
 
@@ -41,13 +42,12 @@ struct Simulated {
 }
 
 impl Clock {
-    /// The machine's clock.
     #[expect(clippy::disallowed_methods, reason = "the one place that may ask the system")]
     pub fn system() -> Clock {
         Clock(Source::System { start: std::time::Instant::now() })
     }
 
-    /// A clock that stands still at `start` until it is moved.
+    /// A clock that stays at `start` until [`Clock::advance_to`] is called.
     pub fn simulated(start: UnixMillis) -> Clock {
         Clock(Source::Simulated(Arc::new(Simulated {
             monotonic_ns: AtomicU64::new(0),
@@ -63,7 +63,6 @@ impl Clock {
         }
     }
 
-    /// Wall time.
     #[expect(clippy::disallowed_methods, reason = "the one place that may ask the system")]
     pub fn wall(&self) -> UnixMillis {
         match &self.0 {
@@ -79,7 +78,7 @@ impl Clock {
         }
     }
 
-    /// Moves a simulated clock to `to`, which is not in its past. Panics on the system's clock.
+    /// Advances a simulated clock. Panics if `to` is in the past, or if this is the system clock.
     pub fn advance_to(&self, to: Monotonic) {
         let Source::Simulated(clock) = &self.0 else { panic!("only a simulated clock is moved") };
         assert!(clock.monotonic_ns.load(Ordering::Relaxed) <= to.0, "time never goes back");

@@ -2,10 +2,9 @@
 
 use std::io::{self, Read};
 
-/// Where the system's randomness is read.
 const RANDOM_DEVICE: &str = "/dev/urandom";
 
-/// Bytes that nobody can foretell.
+/// Returns cryptographically secure random bytes.
 pub fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     let read = std::fs::File::open(RANDOM_DEVICE).and_then(|mut it| it.read_exact(&mut bytes));

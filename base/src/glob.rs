@@ -1,19 +1,23 @@
-//! Patterns over bucket names and `bucket/key` paths: `*` stands for any run of characters but
-//! `/`, `**` for any run at all, `?` for one character but `/`. Everything else is itself.
+//! Glob patterns for bucket names and `bucket/key` paths. `*` matches any sequence of characters
+//! except `/`, `**` matches any sequence, and `?` matches one character except `/`. Other
+//! characters match themselves.
+//!
+//! Matching tracks the set of pattern positions that the name so far can reach, so it never
+//! backtracks.
 
 use std::fmt;
 use std::ops::Range;
 
-/// Places of a pattern that are followed on the stack.
-const INLINE_PLACES_MAX: usize = 256;
+/// Patterns with up to this many positions are matched without allocating.
+const INLINE_POSITIONS_MAX: usize = 256;
 
-/// A pattern.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Glob {
     text: String,
-    /// From the first wildcard to the last. The text around it is just compared, which is far cheaper.
+    /// From the first wildcard to the last. The literal text around it is compared directly, which
+    /// is far cheaper.
     middle: Range<usize>,
-    /// Those of the middle.
+    /// The tokens of `middle`.
     tokens: Vec<Token>,
 }
 
@@ -25,7 +29,7 @@ enum Token {
 }
 
 impl Glob {
-    /// The pattern that `text` writes. Every text is a pattern.
+    /// Compiles a pattern. Every string is a valid pattern.
     pub fn new(text: &str) -> Glob {
         let start = text.find(['*', '?']).unwrap_or(text.len());
         let end = text.rfind(['*', '?']).map_or(start, |at| at + 1);
@@ -41,13 +45,13 @@ impl Glob {
         Glob { text: text.to_owned(), middle: start..end, tokens }
     }
 
-    /// The one name that fits, where the pattern has no `*` and no `?`.
+    /// The only matching name, if the pattern has no wildcard.
     pub fn literal(&self) -> Option<String> {
         self.is_literal().then(|| self.text.clone())
     }
 
-    /// Whether the whole of `name` fits. Time is at most the product of both lengths, and a pattern as long as a
-    /// bucket's name allocates nothing.
+    /// Whether all of `name` matches. Time is at most proportional to the product of the two
+    /// lengths. A pattern as long as a bucket name allocates nothing.
     pub fn matches(&self, name: &str) -> bool {
         if self.middle.len() == self.text.len() {
             return self.matches_middle(name);
@@ -64,7 +68,7 @@ impl Glob {
         if self.is_literal() {
             return name.is_empty();
         }
-        match [false; INLINE_PLACES_MAX].get_mut(..=self.tokens.len()) {
+        match [false; INLINE_POSITIONS_MAX].get_mut(..=self.tokens.len()) {
             Some(reached) => self.walk(name, reached),
             None => self.walk(name, &mut vec![false; self.tokens.len() + 1]),
         }
@@ -74,7 +78,7 @@ impl Glob {
         self.tokens.is_empty()
     }
 
-    /// `reached` has a flag for each place in the pattern that the name so far can have reached.
+    /// `reached` has a flag for each pattern position that the name so far can reach.
     fn walk(&self, name: &str, reached: &mut [bool]) -> bool {
         reached[0] = true;
         self.skip_runs(reached);
@@ -85,25 +89,25 @@ impl Glob {
         reached[self.tokens.len()]
     }
 
-    /// From the end, so that no place is written before it was read.
+    /// Iterates backwards, so that no position is written before it is read.
     fn step(&self, reached: &mut [bool], character: char) {
         reached[self.tokens.len()] = false;
-        for (place, token) in self.tokens.iter().enumerate().rev() {
-            let was_reached = std::mem::take(&mut reached[place]);
+        for (position, token) in self.tokens.iter().enumerate().rev() {
+            let was_reached = std::mem::take(&mut reached[position]);
             let (next, fits) = match *token {
-                Token::Literal(literal) => (place + 1, literal == character),
-                Token::One => (place + 1, character != '/'),
-                Token::Run { crosses_slashes } => (place, crosses_slashes || character != '/'),
+                Token::Literal(literal) => (position + 1, literal == character),
+                Token::One => (position + 1, character != '/'),
+                Token::Run { crosses_slashes } => (position, crosses_slashes || character != '/'),
             };
             reached[next] |= was_reached && fits;
         }
     }
 
-    /// A run may stand for nothing.
+    /// `*` and `**` may match the empty string.
     fn skip_runs(&self, reached: &mut [bool]) {
-        for (place, token) in self.tokens.iter().enumerate() {
-            if reached[place] && matches!(token, Token::Run { .. }) {
-                reached[place + 1] = true;
+        for (position, token) in self.tokens.iter().enumerate() {
+            if reached[position] && matches!(token, Token::Run { .. }) {
+                reached[position + 1] = true;
             }
         }
     }
@@ -126,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_fit_whole_names() {
+    fn patterns_match_whole_names() {
         let cases = [
             ("*", "lake", true),
             ("*", "lake/a", false),

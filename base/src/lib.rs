@@ -31,14 +31,11 @@ pub type HashMap<K, V> = hashbrown::HashMap<K, V, foldhash::fast::FixedState>;
 /// A hash set with the hasher of [`HashMap`].
 pub type HashSet<K> = hashbrown::HashSet<K, foldhash::fast::FixedState>;
 
-/// 1024 bytes.
 pub const KIB: u64 = 1 << 10;
-/// 1024 KiB.
 pub const MIB: u64 = 1 << 20;
-/// 1024 MiB.
 pub const GIB: u64 = 1 << 30;
 
-/// A shard's number: 0 up to the number of shards, not included.
+/// A shard's index, from zero to the number of shards minus one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ShardId(pub u16);
 

@@ -1,11 +1,11 @@
-//! A network: the addresses that begin alike. An IPv4 address that came over an IPv6 socket is an IPv4 address.
+//! IP networks in CIDR notation. An IPv4 address received on an IPv6 socket is treated as IPv4.
 
 use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-/// Addresses whose first bits are the same.
+/// The addresses that share a prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network(IpNet);
 
@@ -24,7 +24,6 @@ impl Network {
         (is_canonical && network.trunc() == network).then_some(Network(network))
     }
 
-    /// Whether an address is in it.
     pub fn contains(&self, address: IpAddr) -> bool {
         self.0.contains(&address.to_canonical())
     }
@@ -46,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_holds_the_addresses_that_begin_as_it_does() {
+    fn a_network_contains_the_addresses_with_its_prefix() {
         for (text, inside, outside) in [
             ("10.0.0.0/8", "10.255.0.1", "11.0.0.0"),
             ("10.1.2.3", "10.1.2.3", "10.1.2.4"),
@@ -64,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_network_is_refused() {
+    fn invalid_networks_are_rejected() {
         for text in [
             "",
             "10.0.0.0/",
@@ -83,7 +82,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_reads_back_and_holds_its_own(address: IpAddr) {
+        fn a_single_address_round_trips_and_contains_itself(address: IpAddr) {
             let whole = Network::parse(&address.to_canonical().to_string()).expect("an address is one");
             prop_assert!(whole.contains(address));
             prop_assert_eq!(Network::parse(&whole.to_string()), Some(whole));

@@ -10,18 +10,16 @@ pub struct ByteRange {
 }
 
 impl ByteRange {
-    /// `start..end`. Panics when `end < start`: a caller's bug, never the world's.
+    /// Panics if `end < start`, so callers must validate external input first.
     pub fn new(start: u64, end: u64) -> ByteRange {
         assert!(start <= end, "a range ends at or after its start: {start}..{end}");
         ByteRange { start, end }
     }
 
-    /// Length in bytes.
     pub fn len(self) -> u64 {
         self.end - self.start
     }
 
-    /// Whether it holds no byte.
     pub fn is_empty(self) -> bool {
         self.start == self.end
     }
@@ -38,7 +36,8 @@ impl ByteRange {
         self.start <= other.start && other.end <= self.end
     }
 
-    /// The smallest range of whole `unit`s that contains it; `unit` is in bytes and not zero.
+    /// The smallest `unit`-aligned range that contains this one. `unit` is in bytes and must not be
+    /// zero.
     pub fn rounded_out(self, unit: u64) -> ByteRange {
         ByteRange::new(self.start / unit * unit, self.end.div_ceil(unit) * unit)
     }

@@ -1,5 +1,6 @@
-//! Waits for what a killed node still holds. The kernel closes the sockets and files of an io_uring in the
-//! background, so they stay in use for a moment after their process has ended.
+//! Waits for the resources of a killed process to be released. The kernel closes the sockets and
+//! files of an io_uring in the background, so they stay in use for a moment after their process has
+//! ended.
 
 use std::time::Duration;
 

@@ -1,21 +1,21 @@
-//! A text that is never shown: not by `Debug`, not by `Display`, not in an error.
+//! A string that never appears in `Debug` or `Display` output, and so never in an error or a log.
 
 use std::fmt;
 
-/// What stands in a secret's place.
+/// The placeholder that is printed for a secret.
 pub const HIDDEN: &str = "(hidden)";
 
-/// A secret text. There is no way to print it by accident; [`Secret::expose`] is the one door.
+/// A secret string that cannot be printed by accident. [`Secret::expose`] is the only way to read
+/// it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
 impl Secret {
-    /// Hides `text`.
     pub fn new(text: impl Into<String>) -> Secret {
         Secret(text.into())
     }
 
-    /// The text itself: to sign or compare with, never to show.
+    /// The secret value, for signing or comparison. Never log it.
     pub fn expose(&self) -> &str {
         &self.0
     }
