@@ -1,6 +1,8 @@
-//! The ring: takes operations, gives completions. Three bodies: the kernel's io_uring, epoll where
-//! that is denied, and the simulator's. None falls back to another by itself; see `probe` for the
-//! choice, and `reactor` for who waits for a completion.
+//! The I/O backend interface: a ring accepts operations and returns completions.
+//!
+//! There are three backends: io_uring, epoll for machines that deny io_uring, and the simulator.
+//! None falls back to another by itself. `probe` chooses the backend, and `reactor` delivers
+//! completions to the tasks that wait for them.
 
 pub(crate) mod epoll;
 pub(crate) mod kernel;
@@ -22,19 +24,19 @@ use crate::io::parts::Parts;
 use crate::io::paths::PathRequest;
 use crate::io::received::Received;
 
-/// Which body a ring has.
+/// The backend of a ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RingBody {
     /// The kernel's io_uring.
     IoUring,
     /// epoll, with a few threads for the disks.
     Epoll,
-    /// One of a simulated world.
+    /// The simulator.
     Simulated,
 }
 
 impl RingBody {
-    /// Its name in settings, logs and metrics.
+    /// The name used in settings, logs and metrics.
     pub fn name(self) -> &'static str {
         match self {
             RingBody::IoUring => "io_uring",
@@ -53,24 +55,24 @@ impl fmt::Display for RingBody {
 /// Sizes of one ring.
 #[derive(Clone, Copy, Debug)]
 pub struct RingOptions {
-    /// Submissions the kernel takes at once; a power of two.
+    /// Size of the submission queue; a power of two.
     pub entries: u32,
     /// Buffers for received heads; a power of two.
     pub head_buffers: u16,
-    /// Bytes of each of them.
+    /// Size of each head buffer.
     pub head_buffer_bytes: usize,
 }
 
 impl Default for RingOptions {
-    /// 2 MiB of head buffers: an idle connection holds none, and one that has sent a head holds
-    /// one for as long as the head is parsed.
+    /// 2 MiB of head buffers. An idle connection holds none, and an active one holds a buffer only
+    /// while its head is parsed.
     fn default() -> RingOptions {
         RingOptions { entries: 1024, head_buffers: 256, head_buffer_bytes: 8 << 10 }
     }
 }
 
-/// Makes a ring with this body, on the thread that will use it. An error is this body's: no other is
-/// tried. Simulated rings are made by their world.
+/// Creates a ring with this backend. Call it on the thread that will use the ring. No other backend
+/// is tried on error. Simulated rings are created by their world instead.
 pub fn open_ring(body: RingBody, options: RingOptions) -> io::Result<Box<dyn Ring>> {
     match body {
         RingBody::IoUring => Ok(Box::new(kernel::KernelRing::new(options)?)),
@@ -81,90 +83,72 @@ pub fn open_ring(body: RingBody, options: RingOptions) -> io::Result<Box<dyn Rin
     }
 }
 
-/// Names an operation between its start and its last completion.
+/// Identifies an operation from its start to its last completion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Token {
-    /// A small number, used again after the last completion.
+    /// A small number that is reused after the last completion.
     pub index: u32,
     /// How often the index was used before.
     pub generation: u32,
 }
 
-/// What a ring can do. It owns the buffers until the completion gives them back.
+/// An I/O operation. The ring owns its buffers until the completion returns them.
 #[derive(Debug)]
 pub enum Operation {
-    /// Accept connections until cancelled, or only the next one: one completion each.
-    Accept {
-        /// A listener.
-        listener: EndpointKey,
-        /// What its connections are.
-        transport: Transport,
-    },
-    /// Connect to an address.
-    Connect {
-        /// Where.
-        address: SocketAddr,
-    },
-    /// Receive into the ring's own buffers until cancelled, out of buffers, or at the end.
-    ReceiveHeads {
-        /// A stream.
-        socket: EndpointKey,
-    },
-    /// Receive once into the buffer's room.
+    /// Accepts connections, with one completion for each, until cancelled. A backend may stop after
+    /// the first.
+    Accept { listener: EndpointKey, transport: Transport },
+    /// Connects to an address.
+    Connect { address: SocketAddr },
+    /// Receives into the ring's own buffers until cancelled, out of buffers, or at the end of the
+    /// stream.
+    ReceiveHeads { socket: EndpointKey },
+    /// Receives once into the buffer's free space.
     Receive {
-        /// A stream.
         socket: EndpointKey,
-        /// With room.
+        /// Must have free space.
         buffer: Buffer,
     },
-    /// Receive once into the buffers' room, one behind the other.
+    /// Receives once into the buffers' free space, in order.
     ReceiveVectored {
-        /// A stream.
         socket: EndpointKey,
-        /// With room in at least one.
+        /// At least one must have free space.
         buffers: Vec<Buffer>,
     },
-    /// Send all parts.
+    /// Sends all parts.
     Send {
-        /// A stream.
         socket: EndpointKey,
-        /// Not empty.
+        /// Must not be empty.
         parts: Parts,
     },
-    /// Read into the buffers' room, one behind the other.
+    /// Reads into the buffers' free space, in order.
     ReadAt {
-        /// An open file.
         file: File,
-        /// With room, each of them.
+        /// Each must have free space.
         buffers: Vec<Buffer>,
-        /// Where in the file.
         offset_bytes: u64,
     },
-    /// Write what is filled.
+    /// Writes the filled bytes.
     WriteAt {
-        /// An open file.
         file: File,
-        /// With something filled.
+        /// Must not be empty.
         bytes: GatherList,
-        /// Where in the file.
         offset_bytes: u64,
     },
-    /// Make what was written durable (fdatasync).
-    Sync {
-        /// An open file.
-        file: File,
-    },
+    /// Makes earlier writes durable (`fdatasync`).
+    Sync { file: File },
 }
 
-/// How an operation, or one round of a repeating one, has ended. Buffers come back either way; a
-/// received or read count is already added to the buffer's filled bytes.
+/// The result of an operation, or of one round of a repeating operation. Buffers are returned even
+/// on error, and already count the bytes that were received or read.
 #[derive(Debug)]
 pub enum Outcome {
     /// Of [`Operation::Accept`].
     Accepted(io::Result<Endpoint>),
     /// Of [`Operation::Connect`].
     Connected(io::Result<Endpoint>),
-    /// Of [`Operation::ReceiveHeads`]; no bytes at the peer's end, `ENOBUFS` when out of buffers.
+    /// Of [`Operation::ReceiveHeads`]. Empty at the end of the stream, and `ENOBUFS` when out of
+    /// buffers.
     Head(io::Result<Received>),
     /// Of [`Operation::Receive`].
     Received(io::Result<usize>, Buffer),
@@ -178,12 +162,10 @@ pub enum Outcome {
     Synced(io::Result<()>),
 }
 
-/// An outcome and whose it is.
+/// The outcome of the operation that `token` identifies.
 #[derive(Debug)]
 pub struct Completion {
-    /// The operation.
     pub token: Token,
-    /// How it went.
     pub outcome: Outcome,
     /// Whether more completions of the same operation follow.
     pub more: bool,
@@ -192,21 +174,20 @@ pub struct Completion {
 /// How long a turn of the ring may last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RingWait {
-    /// Takes what is there.
+    /// Do not block.
     No,
-    /// Sleeps until something completes, the doorbell rings, or this long.
+    /// Block until something completes, the doorbell rings, or the timeout expires.
     UpTo(Option<Duration>),
 }
 
-/// One body. All calls come from the thread that made it.
+/// An I/O backend. All calls must come from the thread that created it.
 pub trait Ring {
-    /// Which body it is.
     fn body(&self) -> RingBody;
-    /// What ends its sleep from another thread.
+    /// Wakes the ring from another thread.
     fn doorbell(&self) -> Doorbell;
     /// Opens a listener; port 0 lets the system choose.
     fn listen(&mut self, address: SocketAddr) -> io::Result<Endpoint>;
-    /// Makes an endpoint of a Unix socket that listens already, and that other rings of this body share.
+    /// Adopts a listening Unix socket, which other rings of this backend share.
     fn listen_unix(&mut self, listener: UnixListener) -> io::Result<Endpoint>;
     /// Takes over a Unix socket that is connected already.
     fn adopt_unix(&mut self, _stream: UnixStream) -> io::Result<Endpoint> {
@@ -220,22 +201,22 @@ pub trait Ring {
     fn attach(&mut self, _connection: &Endpoint) -> io::Result<()> {
         Ok(())
     }
-    /// Sets up those optional paths that it has.
+    /// Sets up the optional paths that this backend supports.
     fn enable_paths(&mut self, _request: &PathRequest) {}
-    /// The smallest send that it makes without a copy, if it makes any.
+    /// The smallest zero-copy send, or `None` if the backend makes none.
     fn zero_copy_bytes_min(&self) -> Option<usize> {
         None
     }
-    /// Takes an operation; it may begin at once or at the next turn.
+    /// Starts an operation, immediately or at the next turn.
     fn start(&mut self, token: Token, operation: Operation);
-    /// Asks that the operation ends soon; its last completion still comes.
+    /// Requests cancellation. The operation's last completion still arrives.
     fn cancel(&mut self, token: Token);
-    /// Submits what was started, and appends what has completed.
+    /// Submits the started operations, and appends the available completions.
     fn turn(&mut self, wait: RingWait, completions: &mut Vec<Completion>) -> io::Result<()>;
-    /// Whether a turn would find a completion; asks the kernel nothing.
+    /// Whether a turn would find a completion. Never blocks.
     fn has_completions(&mut self) -> bool;
-    /// Buffers for heads that nobody holds.
+    /// The number of free head buffers.
     fn free_head_buffers(&self) -> usize;
-    /// Whether so few are left that received bytes are better copied out of them.
+    /// Whether so few head buffers are free that received bytes should be copied out of them.
     fn head_buffers_are_scarce(&self) -> bool;
 }

@@ -1,5 +1,5 @@
-//! The one door to the kernel and to raw memory: every `unsafe` block of the project is in this room.
-//! What leaves it is safe to use, whatever the caller does; nothing here knows a request or a block.
+//! Safe wrappers for system calls and raw memory. Every `unsafe` block of the project is in this
+//! module. Its API is sound for any caller, and it knows nothing about requests or cache blocks.
 #![allow(unsafe_code)]
 
 pub(crate) mod affinity;

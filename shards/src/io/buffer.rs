@@ -1,26 +1,27 @@
-//! Buffers that move into an operation and come back with its completion. While the kernel holds
-//! one, nothing else can reach it. For what is sent see `parts`; for received heads see `received`.
+//! Buffers that move into an operation and are returned with its completion, so nothing else can
+//! access one while the kernel uses it. See `parts` for outgoing data and `received` for received
+//! request heads.
 
 use bytes::Bytes;
 
 use crate::sys::memory::SlotRoom;
 
-/// Owned bytes: a filled front, and room that the next operation fills.
+/// An owned buffer: filled bytes, followed by free space for the next operation.
 #[derive(Debug)]
 pub struct Buffer {
     memory: Memory,
-    /// Bytes before the first aligned one; never used.
+    /// Unused padding before the first aligned byte.
     skipped: usize,
     filled: usize,
     limit: usize,
     discards: bool,
 }
 
-/// Whose bytes they are.
+/// The backing memory.
 #[derive(Debug)]
 enum Memory {
     Own(Vec<u8>),
-    /// Of an arena.
+    /// A slot of an arena.
     Slot(SlotRoom),
 }
 
@@ -41,14 +42,14 @@ impl Memory {
 }
 
 impl Buffer {
-    /// An empty buffer of `capacity_bytes`, zeroed by the kernel where it is large.
+    /// An empty buffer of `capacity_bytes`. Large ones are zeroed lazily by the kernel.
     pub fn with_capacity(capacity_bytes: usize) -> Buffer {
         let memory = Memory::Own(vec![0; capacity_bytes]);
         Buffer { memory, skipped: 0, filled: 0, limit: capacity_bytes, discards: false }
     }
 
-    /// A buffer whose first byte lies at a multiple of `alignment_bytes`, a power of two: what
-    /// `O_DIRECT` asks for.
+    /// An empty buffer aligned to `alignment_bytes`, as `O_DIRECT` requires. The alignment must be
+    /// a power of two.
     pub fn aligned(capacity_bytes: usize, alignment_bytes: usize) -> Buffer {
         assert!(alignment_bytes.is_power_of_two(), "an alignment is a power of two");
         let bytes = vec![0; capacity_bytes + alignment_bytes - 1];
@@ -62,7 +63,7 @@ impl Buffer {
         }
     }
 
-    /// An empty buffer of the first `capacity_bytes` of an arena's slot.
+    /// An empty buffer backed by the first `capacity_bytes` of an arena slot.
     pub(crate) fn of_slot(room: SlotRoom, capacity_bytes: usize) -> Buffer {
         assert!(capacity_bytes <= room.bytes().len(), "a slot has no more room than its size");
         Buffer {
@@ -74,7 +75,7 @@ impl Buffer {
         }
     }
 
-    /// The slot's room, of a buffer that was made of one.
+    /// Returns the arena slot, if the buffer is backed by one.
     pub(crate) fn into_room(self) -> Option<SlotRoom> {
         match self.memory {
             Memory::Own(_) => None,
@@ -88,8 +89,8 @@ impl Buffer {
         Buffer { memory: Memory::Own(bytes), skipped: 0, filled, limit: filled, discards: false }
     }
 
-    /// Lets operations fill it up to `limit_bytes` in all, and no further: a body's receive must not
-    /// take the next request's bytes. At most what it was made with.
+    /// Limits the total bytes that operations may fill, for example so that receiving a body does
+    /// not consume the next request. The limit must not exceed the original capacity.
     pub fn set_limit(&mut self, limit_bytes: usize) {
         assert!(
             self.skipped + limit_bytes <= self.memory.bytes().len(),
@@ -109,7 +110,6 @@ impl Buffer {
         self.discards
     }
 
-    /// Filled bytes.
     pub fn filled(&self) -> &[u8] {
         &self.memory.bytes()[self.skipped..self.skipped + self.filled]
     }
@@ -119,7 +119,6 @@ impl Buffer {
         self.filled
     }
 
-    /// Whether no byte is filled.
     pub fn is_empty(&self) -> bool {
         self.filled == 0
     }
@@ -129,7 +128,7 @@ impl Buffer {
         self.limit - self.filled
     }
 
-    /// Room for more bytes; `advance` tells how many were written.
+    /// The free space. Call `advance` with the number of bytes written to it.
     pub fn unfilled_mut(&mut self) -> &mut [u8] {
         let (start, end) = (self.skipped + self.filled, self.skipped + self.limit);
         &mut self.memory.bytes_mut()[start..end]
@@ -141,18 +140,18 @@ impl Buffer {
         self.filled += count;
     }
 
-    /// Appends a copy of `bytes`, for which there must be room.
+    /// Appends a copy of `bytes`, which must fit into the free space.
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
         self.unfilled_mut()[..bytes.len()].copy_from_slice(bytes);
         self.advance(bytes.len());
     }
 
-    /// Forgets what is filled, keeps the memory and the limit.
+    /// Empties the buffer, keeping its memory and limit.
     pub fn clear(&mut self) {
         self.filled = 0;
     }
 
-    /// The filled bytes, shared without a copy where they are not an arena's.
+    /// The filled bytes. They are copied only if the buffer is backed by an arena slot.
     pub fn into_bytes(self) -> Bytes {
         match self.memory {
             Memory::Own(mut bytes) => {
@@ -164,7 +163,7 @@ impl Buffer {
     }
 }
 
-/// Counts `count` more bytes as filled, of buffers that were filled one behind the other.
+/// Counts `count` more bytes as filled, across buffers that were filled in order.
 pub(crate) fn advance_all(buffers: &mut [Buffer], mut count: usize) {
     for buffer in buffers {
         let here = count.min(buffer.room());

@@ -1,13 +1,15 @@
-//! The doorbell: wakes a shard that sleeps in its ring, from any thread.
-//! It carries no message: who rings has put the message in a queue before, and the shard looks into
-//! all its queues between raising its sleeping flag and going to sleep, so that no wake is lost.
+//! Wakes a shard that sleeps in its ring, from any thread.
+//!
+//! The doorbell carries no message. The sender pushes to a queue and then rings. The shard sets its
+//! sleeping flag, checks all its queues, and only then sleeps. Either the shard sees the message or
+//! the sender sees the flag, so no wake-up is lost.
 
 use crate::sys::eventfd::EventFd;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 
-/// Wakes one shard; clones wake the same one.
+/// Wakes one shard. Clones wake the same shard.
 #[derive(Clone, Debug)]
 pub struct Doorbell(Arc<Bell>);
 
@@ -18,21 +20,21 @@ struct Bell {
 }
 
 impl Doorbell {
-    /// A bell on no shard: it only remembers that it was rung, for tests and simulated shards.
+    /// A doorbell that only records that it was rung, for tests and simulated shards.
     pub fn unattached() -> Doorbell {
         Doorbell(Arc::new(Bell { sleeping: AtomicBool::new(true), event: None }))
     }
 
-    /// A bell that signals an eventfd; `nonblocking` as the ring's way of reading it needs.
+    /// A doorbell that signals an eventfd. `nonblocking` must suit the way that the ring reads it.
     pub(crate) fn with_event(nonblocking: bool) -> io::Result<Doorbell> {
         let event = Some(EventFd::new(nonblocking)?);
         Ok(Doorbell(Arc::new(Bell { sleeping: AtomicBool::new(false), event })))
     }
 
-    /// Wakes the shard if it sleeps; a fence and a load if it does not.
+    /// Wakes the shard if it is sleeping. Otherwise this costs a fence and a load.
     pub fn ring(&self) {
-        // Orders the caller's push before the load, as `fall_asleep` orders its store before the
-        // shard's last look into the queues: one of the two sees the other.
+        // Orders the caller's push before the load. `fall_asleep` likewise orders its store before
+        // the shard's last check of the queues, so at least one side sees the other's write.
         fence(Ordering::SeqCst);
         if self.0.sleeping.load(Ordering::Relaxed)
             && self.0.sleeping.swap(false, Ordering::AcqRel)
@@ -42,28 +44,29 @@ impl Doorbell {
         }
     }
 
-    /// Whether it was rung since the last call (or the start); for unattached bells.
+    /// Whether an unattached doorbell was rung since it was created or last checked.
     pub fn take_rung(&self) -> bool {
         !self.0.sleeping.swap(true, Ordering::AcqRel)
     }
 
-    /// From here on `ring` signals. The caller looks into its queues once more before it sleeps.
+    /// Makes `ring` signal the eventfd. The caller must check its queues once more before it
+    /// sleeps.
     pub(crate) fn fall_asleep(&self) {
         self.0.sleeping.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
     }
 
-    /// Whether nobody has rung since `fall_asleep`.
+    /// Whether the doorbell has not been rung since `fall_asleep`.
     pub(crate) fn is_asleep(&self) -> bool {
         self.0.sleeping.load(Ordering::Relaxed)
     }
 
-    /// From here on `ring` is cheap again.
+    /// Stops `ring` from signalling the eventfd.
     pub(crate) fn wake_up(&self) {
         self.0.sleeping.store(false, Ordering::Relaxed);
     }
 
-    /// What the ring waits for, if the bell is on one.
+    /// The eventfd that the ring waits on, if any.
     pub(crate) fn event(&self) -> Option<&EventFd> {
         self.0.event.as_ref()
     }

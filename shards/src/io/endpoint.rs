@@ -1,5 +1,5 @@
-//! One end of a connection, or a listener: what a ring opens and what closes itself when dropped.
-//! Operations name it by its key and keep it open by a shared owner until they have completed.
+//! Connected sockets and listeners, real or simulated. An operation identifies an endpoint by its
+//! key, and holds a shared reference that keeps the endpoint open until the operation completes.
 
 use crate::ring::simulated::SimulatedEndpoint;
 use crate::sys::{socket, unix};
@@ -30,11 +30,11 @@ pub struct DetachedSocket {
     pub(crate) transport: Transport,
 }
 
-/// The number by which a ring knows an endpoint: a descriptor, or a simulated socket's index.
+/// Identifies an endpoint to a ring: a file descriptor, or a simulated socket's index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EndpointKey(pub i32);
 
-/// What a listener's connections are.
+/// The socket type of a connection or listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
     /// TCP; each shard has a listener of its own.
@@ -43,16 +43,16 @@ pub enum Transport {
     Unix,
 }
 
-/// Who is at the other end of a connection.
+/// The other end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Peer {
-    /// Somebody at an address.
+    /// A TCP peer.
     Address(SocketAddr),
-    /// A process of this machine, over a Unix socket.
+    /// A local process, over a Unix socket.
     Process {
-        /// Its number; 0 where it is in another container.
+        /// The process ID, or 0 if the process is in another PID namespace.
         process: i32,
-        /// The number of its user.
+        /// The user ID.
         user: u32,
     },
 }
@@ -68,18 +68,19 @@ impl fmt::Display for Peer {
     }
 }
 
-/// How far the bytes that were sent on a connection have come.
+/// The delivery progress of the bytes sent on a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Delivery {
-    /// What the peer's kernel has acknowledged over the connection's life. Its program may not have read all of that.
+    /// Bytes that the peer's kernel has acknowledged since the connection opened. The peer's
+    /// program may not have read them all.
     pub acknowledged_bytes: u64,
-    /// The room that the peer last announced in its receive buffer; zero if that is unknown.
+    /// The receive window that the peer last advertised, or zero if it is unknown.
     pub window_bytes: u64,
     /// Whether the connection has been reset.
     pub is_reset: bool,
 }
 
-/// What the other end of a Unix socket has taken, as far as that can be seen.
+/// An estimate of how much the peer of a Unix socket has read.
 #[derive(Clone, Copy, Debug, Default)]
 struct Taken {
     waiting_bytes: u64,
@@ -91,7 +92,7 @@ impl Endpoint {
         Endpoint(Kind::Stream(stream))
     }
 
-    /// A connection that a listener of this transport has accepted.
+    /// Wraps a socket that a listener accepted.
     pub(crate) fn accepted(socket: OwnedFd, transport: Transport) -> Endpoint {
         Endpoint(match transport {
             Transport::Tcp => Kind::Stream(TcpStream::from(socket)),
@@ -125,7 +126,7 @@ impl Endpoint {
         Endpoint(Kind::Simulated(endpoint))
     }
 
-    /// Whether the kernel is sure to copy what is sent: the peer is on this machine, or gone.
+    /// Whether the kernel will certainly copy sent data, because the peer is local or disconnected.
     pub(crate) fn is_local(&self) -> bool {
         match &self.0 {
             Kind::Stream(stream) => {
@@ -136,7 +137,7 @@ impl Endpoint {
         }
     }
 
-    /// Its number, valid until it is dropped.
+    /// The key is valid until the endpoint is dropped.
     pub fn key(&self) -> EndpointKey {
         match &self.0 {
             Kind::Stream(stream) => EndpointKey(stream.as_raw_fd()),
@@ -147,7 +148,6 @@ impl Endpoint {
         }
     }
 
-    /// What it carries, or what its connections do.
     pub fn transport(&self) -> Transport {
         match &self.0 {
             Kind::UnixStream(..) | Kind::UnixListener(_) => Transport::Unix,
@@ -169,7 +169,7 @@ impl Endpoint {
         }
     }
 
-    /// This side's address; a Unix socket has none.
+    /// The local address. Fails for a Unix socket.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
         match &self.0 {
             Kind::Stream(stream) => stream.local_addr(),
@@ -179,7 +179,6 @@ impl Endpoint {
         }
     }
 
-    /// Who is at the other end.
     pub fn peer(&self) -> io::Result<Peer> {
         match &self.0 {
             Kind::Stream(stream) => stream.peer_addr().map(Peer::Address),
@@ -192,9 +191,10 @@ impl Endpoint {
         }
     }
 
-    /// Bytes that the other side has taken so far, over the connection's life. Of a Unix socket the kernel tells
-    /// only what waits: each change of that between two looks counts as taken, since what waits grows only when
-    /// the other side has made room, or a send has just begun.
+    /// Bytes that the peer has accepted since the connection opened. For a Unix socket this is an
+    /// estimate, because the kernel reports only the queued bytes. Any change between two calls
+    /// counts as progress, since the queue grows only when the peer has freed space or a send has
+    /// just begun.
     pub fn taken_bytes(&self) -> io::Result<u64> {
         match &self.0 {
             Kind::Stream(stream) => Ok(socket::delivery(stream.as_raw_fd())?.acknowledged_bytes),
@@ -210,7 +210,7 @@ impl Endpoint {
         }
     }
 
-    /// `None` for a Unix socket, whose kernel does not tell.
+    /// `None` for a Unix socket, for which the kernel does not report it.
     pub(crate) fn delivery(&self) -> Option<Delivery> {
         match &self.0 {
             Kind::Stream(stream) => socket::delivery(stream.as_raw_fd()).ok(),
@@ -235,8 +235,8 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Ends a connection for a peer that takes nothing: operations in flight on it fail, and what
-    /// it has not taken is thrown away; over a Unix socket, what waits there stays its to take.
+    /// Aborts a connection whose peer has stopped reading. Operations in flight fail and
+    /// undelivered data is discarded. On a Unix socket, the peer can still read the queued data.
     pub fn abort(&self) -> io::Result<()> {
         if let Kind::Stream(stream) = &self.0 {
             socket::reset_on_close(stream.as_raw_fd())?;
@@ -259,7 +259,7 @@ impl Endpoint {
         }
     }
 
-    /// Ends one direction of a connection, or both.
+    /// Shuts down one or both directions of a connection.
     pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {
         match &self.0 {
             Kind::Stream(stream) => stream.shutdown(how),

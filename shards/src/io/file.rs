@@ -1,28 +1,29 @@
-//! Open files, real ones and those of a simulated world. The operations in flight on one share it, so
-//! that a descriptor is never closed, and its number given to another file, under an operation.
-//! Each ring takes its own kind only: the other one reaches it by a mistake, and is refused.
+//! Open files, real or simulated. Operations in flight share ownership of their file, so its
+//! descriptor cannot be closed and reused during an operation. Each ring accepts only its own kind
+//! of file, and returns an error for the other.
 
 use crate::ring::simulated::DiskId;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 
-/// An open file; clones are the same one.
+/// An open file. Clones refer to the same file.
 #[derive(Clone, Debug)]
-pub struct File(Body);
+pub struct File(Backend);
 
 #[derive(Clone, Debug)]
-enum Body {
+enum Backend {
     Real(Arc<std::fs::File>),
     Simulated(DiskId),
 }
 
 impl File {
-    /// The file itself, for what needs no ring. `InvalidInput` where it is simulated.
+    /// The underlying file, for calls that need no ring. Fails with `InvalidInput` for a simulated
+    /// file.
     pub fn as_std(&self) -> io::Result<&std::fs::File> {
         match &self.0 {
-            Body::Real(file) => Ok(file),
-            Body::Simulated(_) => Err(wrong_kind("a simulated file is not the system's")),
+            Backend::Real(file) => Ok(file),
+            Backend::Simulated(_) => Err(wrong_kind("a simulated file is not the system's")),
         }
     }
 
@@ -31,20 +32,20 @@ impl File {
     }
 
     pub(crate) fn simulated(disk: DiskId) -> File {
-        File(Body::Simulated(disk))
+        File(Backend::Simulated(disk))
     }
 
     pub(crate) fn disk(&self) -> io::Result<DiskId> {
         match &self.0 {
-            Body::Simulated(disk) => Ok(*disk),
-            Body::Real(_) => Err(wrong_kind("a real file is not of a simulated world")),
+            Backend::Simulated(disk) => Ok(*disk),
+            Backend::Real(_) => Err(wrong_kind("a real file is not of a simulated world")),
         }
     }
 }
 
 impl From<std::fs::File> for File {
     fn from(file: std::fs::File) -> File {
-        File(Body::Real(Arc::new(file)))
+        File(Backend::Real(Arc::new(file)))
     }
 }
 

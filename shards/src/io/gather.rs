@@ -1,5 +1,6 @@
-//! What one write to a file carries: a buffer in which leases of the arena stand in for some ranges. The device reads
-//! those bytes where they are, so a fill is not copied a second time. For what sockets send see `parts`.
+//! The data of one file write: a buffer in which arena leases replace some ranges. The device reads
+//! those bytes directly from the arena, so a fill is not copied a second time. See `parts` for data
+//! that sockets send.
 
 use crate::io::buffer::Buffer;
 use crate::sys::memory::Lease;
@@ -19,10 +20,10 @@ impl From<Buffer> for GatherList {
 }
 
 impl GatherList {
-    /// Writes `lease` instead of as many filled bytes from `offset` on.
+    /// Writes `lease` in place of the same number of filled bytes, starting at `offset`.
     ///
     /// # Panics
-    /// If those are not filled, or lie before the end of an earlier lease.
+    /// If those bytes are not filled, or start before the end of an earlier lease.
     pub fn replace(&mut self, offset: usize, lease: Lease) {
         assert!(self.leased_end() <= offset, "leases are in order");
         assert!(offset + lease.len() <= self.buffer.len(), "a lease replaces filled bytes");

@@ -1,5 +1,5 @@
-//! What one vectored send carries: a response head and slices of leased memory, owned until the
-//! kernel has done with them. Both kinds of memory come from pools: a warm answer allocates nothing.
+//! The data of one vectored send: a response head and slices of leased memory, owned until the
+//! kernel has finished with them. Both come from pools, so a cache hit allocates nothing.
 
 use crate::io::zero_copy::Hold;
 use crate::sys::memory::Lease;
@@ -11,14 +11,14 @@ use std::fmt;
 use std::io;
 use std::rc::Rc;
 
-/// Parts in one send: a head, the sixteen leases of one slice, and some framing around them.
+/// Enough for a head, the sixteen leases of one slice, and some framing.
 pub const PARTS_MAX: usize = 20;
-/// Bytes of one head buffer at most. An S3 response head with 2 KiB of user metadata, twice escaped, fits.
+/// Limit on a head buffer. It fits an S3 response head with 2 KiB of user metadata, escaped twice.
 pub const HEAD_BUFFER_BYTES: usize = 16 << 10;
-/// What a head buffer begins with: enough for a head without user metadata.
+/// The initial capacity of a head buffer: enough for a head without user metadata.
 const HEAD_BUFFER_BYTES_MIN: usize = 1 << 10;
-/// Responses in flight for which a shard keeps memory: one for each connection of the default limit.
-/// Pools only grow to what was in use at one time.
+/// Responses for which a shard pools memory: one per connection at the default connection limit.
+/// Pools grow only to their peak use.
 pub const POOLED_RESPONSES_MAX: usize = 4096;
 const POOLED_HEAD_BYTES_MAX: usize = POOLED_RESPONSES_MAX * HEAD_BUFFER_BYTES_MIN;
 
@@ -40,7 +40,7 @@ pub(crate) struct PartsBody {
 /// How the bytes get into the socket.
 pub(crate) enum SendPath {
     Copy,
-    /// The first so many bytes, a head, are copied.
+    /// Spliced, except for this many leading bytes (the head), which are copied.
     Splice(usize),
     ZeroCopy(Hold),
 }
@@ -65,13 +65,12 @@ impl Part {
 }
 
 impl Parts {
-    /// Appends a head.
     #[inline]
     pub fn push_head(&mut self, head: HeadBuffer) {
         self.push(Part::Head(head));
     }
 
-    /// Appends leased memory; it is returned to its owner when the send has ended.
+    /// Appends leased memory, which is returned to its owner when the send has ended.
     #[inline]
     pub fn push_lease(&mut self, lease: Lease) {
         self.body_mut().may_outlive_send &= lease.may_outlive_send();
@@ -84,12 +83,12 @@ impl Parts {
         self.push(Part::Bytes(bytes));
     }
 
-    /// The same for memory that its owner can spare until the peer has acknowledged it, long after the send.
+    /// As `push_bytes`, for memory that may stay in use until the peer has acknowledged it, long
+    /// after the send completes.
     pub fn push_spare_bytes(&mut self, bytes: Bytes) {
         self.push(Part::Bytes(bytes));
     }
 
-    /// Appends bytes of the program itself.
     pub fn push_static(&mut self, bytes: &'static [u8]) {
         self.push(Part::Static(bytes));
     }
@@ -99,13 +98,11 @@ impl Parts {
         PARTS_MAX - self.body().parts.len()
     }
 
-    /// Bytes in all parts.
     #[inline]
     pub fn len(&self) -> usize {
         self.body().bytes
     }
 
-    /// Whether there is nothing to send.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -127,8 +124,8 @@ impl Parts {
         self.body_mut().path = path;
     }
 
-    /// Chooses the path for a large send that the kernel would copy: a splice if all that follows the head is hot.
-    /// Otherwise the copy counts towards that.
+    /// Chooses the path for a large send that the kernel would copy. It is spliced if everything
+    /// after the head is in hot slots. Otherwise the copy counts towards making those slots hot.
     pub(crate) fn splice_if_hot(&mut self) {
         let PartsBody { parts, path, .. } = &mut **self.body_mut();
         let (start, body) = match &mut parts[..] {
@@ -146,21 +143,23 @@ impl Parts {
         }
     }
 
-    /// Takes all parts out for the ring to keep until their release. Their memory stays where it is.
+    /// Moves all parts out, for the ring to hold until the kernel releases them. The bytes
+    /// themselves do not move.
     pub(crate) fn take_until_release(&mut self) -> Parts {
         let empty = self.pools.parts();
         std::mem::replace(self, empty).freed_if(crate::mutation::frees_leases_before_release())
     }
 
-    /// The message the kernel is given: all bytes but the first `skipped_bytes`. Its memory lies in
-    /// this value's box and in the parts, none of which move while the value is kept.
+    /// Builds the `sendmsg` message for all bytes after the first `skipped_bytes`. The message
+    /// points into this value's box and parts, which do not move while the value is alive.
     pub(crate) fn message(&mut self, skipped_bytes: usize) -> &mut Message<PARTS_MAX> {
         let PartsBody { parts, message, .. } = &mut **self.body_mut();
         message.fill(parts.iter().map(Part::bytes), skipped_bytes);
         message
     }
 
-    /// The planted fault: the leases' memory may be used again while this is still being sent.
+    /// An injected bug for testing the simulator: lets the leased memory be reused while the send
+    /// is in flight.
     pub(crate) fn freed_early_if_planted(self) -> Parts {
         self.freed_if(crate::mutation::frees_leases_at_submit())
     }
@@ -217,7 +216,7 @@ pub struct HeadBuffer {
     pools: Rc<Pools>,
 }
 
-/// A head does not fit into its buffer; nothing of the last piece was written.
+/// The head does not fit into its buffer. Nothing of the failed write was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the head does not fit into {HEAD_BUFFER_BYTES} bytes")]
 pub struct HeadFull;
@@ -233,22 +232,18 @@ impl HeadBuffer {
         Ok(())
     }
 
-    /// What is written.
     pub fn filled(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Bytes written.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether nothing is written.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// Forgets what is written.
     pub fn clear(&mut self) {
         self.bytes.clear();
     }
@@ -282,7 +277,7 @@ impl fmt::Debug for HeadBuffer {
     }
 }
 
-/// Boxes that wait for their next use on one shard.
+/// One shard's free lists of send descriptors and head buffers.
 #[derive(Default)]
 pub(crate) struct Pools {
     #[expect(clippy::vec_box, reason = "the boxes move in and out of operations without a copy")]

@@ -1,5 +1,6 @@
-//! The optional I/O paths of a shard: which it is to use, which it got, and how often it took them.
-//! Each path falls back to ordinary sends or reads where the kernel, the drive or a limit refuses it.
+//! A shard's optional I/O fast paths: which are requested, which are available, and how often each
+//! was used. Each falls back to ordinary sends or reads if the kernel, the drive or a limit
+//! prevents it.
 
 use std::io;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ named_kinds! {
     pub enum IoPath {
         /// The network card reads a send from the cache's memory.
         SendZc = "send_zc",
-        /// A socket that would copy gets references to pages instead.
+        /// Passes page references to a socket that would otherwise copy the data.
         Splice = "splice",
         /// A read of a registered device into registered memory.
         RegisteredRead = "registered_read",
@@ -25,7 +26,7 @@ named_kinds! {
 }
 
 named_kinds! {
-    /// Whether a shard has a path, or why not.
+    /// Whether a path is available to a shard, and if not, why.
     pub enum PathState {
         /// The kernel or the I/O backend lacks it.
         Unsupported = "unsupported",
@@ -62,7 +63,6 @@ pub struct IoPaths {
 }
 
 impl IoPaths {
-    /// Whether the shard has a path.
     pub fn state(&self, path: IoPath) -> PathState {
         PathState::ALL[usize::from(self.states[path as usize].load(Relaxed))]
     }
@@ -72,12 +72,11 @@ impl IoPaths {
         self.operations[path as usize].load(Relaxed)
     }
 
-    /// The sends that tried [`IoPath::SendZc`], and that the kernel copied all the same.
+    /// The sends that tried [`IoPath::SendZc`] but that the kernel copied anyway.
     pub fn copied_sends(&self) -> u64 {
         self.copied_sends.load(Relaxed)
     }
 
-    /// Records whether the shard has a path.
     pub fn set_state(&self, path: IoPath, state: PathState) {
         self.states[path as usize].store(state as u8, Relaxed);
     }
@@ -91,7 +90,7 @@ impl IoPaths {
     }
 }
 
-/// There is one writer, so it needs no atomic addition.
+/// There is only one writer, so an atomic addition is unnecessary.
 fn increment(counter: &AtomicU64) {
     counter.store(counter.load(Relaxed) + 1, Relaxed);
 }
@@ -101,7 +100,7 @@ pub struct PathRequest {
     /// The ring tries each path that is not [`PathState::Off`] or [`PathState::NoDevice`] here, and records the result.
     pub(crate) paths: Arc<IoPaths>,
     pub(crate) devices: Vec<File>,
-    /// Where small reads of the devices will go, if it can be registered.
+    /// The memory that receives small device reads, if it can be registered.
     pub(crate) read_memory: Option<ArenaRange>,
 }
 

@@ -1,12 +1,13 @@
-//! Bytes received into the ring's own buffers: read in place, given back when dropped. When most
-//! buffers are in use the bytes are copied out, so that slow readers cannot take the last ones.
+//! Bytes received into the ring's own buffers. They are read in place, and the buffer is returned
+//! on drop. When most buffers are in use, the bytes are copied out, so that slow readers cannot
+//! exhaust the pool.
 
 use std::ops::Deref;
 
 use crate::io::parts::HeadBuffer;
 use crate::sys::provided::HeldBuffer;
 
-/// Bytes of one receive; none when the peer has closed its side.
+/// The bytes of one receive. Empty if the peer has closed its side.
 #[derive(Debug)]
 pub struct Received(Kind);
 
@@ -26,7 +27,7 @@ impl Received {
         Received(Kind::End)
     }
 
-    /// The same bytes in `copy`, with the buffer given back.
+    /// Copies the bytes to `copy`, if they fit, and returns the ring's buffer to its pool.
     pub(crate) fn detach(self, mut copy: HeadBuffer) -> Received {
         match self.0 {
             Kind::Held(buffer) if copy.write(buffer.bytes()).is_ok() => {

@@ -1,11 +1,13 @@
-//! Decides for one connection which sends go without a copy (`SEND_ZC`).
+//! Decides which sends of a connection use zero copy (`SEND_ZC`).
 //!
-//! Such a send completes when the socket has queued it, like any other. But the kernel goes on reading its memory until
-//! the peer has acknowledged the bytes, and only then *releases* it. So the ring keeps the send's parts until that
-//! moment, and with them the leases. Nothing waits for a release: a connection that holds too much is copied to instead.
+//! A zero-copy send completes when the socket has queued it, like any other. But the kernel keeps
+//! reading its memory until the peer has acknowledged the bytes, and only then *releases* it. The
+//! ring holds the send's parts, including their leases, until that release. Nothing waits for a
+//! release: a connection with too many unreleased bytes uses copying sends instead.
 //!
-//! With each release, the kernel says whether it had to copy after all, as it does for a local peer or a card that cannot
-//! gather. A connection therefore tries one send, and continues only if that was not copied.
+//! With each release, the kernel reports whether it had to copy after all, as it does for a local
+//! peer or a network card without scatter-gather. A connection therefore tries one send, and
+//! continues only if that send was not copied.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -17,10 +19,11 @@ use crate::io::paths::{IoPath, IoPaths, PathState};
 pub(crate) const BYTES_MIN: usize = 32 << 10;
 /// Unreleased bytes of one connection: one batch of leases, and a quarter of what its socket would hold as a copy.
 const HELD_BYTES_MAX: usize = 1 << 20;
-/// A socket without copies queues this much beyond what is in flight, so that a stream stays below [`HELD_BYTES_MAX`].
+/// Unsent bytes that a zero-copy socket may queue beyond those in flight, so that a stream stays
+/// below [`HELD_BYTES_MAX`].
 pub(crate) const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
-/// What is known of a connection.
+/// Whether the kernel copies this connection's zero-copy sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Unknown,
@@ -28,7 +31,8 @@ pub(crate) enum Verdict {
     Copied,
 }
 
-/// What the unreleased sends of a shard may hold. It counts as locked memory of the user, even after the node has ended.
+/// A shard's limit on unreleased bytes. They count towards the user's locked memory, even after the
+/// process has exited.
 pub(crate) struct LockedBudget {
     left_bytes: Cell<usize>,
     paths: Arc<IoPaths>,
@@ -67,7 +71,7 @@ impl ZeroCopySends {
         self.verdict.get()
     }
 
-    /// `None` if a send of this size is to be copied.
+    /// Reserves budget for a zero-copy send. Returns `None` if the send must be copied.
     pub(crate) fn hold(self: &Rc<Self>, bytes: usize) -> Option<Hold> {
         let held_bytes = self.held_bytes.get();
         let may_hold = match self.verdict.get() {
@@ -89,7 +93,8 @@ impl ZeroCopySends {
 }
 
 impl Hold {
-    /// Passes on what the kernel said at the release. Releases come in any order, so one copy decides for good.
+    /// Records whether the kernel copied the send. Releases arrive in any order, so a single copy
+    /// disables zero copy for the connection permanently.
     pub(crate) fn report(&self, was_copied: bool) {
         let is_copying = was_copied || self.sends.verdict() == Verdict::Copied;
         self.sends.verdict.set(if is_copying { Verdict::Copied } else { Verdict::NotCopied });

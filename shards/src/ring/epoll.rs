@@ -1,6 +1,6 @@
-//! epoll as a ring body, for machines that deny io_uring: operations are tried, and those that would
-//! block are tried again when their socket has changed. Disks are left to a few threads, in `disk`;
-//! the trying is in `attempt`.
+//! The epoll backend, for machines that deny io_uring. Socket operations are attempted without
+//! blocking (`attempt`), and retried when epoll reports that the socket is ready. File operations
+//! run on a small thread pool (`disk`).
 
 mod attempt;
 mod disk;
@@ -33,18 +33,18 @@ pub(crate) struct EpollRing {
     heads: Rc<BufferPool>,
     disk: DiskPool,
     splicer: Splicer,
-    /// By descriptor. An entry outlives its socket, until another one has the number.
+    /// By descriptor. An entry outlives its socket until the descriptor is reused.
     sockets: HashMap<i32, Watched>,
-    /// By the tokens' index.
+    /// Indexed by `Token::index`.
     in_flight: Vec<Option<InFlight>>,
-    /// Operations that may get on, each at most once.
+    /// Operations that may be able to make progress, each listed at most once.
     runnable: VecDeque<Token>,
     finished: Vec<Completion>,
-    /// Kept for its memory.
+    /// A field only so that its allocation is reused.
     changed: Vec<Readiness>,
 }
 
-/// What is known of a socket, and the operations that wait for it.
+/// A socket's readiness, and the operations that wait for it.
 #[derive(Default)]
 struct Watched {
     readable: bool,
@@ -62,7 +62,7 @@ struct InFlight {
 
 enum Stage {
     Socket(Attempt),
-    /// With the disk's threads, which give it back.
+    /// Running on the disk threads.
     Disk,
 }
 
@@ -87,7 +87,7 @@ impl EpollRing {
 
     fn watch(&mut self, descriptor: i32) -> io::Result<()> {
         self.poller.watch_changes(descriptor)?;
-        // Not known to be blocked: the first attempt finds out.
+        // Assume that the socket is ready. The first attempt finds out.
         let fresh = Watched { readable: true, writable: true, ..Watched::default() };
         self.sockets.insert(descriptor, fresh);
         Ok(())
@@ -117,8 +117,8 @@ impl EpollRing {
         }
     }
 
-    /// A connection under way is watched from its first step on: before that, epoll would tell that
-    /// it is hung up.
+    /// Watches the socket only after `connect` has started, because epoll reports an unconnected
+    /// socket as hung up.
     fn start_connect(&mut self, token: Token, address: SocketAddr) {
         let begun = socket::unconnected(address, true).and_then(|stream| {
             socket::begin_connect(&stream, address)?;
@@ -138,9 +138,9 @@ impl EpollRing {
     }
 
     fn queue(&mut self, token: Token) {
-        if let Some(Some(known)) = self.in_flight.get_mut(token.index as usize)
-            && known.generation == token.generation
-            && !std::mem::replace(&mut known.queued, true)
+        if let Some(Some(pending)) = self.in_flight.get_mut(token.index as usize)
+            && pending.generation == token.generation
+            && !std::mem::replace(&mut pending.queued, true)
         {
             self.runnable.push_back(token);
         }
@@ -150,17 +150,17 @@ impl EpollRing {
         self.sockets.get_mut(&key.0).expect("watched since it was made")
     }
 
-    /// Tries each operation that may get on, once.
+    /// Attempts each runnable operation once.
     fn attempt_all(&mut self, completions: &mut Vec<Completion>) {
         for _ in 0..self.runnable.len() {
             let Some(token) = self.runnable.pop_front() else { return };
-            // Cancelled meanwhile, perhaps, and its index used again.
-            let Some(known) = self.in_flight[token.index as usize]
-                .take_if(|known| known.generation == token.generation)
+            // The operation may have been cancelled, and its index reused.
+            let Some(pending) = self.in_flight[token.index as usize]
+                .take_if(|pending| pending.generation == token.generation)
             else {
                 continue;
             };
-            let Stage::Socket(attempt) = known.stage else {
+            let Stage::Socket(attempt) = pending.stage else {
                 unreachable!("the disk's threads try by themselves")
             };
             self.attempt(token, attempt, completions);
@@ -191,14 +191,14 @@ impl EpollRing {
                 *ready = false;
                 self.insert(token, Stage::Socket(attempt));
             }
-            Attempted::MoreWaits(attempt) => {
+            Attempted::HasMore(attempt) => {
                 self.insert(token, Stage::Socket(attempt));
                 self.queue(token);
             }
         }
     }
 
-    /// Asks epoll what has changed.
+    /// Collects readiness events from epoll.
     fn poll(&mut self, longest: Option<Duration>) -> io::Result<()> {
         let bell = event_of(&self.doorbell).descriptor();
         let mut changed = std::mem::take(&mut self.changed);
@@ -251,7 +251,7 @@ impl Ring for EpollRing {
 
     fn listen_unix(&mut self, listener: UnixListener) -> io::Result<Endpoint> {
         listener.set_nonblocking(true)?;
-        // Every ring that watches it wakes for a connection, and whoever is first takes it.
+        // A connection wakes every ring that watches the listener, and the first ring accepts it.
         self.watch(listener.as_raw_fd())?;
         Ok(Endpoint::unix_listener(listener))
     }
@@ -309,10 +309,10 @@ impl Ring for EpollRing {
 
     fn cancel(&mut self, token: Token) {
         let Some(slot) = self.in_flight.get_mut(token.index as usize) else { return };
-        let cancelled = slot.take_if(|known| {
-            known.generation == token.generation && matches!(known.stage, Stage::Socket(_))
+        let cancelled = slot.take_if(|pending| {
+            pending.generation == token.generation && matches!(pending.stage, Stage::Socket(_))
         });
-        // What the disk's threads have ends by itself, soon.
+        // Disk operations are not cancelled. They finish soon anyway.
         let Some(InFlight { stage: Stage::Socket(attempt), .. }) = cancelled else { return };
         let (key, writes) = attempt.waits_for();
         let watched = self.watched(key);
@@ -345,7 +345,7 @@ impl Ring for EpollRing {
     }
 
     fn has_completions(&mut self) -> bool {
-        // An error shows again in the next turn.
+        // An error recurs in the next turn, which reports it.
         let _ = self.poll(Some(Duration::ZERO));
         !self.runnable.is_empty() || !self.finished.is_empty() || self.disk.has_done()
     }

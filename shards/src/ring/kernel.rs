@@ -1,5 +1,6 @@
-//! The kernel's io_uring as a ring body: one `io_uring_enter` a turn submits, runs the kernel's own
-//! deferred work and collects. What the kernel holds in between is in `sys::uring`.
+//! The io_uring backend. Each turn makes one `io_uring_enter` call, which submits entries and runs
+//! the kernel's deferred work, and then reaps completions. `sys::uring` owns the operations in
+//! flight.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,7 +21,7 @@ impl KernelRing {
         KernelRing::try_new(options).map_err(|(_, error)| error)
     }
 
-    /// The same, telling where it failed.
+    /// As `new`, but also returns the step that failed.
     pub(crate) fn try_new(options: RingOptions) -> Result<KernelRing, (Stage, io::Error)> {
         Uring::new(options).map(KernelRing)
     }
@@ -36,7 +37,7 @@ impl Ring for KernelRing {
     }
 
     fn listen(&mut self, address: SocketAddr) -> io::Result<Endpoint> {
-        // Blocking sockets: the ring itself waits where a call would block.
+        // Sockets are blocking, because io_uring itself waits where a call would block.
         Ok(Endpoint::listener(socket::listening(address, false)?))
     }
 

@@ -1,6 +1,7 @@
-//! A ring without I/O, for counting instructions: one connection whose requests the caller supplies and whose
-//! responses are counted and dropped. Unlike the simulator it copies and allocates nothing, so what is counted
-//! above it is the server's own work. Files are read and written at once, and `server` plays the origin.
+//! A ring without network I/O, for counting instructions. It has one connection, whose requests the
+//! caller supplies and whose responses are counted and dropped. Unlike the simulator, it adds no
+//! copies or allocations to a response, so the count reflects the server's own work. File
+//! operations complete immediately, and `server` acts as the origin.
 
 mod server;
 
@@ -22,7 +23,7 @@ use crate::sys::provided::BufferPool;
 
 use server::Server;
 
-/// The ring, and the client of its one connection; clones are the same one.
+/// The ring and the client of its one connection. Clones share the same state.
 #[derive(Clone)]
 pub struct ScriptedRing(Rc<Script>);
 
@@ -37,7 +38,7 @@ struct Script {
 }
 
 impl ScriptedRing {
-    /// A ring that shows every send to `on_send`.
+    /// Creates a ring that passes every send to `on_send`.
     pub fn new(on_send: impl Fn(&Parts) + 'static) -> ScriptedRing {
         ScriptedRing(Rc::new(Script {
             heads: BufferPool::listed(4, RingOptions::default().head_buffer_bytes),
@@ -75,7 +76,7 @@ impl ScriptedRing {
     }
 }
 
-/// Endpoints own a descriptor; this one is connected to nothing.
+/// An unconnected socket, since every endpoint must own a descriptor.
 fn placeholder(transport: Transport) -> io::Result<Endpoint> {
     Ok(Endpoint::accepted(UnixDatagram::unbound()?.into(), transport))
 }

@@ -1,8 +1,11 @@
-//! The simulated body: rings of one world on one thread, whose network, disks and clock come from a
-//! seed. The same seed gives the same events in the same order. The world drives its reactors: it
-//! turns them until all are idle, then moves the clock to the next event.
+//! The simulated backend. All rings of a `SimulatedWorld` run on one thread, with a network, disks
+//! and a clock that are driven by a seed. The same seed gives the same events in the same order.
+//!
+//! The world turns its reactors until all are idle, then advances the clock to the next event.
+//! `network` and `disk` model delays and faults, `host` models processes and their clocks, and
+//! `trace` records the events.
 
-mod body;
+mod backend;
 mod condition;
 mod disk;
 mod host;
@@ -10,7 +13,7 @@ mod network;
 mod stream;
 mod trace;
 
-pub(crate) use body::SimulatedEndpoint;
+pub(crate) use backend::SimulatedEndpoint;
 pub use condition::{LinkCondition, NetworkCondition};
 pub(crate) use disk::DiskId;
 pub use disk::{DiskCondition, DiskEvents};
@@ -30,24 +33,24 @@ use nilas_base::{Clock, Monotonic, Rng, UnixMillis};
 use crate::io::doorbell::Doorbell;
 use crate::runtime::reactor::Reactor;
 use crate::runtime::reactor::turn::Wait;
-use body::SimulatedRing;
+use backend::SimulatedRing;
 use disk::Disks;
 use network::Network;
 
-/// Rounds of all reactors at one moment of the simulated time. A world that needs more has tasks
-/// that wake each other for ever.
+/// Limit on the rounds of all reactors at one simulated instant. Exceeding it means that tasks wake
+/// each other forever.
 const ROUNDS_MAX: usize = 5_000;
 /// 2025-01-01 00:00 UTC, where simulated time begins.
 const START: UnixMillis = UnixMillis(1_735_689_600_000);
 
-/// A network, disks, a clock and the reactors in it.
+/// A simulated network, disks and clock, with the reactors that use them.
 pub struct SimulatedWorld {
     network: Rc<RefCell<Network>>,
     disks: Rc<RefCell<Disks>>,
     clock: Clock,
     reactors: RefCell<Vec<Rc<Member>>>,
     hosts: RefCell<Vec<SimulatedHost>>,
-    /// Of the order in which reactors turn.
+    /// Chooses the order in which reactors turn.
     rng: RefCell<Rng>,
 }
 
@@ -56,7 +59,7 @@ struct Member {
     ring: usize,
     reactor: Reactor,
     host: Option<SimulatedHost>,
-    /// On a host: its earliest timer after its last turn, in the world's time.
+    /// For a reactor on a host: its earliest timer after its last turn, in world time.
     deadline: Cell<Option<Monotonic>>,
 }
 
@@ -69,7 +72,7 @@ impl Member {
                 || self.deadline.get().is_some_and(|deadline| deadline <= now))
     }
 
-    /// Whether it had something to do.
+    /// Returns whether the reactor had work.
     fn turn(&self) -> bool {
         let is_idle = self.reactor.turn(Wait::No).is_idle();
         let Some(host) = &self.host else { return !is_idle };
@@ -89,7 +92,7 @@ impl Member {
 }
 
 impl SimulatedWorld {
-    /// The world of `seed`, without reactors.
+    /// Creates a world without reactors.
     pub fn new(seed: u64) -> SimulatedWorld {
         let clock = Clock::simulated(START);
         let mut rng = Rng::from_seed(seed);
@@ -104,12 +107,11 @@ impl SimulatedWorld {
         }
     }
 
-    /// The time in this world.
     pub fn clock(&self) -> Clock {
         self.clock.clone()
     }
 
-    /// A new shard in this world.
+    /// Adds a shard to this world.
     pub fn reactor(&self) -> Reactor {
         self.add_reactor(None)
     }
@@ -125,38 +127,39 @@ impl SimulatedWorld {
         reactor
     }
 
-    /// Ends a shard as `kill -9` does, at this moment: its tasks are dropped, its sockets are closed, its
-    /// writes in flight land in part. For a power cut see [`SimulatedWorld::crash_disk`], afterwards.
-    /// Clones of the reactor are no longer turned.
+    /// Stops a shard immediately, as `kill -9` does: its tasks are dropped, its sockets are closed,
+    /// and its writes in flight may be partly applied. To simulate a power cut, also call
+    /// [`SimulatedWorld::crash_disk`] afterwards. Clones of the reactor are no longer turned.
     pub fn remove_reactor(&self, reactor: &Reactor) {
         let mut reactors = self.reactors.borrow_mut();
         let place = reactors.iter().position(|member| member.reactor.is(reactor));
         let member = reactors.remove(place.expect("a reactor of this world, removed once"));
-        // Not borrowed while it closes: what its tasks drop may ask the world.
+        // Release the borrow first, because destructors of the reactor's tasks may call the world.
         drop(reactors);
         member.reactor.close();
         self.network.borrow_mut().remove_ring(member.ring);
     }
 
-    /// How well its network carries from now on.
+    /// Sets the network's delays and faults from now on.
     pub fn set_network(&self, condition: NetworkCondition) {
         self.network.borrow_mut().condition = condition;
     }
 
-    /// From now on, sends of so many bytes or more may go without a copy, and are released late and in any order.
+    /// From now on, sends of at least `bytes_min` may use zero copy. They are released late and in
+    /// any order.
     pub fn send_without_copy(&self, bytes_min: usize) {
         self.network.borrow_mut().zero_copy_bytes_min = Some(bytes_min);
     }
 
-    /// Lets `duration` pass in one leap, as for a machine that was suspended: nothing happens within
-    /// it, and all that was due is due at its end.
+    /// Skips `duration`, as if the machine had been suspended. Nothing runs in between, and
+    /// everything that became due is due at the end.
     pub fn leap(&self, duration: Duration) {
         self.settle();
         self.advance_to(self.clock.now().after(duration));
     }
 
-    /// Turns all reactors until they are idle, then moves the clock to the next event. False when
-    /// there is none: nothing will ever happen again by itself.
+    /// Turns all reactors until they are idle, then advances the clock to the next event. Returns
+    /// false if no event is pending.
     pub fn step(&self) -> bool {
         self.settle();
         self.next_event().is_some_and(|next| {
@@ -165,7 +168,7 @@ impl SimulatedWorld {
         })
     }
 
-    /// Lets `duration` pass.
+    /// Runs the world for `duration`.
     pub fn run_for(&self, duration: Duration) {
         let end = self.clock.now().after(duration);
         self.settle();
@@ -177,8 +180,8 @@ impl SimulatedWorld {
         self.settle();
     }
 
-    /// Lets time pass until `future` has ended, and gives what it gave. Panics when nothing would
-    /// ever happen again.
+    /// Runs the world until `future` completes, and returns its output. Panics if the future is
+    /// waiting and no event is pending.
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
         let woken = Arc::new(Woken(AtomicBool::new(true)));
         let waker = Waker::from(Arc::clone(&woken));
@@ -196,7 +199,7 @@ impl SimulatedWorld {
         }
     }
 
-    /// Adds an event of the caller's own to the trace.
+    /// Adds a custom event to the trace.
     pub fn note(&self, what: &'static str, number: u64) {
         self.network.borrow_mut().trace.note(what, number, 0);
     }
@@ -206,12 +209,12 @@ impl SimulatedWorld {
         self.network.borrow().trace.hash()
     }
 
-    /// Keeps the events from now on, for [`SimulatedWorld::trace`].
+    /// Records events from now on, for [`SimulatedWorld::trace`].
     pub fn keep_trace(&self) {
         self.network.borrow_mut().trace.keep();
     }
 
-    /// The events kept so far.
+    /// The events recorded so far.
     pub fn trace(&self) -> Vec<TraceEvent> {
         self.network.borrow().trace.events().to_vec()
     }
@@ -225,7 +228,7 @@ impl SimulatedWorld {
         panic!("tasks wake each other for ever at {:?}", self.clock.now());
     }
 
-    /// Turns each reactor once, in an order of the seed's; whether any had something to do.
+    /// Turns each reactor once, in a seeded order. Returns whether any had work.
     fn turn_all(&self) -> bool {
         let mut reactors: Vec<Rc<Member>> = {
             let (network, now) = (self.network.borrow(), self.clock.now());
@@ -237,10 +240,10 @@ impl SimulatedWorld {
             let next = self.rng.borrow_mut().below(reactors.len() as u64) as usize;
             busy |= reactors.swap_remove(next).turn();
         }
-        // Only what was sent without a delay is due.
+        // Only packets sent without a delay can be due here.
         let mut network = self.network.borrow_mut();
         busy |= network.next_event().is_some_and(|at| at <= self.clock.now());
-        network.carry_out_due();
+        network.process_due();
         busy
     }
 
@@ -257,8 +260,8 @@ impl SimulatedWorld {
         self.clock.advance_to(time);
         self.hosts.borrow().iter().for_each(|host| host.follow(time));
         let mut network = self.network.borrow_mut();
-        network.carry_out_due();
-        self.disks.borrow_mut().carry_out_due(&mut network);
+        network.process_due();
+        self.disks.borrow_mut().process_due(&mut network);
     }
 }
 
@@ -277,7 +280,7 @@ impl Wake for Woken {
     }
 }
 
-/// Simulated shards never sleep: their world turns them all.
+/// Simulated shards never sleep, because the world turns them, so they need no real doorbell.
 fn silent_doorbell() -> Doorbell {
     Doorbell::unattached()
 }

@@ -1,10 +1,10 @@
-//! Which cores a thread may run on, as the kernel's scheduler keeps it.
+//! CPU affinity of threads.
 
 use std::io;
 
 type CoreSet = libc::cpu_set_t;
 
-/// Keeps the calling thread on one core.
+/// Pins the calling thread to one core.
 pub(crate) fn pin(core: usize) -> io::Result<()> {
     if core >= libc::CPU_SETSIZE as usize {
         return Err(io::ErrorKind::InvalidInput.into());

@@ -1,19 +1,19 @@
-//! A filter of system calls that denies io_uring, as container runtimes install it.
+//! A seccomp filter that denies io_uring, like those that container runtimes install.
 
 use std::io;
 
-/// Answers `io_uring_setup` with `errno` on the calling thread, and on the threads and processes that
-/// it starts from now on. It cannot be undone.
+/// Makes `io_uring_setup` fail with `errno` on the calling thread, and on threads and processes
+/// that it starts later. This cannot be undone.
 pub(crate) fn deny_io_uring(errno: i32) -> io::Result<()> {
     let load = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
     let jump_if_equal = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
-    let answer = (libc::BPF_RET | libc::BPF_K) as u16;
-    // The call's number is the first word of what the filter sees.
+    let return_value = (libc::BPF_RET | libc::BPF_K) as u16;
+    // The system call number is the first word of the filter's input.
     let mut filter = [
         instruction(load, 0, 0, 0),
         instruction(jump_if_equal, 0, 1, libc::SYS_io_uring_setup as u32),
-        instruction(answer, 0, 0, libc::SECCOMP_RET_ERRNO | errno as u32),
-        instruction(answer, 0, 0, libc::SECCOMP_RET_ALLOW),
+        instruction(return_value, 0, 0, libc::SECCOMP_RET_ERRNO | errno as u32),
+        instruction(return_value, 0, 0, libc::SECCOMP_RET_ALLOW),
     ];
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     // SAFETY: takes no pointers. Without new privileges, no right is needed to install a filter.

@@ -1,30 +1,29 @@
-//! epoll: which descriptors have become readable or writable since they were last asked about.
+//! A wrapper for epoll, which reports the descriptors that have become readable or writable.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
-/// Descriptors told at once; more are told the next time.
+/// Events per `epoll_wait`. The rest are returned by the next call.
 const EVENTS_MAX: usize = 256;
 
-/// A set of watched descriptors. One that is closed leaves it by itself.
+/// An epoll instance. Closing a descriptor removes it from the set.
 pub(crate) struct Poller {
     descriptor: OwnedFd,
     events: Vec<libc::epoll_event>,
 }
 
-/// What has happened on one descriptor.
+/// The events on one descriptor.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Readiness {
     pub(crate) descriptor: RawFd,
     pub(crate) readable: bool,
     pub(crate) writable: bool,
-    /// The other side has ended, or the socket has failed.
+    /// The peer has closed its side, or the socket has failed.
     pub(crate) hung_up: bool,
 }
 
 impl Poller {
-    /// An empty set.
     pub(crate) fn new() -> io::Result<Poller> {
         // SAFETY: epoll_create1 takes no pointers.
         let descriptor = unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) };
@@ -36,13 +35,13 @@ impl Poller {
         Ok(Poller { descriptor, events: Vec::with_capacity(EVENTS_MAX) })
     }
 
-    /// Tells each change on a socket once, in both directions.
+    /// Watches a socket in both directions, edge-triggered.
     pub(crate) fn watch_changes(&self, descriptor: RawFd) -> io::Result<()> {
         let both = libc::EPOLLIN | libc::EPOLLOUT | libc::EPOLLRDHUP | libc::EPOLLET;
         self.control(libc::EPOLL_CTL_ADD, descriptor, both as u32)
     }
 
-    /// Tells that a descriptor is readable as long as it is.
+    /// Watches a descriptor for readability, level-triggered.
     pub(crate) fn watch_readable(&self, descriptor: RawFd) -> io::Result<()> {
         self.control(libc::EPOLL_CTL_ADD, descriptor, libc::EPOLLIN as u32)
     }
@@ -60,27 +59,27 @@ impl Poller {
         if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     }
 
-    /// Waits at most `longest` (`None`: for ever) and calls `take` for each change.
+    /// Waits at most `longest` (`None` means no limit) and calls `take` for each event.
     pub(crate) fn wait(
         &mut self,
         longest: Option<Duration>,
         mut take: impl FnMut(Readiness),
     ) -> io::Result<()> {
-        // Rounded up, lest a sleep that ends early is followed by many short ones.
+        // Round up, so that a sleep does not end early and cause many short ones.
         let ms = longest.map_or(-1, |longest| {
             i32::try_from(longest.as_nanos().div_ceil(1_000_000)).unwrap_or(i32::MAX)
         });
         let set = self.descriptor.as_raw_fd();
         let (pointer, count) = (self.events.as_mut_ptr(), EVENTS_MAX as i32);
         // SAFETY: the vector has room for as many events as are asked for.
-        let told = unsafe { libc::epoll_wait(set, pointer, count, ms) };
-        let Ok(told) = usize::try_from(told) else {
+        let ready = unsafe { libc::epoll_wait(set, pointer, count, ms) };
+        let Ok(ready) = usize::try_from(ready) else {
             let error = io::Error::last_os_error();
             let interrupted = error.kind() == io::ErrorKind::Interrupted;
             return if interrupted { Ok(()) } else { Err(error) };
         };
         // SAFETY: the kernel has written this many events.
-        unsafe { self.events.set_len(told) };
+        unsafe { self.events.set_len(ready) };
         for event in self.events.drain(..) {
             let has = |bits: i32| event.events & bits as u32 != 0;
             let hung_up = has(libc::EPOLLRDHUP | libc::EPOLLHUP | libc::EPOLLERR);

@@ -1,5 +1,5 @@
-//! An eventfd: the one descriptor through which another thread ends a shard's sleep.
-//! It only counts; what there is to do stands in the queues.
+//! An eventfd, through which another thread wakes a sleeping shard. It only signals; the work
+//! itself is in the shard's queues.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -22,23 +22,22 @@ impl EventFd {
         Ok(EventFd(File::from(unsafe { OwnedFd::from_raw_fd(descriptor) })))
     }
 
-    /// Adds one. The count cannot overflow: it is read back to zero at every wake.
+    /// Adds one. The counter cannot overflow, because every wake-up resets it.
     pub(crate) fn signal(&self) {
         let written = (&self.0).write_all(&1_u64.to_ne_bytes());
         debug_assert!(written.is_ok(), "an eventfd takes a one: {written:?}");
     }
 
-    /// Sets a nonblocking counter back to zero and returns what it was.
+    /// Resets a nonblocking counter and returns its previous value.
     pub(crate) fn take(&self) -> u64 {
         let mut count = [0_u8; 8];
-        // An error means that it stood at zero already.
+        // An error means that the counter was already zero.
         match (&self.0).read_exact(&mut count) {
             Ok(()) => u64::from_ne_bytes(count),
             Err(_) => 0,
         }
     }
 
-    /// The number by which a ring watches it.
     pub(crate) fn descriptor(&self) -> RawFd {
         self.0.as_raw_fd()
     }

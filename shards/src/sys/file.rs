@@ -1,5 +1,5 @@
-//! Files and the filesystems that they lie on, as far as the standard library does not ask about them, and does not
-//! read them. What is done with them in the ring is in `uring`; nothing here waits for a completion.
+//! Blocking file and filesystem calls that the standard library lacks. Asynchronous file I/O is in
+//! `uring`.
 
 use std::ffi::CString;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -8,7 +8,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// Reads from `offset` on into the slices, one behind the other; fewer bytes than that at the file's end.
+/// Reads at `offset` into the slices, in order. The read is short at the end of the file.
 pub(crate) fn read_vectored_at(
     file: &std::fs::File,
     slices: &mut [IoSliceMut<'_>],
@@ -22,7 +22,7 @@ pub(crate) fn read_vectored_at(
     usize::try_from(read).map_err(|_| io::Error::last_os_error())
 }
 
-/// Writes the slices from `offset` on, one behind the other; may write fewer bytes.
+/// Writes the slices at `offset`, in order. The write may be short.
 pub(crate) fn write_vectored_at(
     file: &std::fs::File,
     slices: &[IoSlice<'_>],
@@ -35,16 +35,17 @@ pub(crate) fn write_vectored_at(
     usize::try_from(written).map_err(|_| io::Error::last_os_error())
 }
 
-/// What a filesystem says of itself.
+/// The result of `fstatfs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Filesystem {
-    /// The magic number of its kind.
+    /// The magic number of the filesystem type.
     pub(crate) magic: u64,
-    /// Bytes that an ordinary user may still fill; nothing where it tells of no size, as one in memory without a limit.
+    /// Bytes available to an unprivileged user. `None` if the filesystem reports no size, as an
+    /// unlimited tmpfs does.
     pub(crate) free_bytes: Option<u64>,
 }
 
-/// Gives the first `bytes` of a file their place on the disk, and the file that length at least.
+/// Allocates disk space for the first `bytes` of a file, extending the file if necessary.
 pub(crate) fn preallocate(file: &std::fs::File, bytes: u64) -> io::Result<()> {
     let length = libc::off_t::try_from(bytes).map_err(|_| io::ErrorKind::FileTooLarge)?;
     loop {
@@ -60,9 +61,9 @@ pub(crate) fn preallocate(file: &std::fs::File, bytes: u64) -> io::Result<()> {
     }
 }
 
-/// Tells a block device that what lies in a part of it is of no use any more. `Unsupported` where it does not care.
+/// Discards a range of a block device. Fails with `Unsupported` if the device cannot discard.
 pub(crate) fn discard(device: &std::fs::File, offset: u64, bytes: u64) -> io::Result<()> {
-    // The kernel's number for it, which the libc crate does not name: `_IO(0x12, 119)`.
+    // `_IO(0x12, 119)`, which the libc crate does not define.
     const BLKDISCARD: u32 = 0x1277;
     let range = [offset, bytes];
     // SAFETY: the kernel reads two numbers from an array that lives until the call returns; the descriptor is open
@@ -80,7 +81,7 @@ pub(crate) fn discard(device: &std::fs::File, offset: u64, bytes: u64) -> io::Re
     }
 }
 
-/// Lets reads and writes of an open file pass by the page cache, or not.
+/// Turns `O_DIRECT` on or off for an open file.
 pub(crate) fn set_direct(file: &std::fs::File, is_direct: bool) -> io::Result<()> {
     // SAFETY: takes no pointers; the descriptor is open while the file is borrowed.
     let flags = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GETFL) };
@@ -93,7 +94,7 @@ pub(crate) fn set_direct(file: &std::fs::File, is_direct: bool) -> io::Result<()
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// The filesystem that an open file or directory lies on.
+/// Describes the filesystem that holds an open file or directory.
 pub(crate) fn filesystem(file: &std::fs::File) -> io::Result<Filesystem> {
     let mut facts = MaybeUninit::<libc::statfs>::uninit();
     // SAFETY: the kernel writes the facts into a place that lives until the call returns.
@@ -110,7 +111,7 @@ pub(crate) fn filesystem(file: &std::fs::File) -> io::Result<Filesystem> {
     })
 }
 
-/// Whether files can be made in a directory, by who this process acts as; the error says why not.
+/// Checks that the effective user may create files in a directory.
 pub(crate) fn takes_files(directory: &Path) -> io::Result<()> {
     let path = CString::new(directory.as_os_str().as_bytes())?;
     let wanted = libc::W_OK | libc::X_OK;
@@ -127,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_preallocated_file_has_its_place() {
+    fn a_preallocated_file_has_its_blocks() {
         let file = tempfile::tempfile().expect("a temporary file can be made");
         preallocate(&file, 1 << 20).expect("the filesystem of temporary files has a megabyte");
         let facts = file.metadata().expect("it can be looked at");
@@ -135,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filesystem_that_tells_no_size_is_not_taken_for_full() {
+    fn a_filesystem_without_a_size_is_not_reported_as_full() {
         let free = |path| {
             let folder = std::fs::File::open(path).expect("Linux has it");
             filesystem(&folder).expect("it can be asked").free_bytes
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_nothing_to_discard_a_part_of() {
+    fn discard_is_unsupported_on_a_regular_file() {
         let file = tempfile::tempfile().expect("a temporary file can be made");
         let refused = discard(&file, 0, 1 << 20).expect_err("it is no device");
         assert_eq!(refused.kind(), io::ErrorKind::Unsupported);
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_takes_no_files_is_told() {
+    fn an_unwritable_directory_is_reported() {
         let folder = tempfile::tempdir().expect("a temporary directory can be made");
         takes_files(folder.path()).expect("it is this test's own");
         takes_files(Path::new("/proc/sys")).expect_err("it takes no files");

@@ -1,15 +1,14 @@
-//! The limits of this process that a ring and its connections run into.
+//! The process's resource limits on open files and locked memory.
 
 use std::io;
 
-/// A limit: what holds now, and what this process may raise it to. `u64::MAX` is no limit.
+/// A resource limit. The process may raise `soft` up to `hard`. `u64::MAX` means unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Limit {
     pub(crate) soft: u64,
     pub(crate) hard: u64,
 }
 
-/// Open files.
 pub(crate) fn open_files() -> io::Result<Limit> {
     read(libc::RLIMIT_NOFILE)
 }
@@ -34,21 +33,21 @@ pub(crate) fn lockable_bytes() -> u64 {
     }
 }
 
-/// Raises the limit of open files as far as this process may.
+/// Raises the soft limit on open files to the hard limit.
 pub(crate) fn raise_open_files() -> io::Result<Limit> {
     let Limit { hard, .. } = open_files()?;
     write(libc::RLIMIT_NOFILE, Limit { soft: hard, hard })?;
     open_files()
 }
 
-/// Raises the limit of locked memory as far as this process may.
+/// Raises the soft limit on locked memory to the hard limit.
 pub(crate) fn raise_locked_memory() -> io::Result<Limit> {
     let Limit { hard, .. } = locked_memory()?;
     write(libc::RLIMIT_MEMLOCK, Limit { soft: hard, hard })?;
     locked_memory()
 }
 
-/// Lowers the limit of locked memory, for good.
+/// Lowers both limits on locked memory. An unprivileged process cannot raise them again.
 pub(crate) fn lower_locked_memory(bytes: u64) -> io::Result<()> {
     write(libc::RLIMIT_MEMLOCK, Limit { soft: bytes, hard: bytes })
 }

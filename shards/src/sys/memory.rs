@@ -1,8 +1,13 @@
-//! The arena's memory: one anonymous mapping cut into equal slots, each an append-only buffer.
-//! The rule that makes it sound lives here alone: a filled byte never changes until its slot is
-//! cleared, and a slot is cleared only when no lease on it is out. So a `Lease` may be read on any
-//! thread, also while later bytes of its slot are appended, also after the owner is gone. A `SlotRoom`
-//! is the unfilled rest of a slot, lent to one writer, and filled when its owner says so. Nothing here decides what to keep; see `arena` and `store`.
+//! The arena's memory: one anonymous mapping divided into equal slots, each an append-only buffer.
+//!
+//! Soundness rests on one invariant, which this module enforces alone: a filled byte never changes
+//! until its slot is cleared, and a slot is cleared only when it has no outstanding lease. A
+//! `Lease` can therefore be read on any thread, even while more bytes are appended to its slot or
+//! after the owner is dropped. A `SlotRoom` gives one writer exclusive access to the unfilled part
+//! of a slot; its bytes count as filled once the owner accepts them.
+//!
+//! Dropping a lease or a `SlotRoom` pushes it onto a queue, which the owner drains. Allocation and
+//! eviction are in `arena` and `store`.
 
 use std::fmt;
 use std::io;
@@ -23,7 +28,7 @@ mod tests;
 use mapping::Mapping;
 pub(crate) use pages::ArenaRange;
 
-/// A slot's place in the mapping, counted from its start.
+/// A slot's index in the mapping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SlotNumber(u32);
 
@@ -34,7 +39,7 @@ impl SlotNumber {
     }
 }
 
-/// The owner's side: fills slots, leases their prefixes, takes returned leases back.
+/// The owner of the slots. It fills them, leases their filled bytes, and collects returned leases.
 pub(crate) struct SlotMemory {
     shared: Arc<Shared>,
     slots: Vec<SlotState>,
@@ -47,13 +52,13 @@ pub(crate) struct SlotMemory {
 struct SlotState {
     filled_bytes: u32,
     leases: u32,
-    /// Its room is lent, or was and has not been taken back.
+    /// A `SlotRoom` of this slot is outstanding, or was dropped but not yet collected.
     has_room_out: bool,
-    /// Large sends that have copied it since it was cleared; see `pages`.
+    /// Large sends that have copied from this slot since it was cleared; see `pages`.
     large_copies: u8,
 }
 
-/// What comes home.
+/// A dropped lease or `SlotRoom` that waits for the owner to collect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Returned {
     Lease(SlotNumber),
@@ -62,18 +67,19 @@ pub(crate) enum Returned {
     Room(SlotNumber),
 }
 
-/// What leases keep alive.
+/// The state that leases keep alive.
 struct Shared {
     mapping: Mapping,
-    /// Has a place for every lease and room that is out, so a return never fails and never waits.
+    /// Has capacity for every outstanding lease and `SlotRoom`, so a return never fails or waits.
     returned: ArrayQueue<Returned>,
-    /// The owner waits for memory: the next return rings.
+    /// The owner is waiting for memory, so the next return rings the doorbell.
     wanted: AtomicBool,
     doorbell: Doorbell,
 }
 
 impl SlotMemory {
-    /// Maps `slots` slots of `slot_bytes`, of which at most `leases_max` leases and rooms are ever out.
+    /// Maps `slots` slots of `slot_bytes` each. At most `leases_max` leases and `SlotRoom`s can be
+    /// outstanding.
     pub(crate) fn new(
         slots: u32,
         slot_bytes: u32,
@@ -107,12 +113,11 @@ impl SlotMemory {
         (0..self.slots.len() as u32).map(SlotNumber)
     }
 
-    /// Bytes filled in `slot`.
     pub(crate) fn filled_bytes(&self, slot: SlotNumber) -> u32 {
         self.slots[slot.index()].filled_bytes
     }
 
-    /// What is filled in `slot`.
+    /// The filled bytes of `slot`.
     pub(crate) fn filled(&self, slot: SlotNumber) -> &[u8] {
         let start = slot.index() * self.slot_bytes;
         let bytes = self.slots[slot.index()].filled_bytes as usize;
@@ -121,22 +126,22 @@ impl SlotMemory {
         unsafe { std::slice::from_raw_parts(self.shared.mapping.base.as_ptr().add(start), bytes) }
     }
 
-    /// Leases on `slot` that were not taken back yet.
+    /// Leases on `slot` that have not been collected yet.
     pub(crate) fn leases(&self, slot: SlotNumber) -> u32 {
         self.slots[slot.index()].leases
     }
 
-    /// Leases that were not taken back yet, on all slots.
+    /// Leases and `SlotRoom`s of all slots that have not been collected yet.
     pub(crate) fn leases_out(&self) -> u32 {
         self.leases_out as u32
     }
 
-    /// The most that they may be.
+    /// The limit on `leases_out`.
     pub(crate) fn leases_max(&self) -> u32 {
         self.shared.returned.capacity() as u32
     }
 
-    /// Copies `bytes` behind what `slot` holds; they fit, or the caller has a bug.
+    /// Appends `bytes` to `slot`. Panics if they do not fit.
     pub(crate) fn append(&mut self, slot: SlotNumber, bytes: &[u8]) {
         let state = &mut self.slots[slot.index()];
         let filled = state.filled_bytes as usize;
@@ -153,7 +158,7 @@ impl SlotMemory {
         state.filled_bytes += bytes.len() as u32;
     }
 
-    /// A lease on filled bytes of `slot`; `None` when as many are out as may be.
+    /// Leases filled bytes of `slot`. Returns `None` at the limit on outstanding leases.
     pub(crate) fn lease(&mut self, slot: SlotNumber, range: Range<u32>) -> Option<Lease> {
         let state = &mut self.slots[slot.index()];
         assert!(range.start < range.end, "a lease holds a byte");
@@ -178,8 +183,8 @@ impl SlotMemory {
         })
     }
 
-    /// The unfilled bytes of a slot, for one operation to write into; `None` when as many leases and rooms are out
-    /// as may be.
+    /// Gives one operation exclusive access to the unfilled bytes of a slot. Returns `None` at the
+    /// limit on outstanding leases.
     pub(crate) fn lend(&mut self, slot: SlotNumber) -> Option<SlotRoom> {
         let state = &mut self.slots[slot.index()];
         let filled = state.filled_bytes as usize;
@@ -195,18 +200,19 @@ impl SlotMemory {
         Some(SlotRoom { base, bytes: self.slot_bytes - filled, slot, shared: self.shared.clone() })
     }
 
-    /// The first `bytes` of a room follow what its slot holds. The room itself comes home like any other.
+    /// Marks the first `bytes` of `room` as filled. `room` is then returned through the queue as
+    /// usual.
     pub(crate) fn accept(&mut self, room: SlotRoom, bytes: u32) {
         assert!(Arc::ptr_eq(&self.shared, &room.shared), "a room goes home");
         assert!(bytes as usize <= room.bytes, "a slot holds no more than its size");
         let state = &mut self.slots[room.slot.index()];
         assert!(state.has_room_out, "it was lent");
-        // From here on the room is not written to any more: it is dropped, and its slot's bytes are filled.
+        // Drop the writer before its bytes become readable.
         drop(room);
         state.filled_bytes += bytes;
     }
 
-    /// Takes one returned lease or room back.
+    /// Collects one returned lease or `SlotRoom`.
     pub(crate) fn take_returned(&mut self) -> Option<Returned> {
         let returned = self.shared.returned.pop()?;
         self.leases_out -= 1;
@@ -221,18 +227,18 @@ impl SlotMemory {
         Some(returned)
     }
 
-    /// Whether the room of `slot` was lent and not taken back yet.
+    /// Whether `slot` has a `SlotRoom` that has not been collected yet.
     pub(crate) fn is_lent(&self, slot: SlotNumber) -> bool {
         self.slots[slot.index()].has_room_out
     }
 
-    /// Whether somebody has a lease on `slot`, or its room.
+    /// Whether `slot` has an outstanding lease or `SlotRoom`.
     pub(crate) fn is_out(&self, slot: SlotNumber) -> bool {
         let state = &self.slots[slot.index()];
         state.leases > 0 || state.has_room_out
     }
 
-    /// Forgets the bytes of `slot`, on which no lease is out.
+    /// Empties `slot`, which must have no outstanding lease or `SlotRoom`.
     pub(crate) fn clear(&mut self, slot: SlotNumber) {
         let state = &mut self.slots[slot.index()];
         assert!(state.leases == 0 && !state.has_room_out, "a leased slot is never reused");
@@ -240,8 +246,8 @@ impl SlotMemory {
         self.cool(slot);
     }
 
-    /// From now on the next return rings the doorbell. The caller looks at the returns once more
-    /// afterwards: one that came just before may have rung nothing.
+    /// Makes the next return ring the doorbell. The caller must check for returns once more
+    /// afterwards, because one that arrived just before did not ring.
     pub(crate) fn want_returns(&self) {
         self.shared.wanted.store(true, Ordering::Relaxed);
         // Pairs with the fence in `Lease::drop`: either that side sees the flag, or this side
@@ -249,16 +255,16 @@ impl SlotMemory {
         fence(Ordering::SeqCst);
     }
 
-    /// Bytes of the tables beside the mapping.
+    /// The memory used for bookkeeping, outside the mapping.
     pub(crate) fn table_bytes(&self) -> u64 {
-        // A place in the queue holds a stamp and the slot's number, aligned to the stamp.
+        // Each queue entry holds a stamp and a slot number, aligned to the stamp.
         let queue_bytes = self.shared.returned.capacity() * 2 * size_of::<usize>();
         (self.slots.capacity() * size_of::<SlotState>() + queue_bytes) as u64
     }
 }
 
-/// Read-only bytes of the arena. They stay as they are, whatever the store does, until the lease
-/// is dropped; that may happen on any thread, also after the store's end.
+/// Read-only bytes of the arena, which do not change until the lease is dropped. A lease may be
+/// dropped on any thread, and may outlive its store.
 pub struct Lease {
     base: NonNull<u8>,
     bytes: u32,
@@ -289,12 +295,13 @@ impl Deref for Lease {
 }
 
 impl Lease {
-    /// Whether its pages keep their bytes for whoever still holds them after the lease has ended.
+    /// Whether the bytes may be spliced: the slot's pages are replaced rather than overwritten, so
+    /// they stay intact after the lease ends.
     pub(crate) fn is_zero_copy(&self) -> bool {
         self.is_zero_copy
     }
 
-    /// Whether its store can spare it until the peer has acknowledged its bytes.
+    /// Whether the store allows the lease to be held until the peer has acknowledged its bytes.
     #[inline]
     pub(crate) fn may_outlive_send(&self) -> bool {
         self.may_outlive_send
@@ -304,13 +311,14 @@ impl Lease {
         self.may_outlive_send = true;
     }
 
-    /// Counts towards splicing its slot, once it is returned.
+    /// Counts towards making the slot hot, once the lease is returned.
     pub(crate) fn note_large_copy(&mut self) {
         self.was_copied = true;
     }
 
-    /// The planted fault of a simulated world: the slot goes home while this lease reads on. All is
-    /// on one thread there, so a read sees old bytes or new ones, and never a write half-way.
+    /// An injected bug for testing the simulator: returns the slot while this lease is still
+    /// readable. A simulation has one thread, so a read sees old or new bytes, never a partial
+    /// write.
     pub(crate) fn free_early(&mut self) {
         if !std::mem::replace(&mut self.is_freed, true) {
             self.give_back();
@@ -319,12 +327,12 @@ impl Lease {
 
     fn give_back(&self) {
         let returned = if self.was_copied { Returned::CopiedLease } else { Returned::Lease };
-        self.shared.take_home(returned(self.slot));
+        self.shared.push_returned(returned(self.slot));
     }
 }
 
 impl Shared {
-    fn take_home(&self, returned: Returned) {
+    fn push_returned(&self, returned: Returned) {
         self.returned.push(returned).expect("the queue has a place for each that is out");
         // Pairs with the fence in `want_returns`.
         fence(Ordering::SeqCst);
@@ -349,8 +357,8 @@ impl fmt::Debug for Lease {
     }
 }
 
-/// The bytes of a slot that nobody else reads or writes, for as long as this lives; that may be on any thread, also
-/// after the store's end.
+/// Exclusive access to the unfilled bytes of a slot. It may move to any thread, and may outlive its
+/// store.
 pub(crate) struct SlotRoom {
     base: NonNull<u8>,
     bytes: usize,
@@ -367,8 +375,9 @@ impl SlotRoom {
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
-        // SAFETY: `lend` gave the unfilled bytes of a slot, mapped and zeroed at the start. While its room is out the
-        // slot is neither appended to nor lent again, and leases cover only filled bytes: this is the only way to these.
+        // SAFETY: `lend` gave the unfilled bytes of a slot, which are mapped and initialised. While
+        // this value exists, `append` and `lend` reject the slot, and leases cover only filled
+        // bytes, so nothing else can reach these bytes.
         unsafe { std::slice::from_raw_parts(self.base.as_ptr(), self.bytes) }
     }
 
@@ -380,7 +389,7 @@ impl SlotRoom {
 
 impl Drop for SlotRoom {
     fn drop(&mut self) {
-        self.shared.take_home(Returned::Room(self.slot));
+        self.shared.push_returned(Returned::Room(self.slot));
     }
 }
 

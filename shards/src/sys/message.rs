@@ -1,12 +1,12 @@
-//! The message of one vectored send, the vector of one read or write: pointers to memory that its owner keeps in place.
-//! Building it is safe; giving it to the kernel is done in this room only, by who keeps the owner.
+//! `iovec` arrays and `msghdr`s for vectored I/O. They point to memory that their owner keeps in
+//! place. Building them is safe. Only `sys` passes them to the kernel, while it holds the owner.
 
 use std::ptr;
 
 use crate::io::buffer::Buffer;
 use crate::io::gather::GatherList;
 
-/// The memory that one read fills, or one write takes.
+/// The memory of one vectored read or write.
 #[derive(Default)]
 pub(crate) struct IoVector(Vec<libc::iovec>);
 
@@ -33,7 +33,8 @@ impl IoVector {
     }
 }
 
-/// The message of one vectored receive. It may move: what the kernel is pointed at is on the heap.
+/// The message of one vectored receive. It may move, because the kernel is given only heap
+/// addresses.
 pub(crate) struct RoomsMessage {
     header: Box<libc::msghdr>,
     _rooms: IoVector,
@@ -71,7 +72,7 @@ impl<const N: usize> Message<N> {
         }
     }
 
-    /// Points at `bytes` but for the first `skipped_bytes` of them; empty slices are left out.
+    /// Points the message at `bytes`, without the first `skipped_bytes`. Empty slices are omitted.
     pub(crate) fn fill<'a>(
         &mut self,
         bytes: impl Iterator<Item = &'a [u8]>,

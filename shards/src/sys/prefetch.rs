@@ -1,7 +1,7 @@
-//! Advice to the processor that memory is about to be read. It changes no result, and does nothing but on x86-64.
-//! For what a device has just written: that is in no cache.
+//! CPU prefetch hints, for data that a device has just written and that is therefore in no CPU
+//! cache. They do not affect results, and do nothing except on x86-64.
 
-/// Has `bytes` brought into the processor's cache while it does something else.
+/// Starts loading `bytes` into the CPU cache.
 pub(crate) fn prefetch(bytes: &[u8]) {
     #[cfg(target_arch = "x86_64")]
     for byte in bytes.iter().step_by(64) {

@@ -1,5 +1,6 @@
-//! Memory for received heads, lent to the kernel by buffer number and given back when read.
-//! One buffer is either free (with the kernel or on the free list) or held by one `HeldBuffer`.
+//! A pool of buffers for received request heads (io_uring's *provided buffers*). Each buffer is
+//! either free, in the kernel's buffer ring or on the free list, or is held by exactly one
+//! `HeldBuffer`.
 
 use io_uring::types::BufRingEntry;
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
@@ -11,7 +12,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use super::page::memory_page_bytes;
 
-/// Equal buffers in one piece of memory.
+/// Equal-sized buffers in one allocation.
 pub(crate) struct BufferPool {
     memory: Pages,
     buffer_bytes: usize,
@@ -23,23 +24,24 @@ pub(crate) struct BufferPool {
 enum Free {
     /// Numbers of the free buffers.
     List(RefCell<Vec<u16>>),
-    /// The kernel takes free buffers from this ring; `tail` is what was put in so far.
+    /// The kernel takes free buffers from this ring. `tail` counts the buffers added so far.
     Kernel { ring: Pages, tail: Cell<u16> },
 }
 
 impl BufferPool {
-    /// `count` buffers that this process hands out itself.
+    /// A pool of `count` buffers that this process allocates from a free list.
     pub(crate) fn listed(count: u16, buffer_bytes: usize) -> Rc<BufferPool> {
         let free = Free::List(RefCell::new((0..count).rev().collect()));
         Rc::new(BufferPool::new(count, buffer_bytes, free, memory_page_bytes()))
     }
 
-    /// `count` buffers, a power of two, that a kernel's ring will take from `ring_address`.
+    /// A pool of `count` buffers, a power of two, that the kernel takes from the ring at
+    /// `ring_address`.
     pub(crate) fn for_kernel(count: u16, buffer_bytes: usize) -> Rc<BufferPool> {
         BufferPool::for_kernel_with_pages(count, buffer_bytes, memory_page_bytes())
     }
 
-    /// The kernel refuses a ring that does not begin at one of its pages (`EINVAL`).
+    /// The kernel rejects a ring that is not page-aligned (`EINVAL`).
     fn for_kernel_with_pages(count: u16, buffer_bytes: usize, page_bytes: usize) -> Rc<BufferPool> {
         assert!(count.is_power_of_two(), "the kernel's ring of buffers is a power of two");
         let ring = Pages::new(usize::from(count) * size_of::<BufRingEntry>(), page_bytes);
@@ -59,7 +61,7 @@ impl BufferPool {
         }
     }
 
-    /// Where the kernel finds the free buffers.
+    /// The address of the kernel's buffer ring.
     pub(crate) fn ring_address(&self) -> Option<u64> {
         match &self.free {
             Free::List(_) => None,
@@ -67,17 +69,16 @@ impl BufferPool {
         }
     }
 
-    /// How many buffers there are.
     pub(crate) fn count(&self) -> u16 {
         self.held.len() as u16
     }
 
-    /// Buffers that nobody holds.
+    /// The number of free buffers.
     pub(crate) fn free_count(&self) -> usize {
         self.held.len() - self.held_count.get()
     }
 
-    /// Whether three quarters are held.
+    /// Whether more than three quarters of the buffers are held.
     pub(crate) fn is_scarce(&self) -> bool {
         4 * self.free_count() < self.held.len()
     }
@@ -89,7 +90,7 @@ impl BufferPool {
         Some(self.hold(number, self.buffer_bytes))
     }
 
-    /// The buffer that the kernel has filled with `filled_bytes`.
+    /// Takes ownership of a buffer that the kernel has filled with `filled_bytes`.
     pub(crate) fn hold(self: &Rc<Self>, number: u16, filled_bytes: usize) -> HeldBuffer {
         assert!(filled_bytes <= self.buffer_bytes, "a buffer is filled within its end");
         assert!(!self.held[usize::from(number)].replace(true), "a held buffer is not lent out");
@@ -130,7 +131,7 @@ impl BufferPool {
     }
 }
 
-/// One buffer in use; given back when dropped.
+/// A buffer in use. It returns to the pool on drop.
 pub(crate) struct HeldBuffer {
     pool: Rc<BufferPool>,
     number: u16,
@@ -138,14 +139,12 @@ pub(crate) struct HeldBuffer {
 }
 
 impl HeldBuffer {
-    /// What it holds.
     pub(crate) fn bytes(&self) -> &[u8] {
         // SAFETY: a held buffer is neither with the kernel nor on the free list, so only this value
         // reaches it; its memory was zeroed when made and lives as long as the pool.
         unsafe { std::slice::from_raw_parts(self.pool.address(self.number).as_ptr(), self.filled) }
     }
 
-    /// The same, to write into.
     pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
         // SAFETY: as in `bytes`, and this value is borrowed mutably.
         unsafe {

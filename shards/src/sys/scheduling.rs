@@ -1,28 +1,29 @@
-//! How the kernel's scheduler treats a thread beside others that want its core. Without privileges, and only where
-//! the thread is an ordinary one: an administrator who chose another policy is not overruled.
+//! Scheduler settings for threads that compete for a core. They need no privileges, and apply only
+//! to threads with the default policy, so an administrator's choice of policy is not overridden.
 
 use std::io;
 use std::time::Duration;
 
 use libc::sched_attr;
 
-/// Has the calling thread ask for its core in slices this long: it is put first for that where it becomes ready beside
-/// threads that ask for longer ones. Kernels before 6.12 take no notice.
+/// Requests time slices of this length for the calling thread. When it wakes, it then runs ahead of
+/// threads with longer slices. Kernels before 6.12 ignore the request.
 pub(crate) fn take_short_slices(slice: Duration) -> io::Result<()> {
     change(|attributes| {
         attributes.sched_runtime = u64::try_from(slice.as_nanos()).expect("a slice is short");
     })
 }
 
-/// Has the calling thread, and those that it starts, take nobody's core away when they become ready.
+/// Sets `SCHED_BATCH`, so that the calling thread and the threads that it starts do not preempt
+/// others when they wake.
 pub(crate) fn give_way() -> io::Result<()> {
     change(|attributes| attributes.sched_policy = libc::SCHED_BATCH as u32)
 }
 
-/// How long the calling thread has been on a core since it began.
+/// The CPU time of the calling thread.
 pub(crate) fn processor_time() -> io::Result<Duration> {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the time is written where the pointer leads, and nowhere else.
+    // SAFETY: the kernel writes one `timespec`, to a local that outlives the call.
     match unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) } {
         0 => Ok(Duration::new(time.tv_sec as u64, time.tv_nsec as u32)),
         _ => Err(io::Error::last_os_error()),
@@ -59,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_that_gives_way_passes_it_on_to_those_it_starts() {
+    fn new_threads_inherit_the_batch_policy() {
         on_a_thread(|| {
             give_way().expect("a thread may give way");
             let policy = || current().expect("the kernel tells").sched_policy;
@@ -76,7 +77,7 @@ mod tests {
             let after = current().expect("the kernel tells");
             assert_eq!(after.sched_policy, before.sched_policy);
             assert_eq!(after.sched_nice, before.sched_nice);
-            // Kernels that take no notice tell of none.
+            // Kernels that ignore the request report zero.
             assert!([0, 100_000].contains(&after.sched_runtime), "{}", after.sched_runtime);
         });
     }

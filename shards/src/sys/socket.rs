@@ -1,5 +1,5 @@
-//! Sockets as the standard library does not make them: listeners that share an address, sockets that
-//! are connected later, and one vectored send.
+//! Socket calls that the standard library lacks: listeners that share an address, sockets that
+//! connect later, vectored sends and receives, and TCP options.
 
 use super::message::{Message, RoomsMessage};
 use crate::io::buffer::Buffer;
@@ -8,8 +8,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
-/// Connections that the kernel holds for a listener until they are accepted; the kernel lowers it to
-/// its own ceiling (`net.core.somaxconn`).
+/// The listen backlog. The kernel caps it at `net.core.somaxconn`.
 pub(super) const BACKLOG_MAX: i32 = 4096;
 
 /// An address in the kernel's form, with its length.
@@ -23,7 +22,6 @@ enum Storage {
 }
 
 impl SocketAddress {
-    /// The kernel's form of `address`.
     pub(crate) fn new(address: SocketAddr) -> SocketAddress {
         let storage = match address {
             SocketAddr::V4(address) => Storage::V4(libc::sockaddr_in {
@@ -43,7 +41,7 @@ impl SocketAddress {
         SocketAddress { storage }
     }
 
-    /// Where it lies, while this value does not move.
+    /// The pointer is valid until this value moves.
     pub(crate) fn pointer(&self) -> *const libc::sockaddr {
         match &self.storage {
             Storage::V4(address) => (&raw const *address).cast(),
@@ -51,7 +49,6 @@ impl SocketAddress {
         }
     }
 
-    /// Its length in bytes.
     pub(crate) fn len(&self) -> libc::socklen_t {
         match &self.storage {
             Storage::V4(address) => size_of_val(address) as libc::socklen_t,
@@ -60,54 +57,56 @@ impl SocketAddress {
     }
 }
 
-/// A listener whose address other listeners may share, and whose connections send without delay
-/// (they inherit it).
+/// Opens a listener with `SO_REUSEPORT` and `TCP_NODELAY`. Its connections inherit `TCP_NODELAY`.
 pub(crate) fn listening(address: SocketAddr, nonblocking: bool) -> io::Result<TcpListener> {
     let socket = open(address.ip(), nonblocking)?;
     set_option(&socket, libc::SOL_SOCKET, libc::SO_REUSEADDR)?;
     set_option(&socket, libc::SOL_SOCKET, libc::SO_REUSEPORT)?;
     set_option(&socket, libc::IPPROTO_TCP, libc::TCP_NODELAY)?;
-    let kernels = SocketAddress::new(address);
+    let raw_address = SocketAddress::new(address);
     // SAFETY: pointer and length are those of an address that lives until the call returns.
-    check(unsafe { libc::bind(socket.as_raw_fd(), kernels.pointer(), kernels.len()) })?;
+    check(unsafe { libc::bind(socket.as_raw_fd(), raw_address.pointer(), raw_address.len()) })?;
     // SAFETY: listen takes no pointers.
     check(unsafe { libc::listen(socket.as_raw_fd(), BACKLOG_MAX) })?;
     Ok(TcpListener::from(socket))
 }
 
-/// A socket of the family of `address`, not connected yet, that sends without delay.
+/// Opens an unconnected socket for the family of `address`, with `TCP_NODELAY`.
 pub(crate) fn unconnected(address: SocketAddr, nonblocking: bool) -> io::Result<TcpStream> {
     let socket = open(address.ip(), nonblocking)?;
     set_option(&socket, libc::IPPROTO_TCP, libc::TCP_NODELAY)?;
     Ok(TcpStream::from(socket))
 }
 
-/// Begins to connect a nonblocking socket; it is writable when the outcome is known.
+/// Starts connecting a nonblocking socket, which becomes writable when the outcome is known.
 pub(crate) fn begin_connect(socket: &TcpStream, address: SocketAddr) -> io::Result<()> {
-    let kernels = SocketAddress::new(address);
+    let raw_address = SocketAddress::new(address);
     // SAFETY: pointer and length are those of an address that lives until the call returns.
-    let result = unsafe { libc::connect(socket.as_raw_fd(), kernels.pointer(), kernels.len()) };
+    let result =
+        unsafe { libc::connect(socket.as_raw_fd(), raw_address.pointer(), raw_address.len()) };
     match check(result) {
         Err(error) if error.raw_os_error() == Some(libc::EINPROGRESS) => Ok(()),
         result => result,
     }
 }
 
-/// Sends what the socket takes now of a message whose memory the caller keeps.
+/// Sends as much of `message` as the socket accepts now. The caller must keep the message's memory
+/// alive.
 pub(crate) fn send<const N: usize>(socket: RawFd, message: &Message<N>) -> io::Result<usize> {
-    // SAFETY: the message points at itself and at slices borrowed by who filled it just before.
+    // SAFETY: the message points at itself and at slices that the caller borrowed just before to
+    // fill it.
     let sent = unsafe { libc::sendmsg(socket, message.header(), libc::MSG_NOSIGNAL) };
     usize::try_from(sent).map_err(|_| io::Error::last_os_error())
 }
 
-/// Receives what the socket has now.
+/// Receives the bytes that are available now.
 pub(crate) fn receive(socket: RawFd, bytes: &mut [u8]) -> io::Result<usize> {
     // SAFETY: pointer and length are those of a slice that is borrowed mutably.
     let received = unsafe { libc::recv(socket, bytes.as_mut_ptr().cast(), bytes.len(), 0) };
     usize::try_from(received).map_err(|_| io::Error::last_os_error())
 }
 
-/// The same into the room of several buffers, which the caller then advances.
+/// As `receive`, into the free space of several buffers. The caller then advances them.
 pub(crate) fn receive_vectored(socket: RawFd, buffers: &mut [Buffer]) -> io::Result<usize> {
     let mut message = RoomsMessage::of(buffers);
     // SAFETY: the message points at its own vector, and that at buffers that are borrowed mutably.
@@ -121,7 +120,7 @@ const ACKNOWLEDGED_AT: usize = 120;
 const WINDOW_AT: usize = 228;
 const STATE_CLOSED: u8 = 7;
 
-/// What the kernel knows of the other end of a TCP connection.
+/// Reads the delivery progress of a TCP connection from `TCP_INFO`.
 pub(crate) fn delivery(socket: RawFd) -> io::Result<Delivery> {
     let mut info = [0_u8; WINDOW_AT + size_of::<u32>()];
     let mut length = info.len() as libc::socklen_t;
@@ -152,7 +151,7 @@ pub(crate) fn limit_unsent(socket: RawFd, bytes: u32) -> io::Result<()> {
     set_integer(socket, libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, bytes)
 }
 
-/// Has the close of a connection throw away what its peer has not taken.
+/// Makes closing the socket reset the connection and discard undelivered data.
 pub(crate) fn reset_on_close(socket: RawFd) -> io::Result<()> {
     let linger = libc::linger { l_onoff: 1, l_linger: 0 };
     let length = size_of_val(&linger) as libc::socklen_t;
@@ -175,7 +174,7 @@ pub(super) fn set_nonblocking(socket: RawFd, nonblocking: bool) -> io::Result<()
     check(unsafe { libc::ioctl(socket, libc::FIONBIO, &raw const on) })
 }
 
-/// Takes a nonblocking connection from a listener.
+/// Accepts a connection and makes it nonblocking.
 pub(crate) fn accept_nonblocking(listener: RawFd) -> io::Result<OwnedFd> {
     let flags = libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
     // SAFETY: no address is asked for.
@@ -185,7 +184,7 @@ pub(crate) fn accept_nonblocking(listener: RawFd) -> io::Result<OwnedFd> {
     Ok(adopt(socket))
 }
 
-/// The connection that the kernel has accepted into this new descriptor.
+/// Takes ownership of a descriptor that an accept has returned.
 pub(super) fn adopt(descriptor: RawFd) -> OwnedFd {
     // SAFETY: called once for each descriptor that an accept has returned; nothing else owns it.
     unsafe { OwnedFd::from_raw_fd(descriptor) }
@@ -195,7 +194,7 @@ fn open(address: IpAddr, nonblocking: bool) -> io::Result<OwnedFd> {
     open_family(if address.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 }, nonblocking)
 }
 
-/// A stream socket of a family.
+/// Opens a stream socket of this address family.
 pub(super) fn open_family(family: i32, nonblocking: bool) -> io::Result<OwnedFd> {
     let flags = libc::SOCK_CLOEXEC | if nonblocking { libc::SOCK_NONBLOCK } else { 0 };
     // SAFETY: socket takes no pointers.

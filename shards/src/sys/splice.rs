@@ -1,6 +1,9 @@
-//! Sends without a copy where `SEND_ZC` would make one: arena pages go into a pipe by reference (`vmsplice`) and from there to the socket. The kernel
-//! may hold such a page long after the send, so `memory` replaces it instead of overwriting it.
-//! Nothing here waits or fails: what was not sent is left to an ordinary send, which also reports errors.
+//! Zero-copy sends for connections on which `SEND_ZC` would copy. Arena pages go into a pipe by
+//! reference (`vmsplice`), and from there to the socket. The kernel may hold such a page long after
+//! the send, so `memory` replaces it instead of overwriting it.
+//!
+//! A splice never blocks or fails. Whatever it did not send is left to an ordinary send, which also
+//! reports errors.
 
 use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter, Write};
@@ -33,14 +36,14 @@ struct Pipe {
 }
 
 impl Splicer {
-    /// Sends as much of zero-copy `parts` as the nonblocking socket takes now; the count of bytes.
+    /// Splices as much of `parts` as the nonblocking socket accepts now. Returns the bytes sent.
     pub(crate) fn send(&mut self, socket: RawFd, parts: &mut Parts) -> usize {
         let &SendPath::Splice(head_bytes) = parts.path() else { return 0 };
         let Ok(pipe) = self.pipe.take().map_or_else(Pipe::new, Ok) else { return 0 };
         let Ok(queued_bytes) = pipe.fill(parts, head_bytes) else { return 0 };
         let sent_bytes = pipe.drain(socket, queued_bytes).unwrap_or(0);
         let left_bytes = queued_bytes - sent_bytes;
-        // A pipe that may hold one client's bytes is closed, not used for the next.
+        // A pipe that may still hold one client's bytes is closed, never reused for another.
         if left_bytes == 0 || pipe.drain(pipe.null.as_raw_fd(), left_bytes).ok() == Some(left_bytes)
         {
             self.pipe = Some(pipe);
@@ -55,7 +58,7 @@ impl Splicer {
 /// Whether this process may splice; seccomp profiles and limits on pipes can forbid it.
 pub(crate) fn probe() -> io::Result<()> {
     let pipe = Pipe::new()?;
-    pipe.lend(&[libc::iovec { iov_base: b"?".as_ptr().cast_mut().cast(), iov_len: 1 }])?;
+    pipe.vmsplice(&[libc::iovec { iov_base: b"?".as_ptr().cast_mut().cast(), iov_len: 1 }])?;
     pipe.drain(pipe.null.as_raw_fd(), 1).map(drop)
 }
 
@@ -87,14 +90,15 @@ impl Pipe {
         Ok(Pipe { reader, writer, null: File::options().write(true).open("/dev/null")? })
     }
 
-    /// The head is copied, since its buffer is used again; it is far smaller than the pipe.
+    /// Queues the parts in the pipe. The head is copied, because its buffer is reused; it is far
+    /// smaller than the pipe.
     fn fill(&self, parts: &mut Parts, head_bytes: usize) -> io::Result<usize> {
         let first = parts.slices().next().unwrap_or_default();
         (&self.writer).write_all(&first[..head_bytes])?;
-        Ok(head_bytes + self.lend(parts.message(head_bytes).slices())?)
+        Ok(head_bytes + self.vmsplice(parts.message(head_bytes).slices())?)
     }
 
-    fn lend(&self, slices: &[libc::iovec]) -> io::Result<usize> {
+    fn vmsplice(&self, slices: &[libc::iovec]) -> io::Result<usize> {
         let (pipe, flags) = (self.writer.as_raw_fd(), libc::SPLICE_F_NONBLOCK);
         // SAFETY: pointer and length are a slice's. The kernel only reads what it points at, by page references of its own.
         count(unsafe { libc::vmsplice(pipe, slices.as_ptr(), slices.len(), flags) })

@@ -1,15 +1,14 @@
-//! Which thread this is, and data that only the thread that made it may touch.
-//! Owners tell each other apart by a number that is never used twice.
+//! Thread identity, and a cell that only the thread that created it may access. Threads are
+//! identified by numbers that are never reused.
 
 use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A number no other thread of the process has had or will have.
+/// A thread identifier that is unique for the life of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ThreadNumber(u64);
 
 impl ThreadNumber {
-    /// That of the calling thread.
     pub(crate) fn current() -> ThreadNumber {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         thread_local! { static NUMBER: Cell<u64> = const { Cell::new(0) } }
@@ -22,7 +21,7 @@ impl ThreadNumber {
     }
 }
 
-/// A value that is shared by reference with all threads, and opens for its owner only.
+/// A value that all threads may share by reference, but that only its owner can access.
 pub(crate) struct OwnerCell<T: Send> {
     owner: ThreadNumber,
     value: RefCell<T>,
@@ -33,7 +32,7 @@ pub(crate) struct OwnerCell<T: Send> {
 unsafe impl<T: Send> Sync for OwnerCell<T> {}
 
 impl<T: Send> OwnerCell<T> {
-    /// A cell of the calling thread.
+    /// Creates a cell owned by the calling thread.
     pub(crate) fn new(value: T) -> OwnerCell<T> {
         OwnerCell { owner: ThreadNumber::current(), value: RefCell::new(value) }
     }

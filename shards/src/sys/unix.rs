@@ -1,5 +1,5 @@
-//! Unix sockets as the standard library does not make them: bound to a path, given their mode, and only then
-//! listening. And what the kernel tells of such a connection: who is at its other end, and what waits there.
+//! Unix socket calls that the standard library lacks: setting the mode of a socket's path before
+//! listening, and querying a connection's peer and queued bytes.
 
 use super::socket::{BACKLOG_MAX, check, open_family};
 use std::ffi::c_char;
@@ -15,7 +15,7 @@ use std::path::Path;
 pub const UNIX_PATH_BYTES_MAX: usize =
     size_of::<libc::sockaddr_un>() - offset_of!(libc::sockaddr_un, sun_path) - 1;
 
-/// Listens on a path where nothing is, with this mode. Nobody can connect before the mode is set.
+/// Listens on `path`, which must not exist. No client can connect before `mode` is set.
 pub fn bind_unix(path: &Path, mode: u32) -> io::Result<UnixListener> {
     let (address, length) = address(path)?;
     let socket = open_family(libc::AF_UNIX, false)?;
@@ -27,17 +27,17 @@ pub fn bind_unix(path: &Path, mode: u32) -> io::Result<UnixListener> {
             check(unsafe { libc::listen(socket.as_raw_fd(), BACKLOG_MAX) })
         });
     if let Err(error) = listening {
-        // What cannot listen leaves no file behind, as far as that is in its power.
+        // Remove the socket file, on a best-effort basis.
         let _ = std::fs::remove_file(path);
         return Err(error);
     }
     Ok(UnixListener::from(socket))
 }
 
-/// Whether somebody listens on a path; one who has no time for another connection does, too.
+/// Whether a process is listening on `path`. A listener with a full backlog counts.
 pub fn unix_path_is_served(path: &Path) -> io::Result<bool> {
     let (address, length) = address(path)?;
-    // Nonblocking, since a full queue would be waited for.
+    // Nonblocking, because a blocking connect would wait if the backlog is full.
     let socket = open_family(libc::AF_UNIX, true)?;
     // SAFETY: pointer and length are those of an address that lives until the call returns.
     let connected =
@@ -49,7 +49,7 @@ pub fn unix_path_is_served(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// The process and the user who opened the other end of a connection.
+/// The process ID and user ID of a connection's peer.
 pub(crate) fn peer_process(socket: RawFd) -> io::Result<(i32, u32)> {
     let mut peer = libc::ucred { pid: 0, uid: 0, gid: 0 };
     let mut length = size_of_val(&peer) as libc::socklen_t;
@@ -67,8 +67,8 @@ pub(crate) fn peer_process(socket: RawFd) -> io::Result<(i32, u32)> {
     Ok((peer.pid, peer.uid))
 }
 
-/// Kernel memory of what was sent and not yet received, in bytes: more than the bytes themselves, and freed by
-/// pieces of up to 36 KiB.
+/// The kernel memory used by data that was sent but not yet read, in bytes. It exceeds the size of
+/// the data, and is freed in pieces of up to 36 KiB.
 pub(crate) fn waiting_bytes(socket: RawFd) -> io::Result<u64> {
     let mut waiting: i32 = 0;
     // SAFETY: the kernel writes one integer into one that lives until the call returns.
@@ -110,16 +110,16 @@ mod tests {
     }
 
     #[test]
-    fn a_path_has_a_length_that_an_address_holds() {
+    fn a_path_must_fit_a_socket_address() {
         let folder = tempfile::tempdir().expect("a folder");
-        let room = UNIX_PATH_BYTES_MAX - folder.path().as_os_str().len() - 1;
-        bind_unix(&folder.path().join("a".repeat(room)), 0o600).expect("it just fits");
-        let told = bind_unix(&folder.path().join("a".repeat(room + 1)), 0o600);
-        assert_eq!(told.expect_err("it is too long").kind(), io::ErrorKind::InvalidInput);
+        let name_bytes = UNIX_PATH_BYTES_MAX - folder.path().as_os_str().len() - 1;
+        bind_unix(&folder.path().join("a".repeat(name_bytes)), 0o600).expect("it just fits");
+        let result = bind_unix(&folder.path().join("a".repeat(name_bytes + 1)), 0o600);
+        assert_eq!(result.expect_err("it is too long").kind(), io::ErrorKind::InvalidInput);
     }
 
     #[test]
-    fn the_peer_is_a_process_and_what_it_has_not_taken_waits() {
+    fn the_peer_process_and_unread_bytes_are_reported() {
         let (one, other) = UnixStream::pair().expect("a pair");
         let (process, _) = peer_process(one.as_raw_fd()).expect("it is open");
         assert_eq!(u32::try_from(process), Ok(std::process::id()));

@@ -1,6 +1,12 @@
-//! The kernel's io_uring with the operations it holds. An operation's memory moves in here when it is
-//! submitted and out with its last completion; in between nothing else can reach it, and dropping the
-//! ring waits for the kernel to let go. The translation of operations is in `uring/submission`.
+//! An io_uring instance and its operations in flight.
+//!
+//! The kernel accesses an operation's memory asynchronously, so the ring takes ownership of that
+//! memory at submission and returns it with the last completion. Nothing else can reach it in
+//! between. Dropping the ring cancels all operations and waits for them; if the wait times out,
+//! their memory is leaked.
+//!
+//! `submission` translates operations into queue entries, and `resubmit` retries disk I/O. `disk`
+//! and `zero_copy` implement the optional fast paths.
 
 mod disk;
 mod resubmit;
@@ -36,18 +42,19 @@ use disk::{DiskPaths, Route};
 use work_hint::WorkHint;
 use zero_copy::{Release, Releases};
 
-/// The group of buffers that heads are received into.
+/// The buffer group for received heads.
 const HEADS_GROUP: u16 = 0;
-/// Completions have four times the room of submissions: repeating operations give many.
-const COMPLETIONS_A_SUBMISSION: u32 = 4;
-/// User data of what belongs to no operation; no token has this index.
+/// The completion queue is four times the size of the submission queue, because multishot
+/// operations complete many times.
+const COMPLETIONS_PER_SUBMISSION: u32 = 4;
+/// User data of entries that belong to no operation. No token has these values.
 const WAKE: u64 = u64::MAX;
 const CANCEL: u64 = u64::MAX - 1;
-/// Turns that a dropped ring waits for the kernel, 20 ms each; then it leaks the memory.
+/// Turns of 20 ms that a dropped ring waits for the kernel before it leaks the memory.
 const DROP_TURNS_MAX: usize = 500;
 const DROP_TURN: Duration = Duration::from_millis(20);
 
-/// Where the making of a ring has failed.
+/// The step at which creating a ring failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// `io_uring_setup`.
@@ -58,26 +65,25 @@ pub(crate) enum Stage {
     Doorbell,
 }
 
-/// One ring.
 pub(crate) struct Uring {
     ring: IoUring,
-    /// By the tokens' index.
+    /// Indexed by `Token::index`.
     in_flight: Vec<Option<InFlight>>,
     in_flight_count: usize,
-    /// Entries that the submission queue had no room for.
+    /// Entries that did not fit into the submission queue.
     backlog: VecDeque<squeue::Entry>,
     heads: Rc<BufferPool>,
     doorbell: Doorbell,
     /// Where the kernel writes the doorbell's count.
     wake_count: Box<u64>,
     wake_is_armed: bool,
-    /// Operations that have ended without an entry.
+    /// Operations that finished without being submitted.
     ended: Vec<Completion>,
     splicer: Splicer,
     releases: Releases,
     disk: DiskPaths,
     paths: Arc<IoPaths>,
-    /// What the kernel's word is worth that work waits for this thread.
+    /// Tracks whether `IORING_SQ_TASKRUN` is stale.
     work_hint: WorkHint,
 }
 
@@ -89,7 +95,7 @@ struct InFlight {
     held: Held,
 }
 
-/// What the kernel reads or writes, or what an outcome is made of.
+/// The memory that the kernel uses for an operation, and whatever its outcome needs.
 enum Held {
     Accept(Transport),
     Heads,
@@ -104,7 +110,7 @@ enum Held {
         socket: EndpointKey,
         parts: Parts,
         sent_bytes: usize,
-        /// A nonblocking socket is blocking for the rest of this send.
+        /// Whether the nonblocking socket was made blocking for the rest of this send.
         is_made_blocking: bool,
         release: Release,
     },
@@ -127,7 +133,8 @@ impl Uring {
             submitter.register_buf_ring_with_flags(address, heads.count(), HEADS_GROUP, 0)
         }
         .map_err(|error| (Stage::Buffers, error))?;
-        // Blocking, since io_uring answers a read of an empty nonblocking one at once.
+        // Blocking, because io_uring would complete a read of an empty nonblocking eventfd
+        // immediately.
         let doorbell = Doorbell::with_event(false).map_err(|error| (Stage::Doorbell, error))?;
         Ok(Uring {
             ring,
@@ -157,22 +164,21 @@ impl Uring {
         }
     }
 
-    /// What wakes it.
     pub(crate) fn doorbell(&self) -> Doorbell {
         self.doorbell.clone()
     }
 
-    /// Buffers for heads that nobody holds.
+    /// The number of free head buffers.
     pub(crate) fn free_head_buffers(&self) -> usize {
         self.heads.free_count()
     }
 
-    /// Whether so few are left that received bytes are better copied out of them.
+    /// Whether so few head buffers are free that received bytes should be copied out of them.
     pub(crate) fn head_buffers_are_scarce(&self) -> bool {
         self.heads.is_scarce()
     }
 
-    /// Takes an operation; the kernel sees it at the next `enter`.
+    /// Queues an operation, which the next `enter` submits.
     pub(crate) fn start(&mut self, token: Token, operation: Operation) {
         match submission::begin(operation, &mut self.splicer) {
             Ok(held) => self.submit(token, held),
@@ -202,7 +208,7 @@ impl Uring {
         }
     }
 
-    /// Asks for an operation's end.
+    /// Requests cancellation of an operation.
     pub(crate) fn cancel(&mut self, token: Token) {
         if let Some(Some(in_flight)) = self.in_flight.get_mut(token.index as usize)
             && in_flight.generation == token.generation
@@ -219,12 +225,12 @@ impl Uring {
         submissions.sync();
         !self.ended.is_empty()
             || !completions.is_empty()
-            || self.work_hint.is_news(submissions.taskrun())
+            || self.work_hint.indicates_work(submissions.taskrun())
             || submissions.cq_overflow()
             || self.disk.is_busy_polling()
     }
 
-    /// Gives the kernel what was started, and waits for a completion if asked to.
+    /// Submits the queued entries, and waits for a completion as `wait` allows.
     pub(crate) fn enter(&mut self, wait: RingWait) -> io::Result<()> {
         self.arm_wake();
         let wait = self.disk.poll(wait)?;
@@ -263,12 +269,12 @@ impl Uring {
         self.work_hint.entered(submissions.taskrun(), !completions.is_empty());
         match entered {
             Ok(_) => Ok(()),
-            Err(error) if is_passing(&error) => Ok(()),
+            Err(error) if is_transient(&error) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    /// Appends what has completed.
+    /// Appends the available completions.
     pub(crate) fn reap(&mut self, completions: &mut Vec<Completion>) {
         completions.append(&mut self.ended);
         while let Some(entry) = self.disk.next_completion() {
@@ -288,20 +294,20 @@ impl Uring {
     fn complete(&mut self, entry: &cqueue::Entry, completions: &mut Vec<Completion>) {
         let (data, token) = (entry.user_data(), token(entry.user_data()));
         let slot = &mut self.in_flight[token.index as usize];
-        let Some(known) = slot else { unreachable!("it completes while in flight") };
-        assert_eq!(known.generation, token.generation, "a token completes once");
-        let is_refused = self.releases.note_result(&mut known.held, entry, &self.paths)
-            || self.disk.note_result(known, entry.result(), &self.paths);
-        let again = match rest_of_send(known, entry.result(), is_refused) {
-            None if is_refused || entry.result() == -libc::EAGAIN => resubmit::again(known),
+        let Some(pending) = slot else { unreachable!("it completes while in flight") };
+        assert_eq!(pending.generation, token.generation, "a token completes once");
+        let is_refused = self.releases.note_result(&mut pending.held, entry, &self.paths)
+            || self.disk.note_result(pending, entry.result(), &self.paths);
+        let again = match rest_of_send(pending, entry.result(), is_refused) {
+            None if is_refused || entry.result() == -libc::EAGAIN => resubmit::again(pending),
             again => again,
         };
         if let Some(again) = again {
             return self.backlog.push_back(again.user_data(data));
         }
-        let more = known.repeats() && cqueue::more(entry.flags());
-        let outcome = if known.repeats() {
-            repeated(known, entry, &self.heads)
+        let more = pending.repeats() && cqueue::more(entry.flags());
+        let outcome = if pending.repeats() {
+            repeated(pending, entry, &self.heads)
         } else {
             let held = slot.take().expect("just seen").held;
             finished(held, result_of(entry.result()), (&mut self.releases, data))
@@ -332,7 +338,7 @@ impl Uring {
     }
 
     fn try_push(&mut self, entry: &squeue::Entry) -> bool {
-        // A full queue is handed over at once; the kernel copies the entries.
+        // Submit a full queue immediately to free space. The kernel copies the entries.
         self.push_now(entry) || (self.ring.submit().is_ok() && self.push_now(entry))
     }
 
@@ -365,7 +371,7 @@ impl Drop for Uring {
                 break;
             }
         }
-        // The kernel still holds memory. It is never freed, rather than too early.
+        // The kernel may still use this memory, so leak it rather than free it too early.
         std::mem::forget(std::mem::take(&mut self.in_flight));
         std::mem::forget(Rc::clone(&self.heads));
         std::mem::forget(std::mem::take(&mut self.wake_count));
@@ -380,7 +386,7 @@ impl InFlight {
 }
 
 fn set_up(entries: u32) -> io::Result<IoUring> {
-    let completions = entries * COMPLETIONS_A_SUBMISSION;
+    let completions = entries * COMPLETIONS_PER_SUBMISSION;
     let mut newest = IoUring::builder();
     newest.setup_single_issuer().setup_defer_taskrun().setup_taskrun_flag().setup_submit_all();
     let mut older = IoUring::builder();
@@ -396,9 +402,9 @@ fn set_up(entries: u32) -> io::Result<IoUring> {
     Err(refused)
 }
 
-/// Errors of `io_uring_enter` after which the next turn goes on: interrupted, timed out, or short of
-/// room until completions have been taken.
-fn is_passing(error: &io::Error) -> bool {
+/// Whether an error of `io_uring_enter` is transient: interrupted, timed out, or out of resources
+/// until completions are reaped.
+fn is_transient(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EINTR | libc::ETIME | libc::EAGAIN | libc::EBUSY))
 }
 
@@ -414,25 +420,27 @@ fn result_of(result: i32) -> io::Result<usize> {
     usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result))
 }
 
-/// What is to be sent again when the kernel has sent a part only: older kernels do, `MSG_WAITALL` or
-/// not, and all do before an error, which then shows. All is sent again, by a copy, if the kernel has refused to do without.
-fn rest_of_send(known: &mut InFlight, result: i32, is_refused: bool) -> Option<squeue::Entry> {
-    let Held::Send { socket, parts, sent_bytes, is_made_blocking, .. } = &mut known.held else {
+/// The entry that sends the remainder after a short send. Older kernels make short sends even with
+/// `MSG_WAITALL`, and all kernels do before an error, which the next attempt then reports. If the
+/// kernel refused a zero-copy send, everything is sent again by copying.
+fn rest_of_send(pending: &mut InFlight, result: i32, is_refused: bool) -> Option<squeue::Entry> {
+    let Held::Send { socket, parts, sent_bytes, is_made_blocking, .. } = &mut pending.held else {
         return None;
     };
     *sent_bytes += usize::try_from(result).unwrap_or(0);
-    // Where polling fails, as on a half-closed socket, a worker of the kernel sends; it waits on a blocking one only.
+    // If polling fails, as on a half-closed socket, a kernel worker does the send, and it waits
+    // only on a blocking socket.
     let waits_now = result == -libc::EAGAIN
         && !std::mem::replace(is_made_blocking, true)
         && socket::set_nonblocking(socket.0, false).is_ok();
-    ((result > 0 || waits_now || is_refused) && *sent_bytes < parts.len() && !known.cancelled)
+    ((result > 0 || waits_now || is_refused) && *sent_bytes < parts.len() && !pending.cancelled)
         .then(|| submission::send(*socket, parts, *sent_bytes))
 }
 
-/// One round of a repeating operation.
-fn repeated(known: &InFlight, entry: &cqueue::Entry, heads: &Rc<BufferPool>) -> Outcome {
+/// The outcome of one completion of a multishot operation.
+fn repeated(pending: &InFlight, entry: &cqueue::Entry, heads: &Rc<BufferPool>) -> Outcome {
     let result = result_of(entry.result());
-    match known.held {
+    match pending.held {
         Held::Accept(transport) => Outcome::Accepted(
             result.map(|_| Endpoint::accepted(socket::adopt(entry.result()), transport)),
         ),
@@ -449,7 +457,7 @@ fn repeated(known: &InFlight, entry: &cqueue::Entry, heads: &Rc<BufferPool>) -> 
     }
 }
 
-/// The end of an operation that completes once.
+/// The outcome of an operation that completes once.
 fn finished(
     held: Held,
     result: io::Result<usize>,

@@ -5,7 +5,7 @@ use std::io;
 
 use super::socket::check;
 
-/// Room for the strings of one entry of the user database.
+/// Buffer size for the strings of one user database entry.
 const ENTRY_BYTES_MAX: usize = 16 << 10;
 const CAPABILITY_VERSION_3: u32 = 0x2008_0522;
 const CAP_NET_BIND_SERVICE: u32 = 10;

@@ -1,5 +1,5 @@
-//! One attempt at an operation on a nonblocking socket: it ends, is blocked, or has more to do.
-//! It never waits: the ring beside it asks epoll when to try again.
+//! Attempts an operation on a nonblocking socket. The operation finishes, would block, or has more
+//! to do. An attempt never waits: the ring uses epoll to decide when to retry.
 
 use std::io;
 use std::net::TcpStream;
@@ -14,10 +14,10 @@ use crate::ring::Outcome;
 use crate::sys::provided::BufferPool;
 use crate::sys::socket;
 
-/// Rounds of a repeating operation in one attempt; the others get their turn in between.
+/// Rounds of a repeating operation per attempt, so that it cannot starve other operations.
 const ROUNDS_MAX: usize = 16;
 
-/// An operation on a socket, and what it has got so far.
+/// A socket operation and its progress.
 pub(super) enum Attempt {
     Accept { listener: EndpointKey, transport: Transport },
     Connect { stream: TcpStream },
@@ -27,17 +27,17 @@ pub(super) enum Attempt {
     Send { socket: EndpointKey, parts: Parts, sent_bytes: usize },
 }
 
-/// How an attempt has gone.
+/// The result of an attempt.
 pub(super) enum Attempted {
     Ended,
-    /// Goes on when the socket has changed.
+    /// Retry when the socket is ready.
     Blocked(Attempt),
-    /// Goes on in the next turn.
-    MoreWaits(Attempt),
+    /// Continue in the next turn.
+    HasMore(Attempt),
 }
 
 impl Attempt {
-    /// The socket, and whether it must be writable (else readable).
+    /// The socket, and whether the operation waits for writability rather than readability.
     pub(super) fn waits_for(&self) -> (EndpointKey, bool) {
         match self {
             Attempt::Accept { listener, .. } => (*listener, false),
@@ -61,8 +61,8 @@ impl Attempt {
         }
     }
 
-    /// Tries it; `give` takes outcomes, and whether more follow. A socket that is `hung_up` changes
-    /// no more: it is asked until it says that it has nothing.
+    /// Attempts the operation, and passes each outcome to `give` with whether more follow. A
+    /// `hung_up` socket produces no more events, so it is read until it is drained.
     pub(super) fn run(
         self,
         heads: &Rc<BufferPool>,
@@ -123,7 +123,7 @@ fn accept(
             }
         }
     }
-    Attempted::MoreWaits(Attempt::Accept { listener, transport })
+    Attempted::HasMore(Attempt::Accept { listener, transport })
 }
 
 fn receive_heads(
@@ -159,7 +159,7 @@ fn receive_heads(
             }
         }
     }
-    Attempted::MoreWaits(Attempt::Heads { socket })
+    Attempted::HasMore(Attempt::Heads { socket })
 }
 
 fn send(

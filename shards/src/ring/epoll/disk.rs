@@ -1,5 +1,6 @@
-//! Reads, writes and syncs for the epoll body: a few threads do them, since a file is never "not
-//! ready". Buffers travel to the thread and back, so a dropped waiter leaves nothing behind.
+//! File reads, writes and syncs for the epoll backend. They run on a few threads, because epoll
+//! cannot wait for regular files. Buffers move to the thread and back, so dropping the waiting task
+//! is safe.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -15,31 +16,32 @@ use crate::io::gather::GatherList;
 use crate::ring::{Operation, Outcome, Token};
 use crate::sys::file::{read_vectored_at, write_vectored_at};
 
-/// Disk operations of one shard at a time. More gain little on the machines this body is for.
+/// Concurrent disk operations per shard. More threads gain little on the machines that need this
+/// backend.
 const DISK_THREADS_MAX: usize = 4;
 
-/// Threads, made as they are needed, and their two queues. The queues hold no more than the
-/// operations that their shard has in flight.
+/// A lazily started thread pool with request and completion queues. The queues are bounded by the
+/// shard's operations in flight.
 pub(super) struct DiskPool {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
 }
 
 struct Shared {
-    orders: Mutex<Orders>,
-    ordered: Condvar,
+    requests: Mutex<RequestQueue>,
+    has_request: Condvar,
     done: SegQueue<(Token, Done)>,
     doorbell: Doorbell,
 }
 
 #[derive(Default)]
-struct Orders {
-    waiting: VecDeque<(Token, Order)>,
+struct RequestQueue {
+    waiting: VecDeque<(Token, DiskRequest)>,
     idle_threads: usize,
     closed: bool,
 }
 
-enum Order {
+enum DiskRequest {
     Read(File, Vec<Buffer>, u64),
     Write(File, GatherList, u64),
     Sync(File),
@@ -52,41 +54,39 @@ enum Done {
 }
 
 impl DiskPool {
-    /// A pool without threads yet.
     pub(super) fn new(doorbell: Doorbell) -> DiskPool {
         let shared = Arc::new(Shared {
-            orders: Mutex::default(),
-            ordered: Condvar::new(),
+            requests: Mutex::default(),
+            has_request: Condvar::new(),
             done: SegQueue::new(),
             doorbell,
         });
         DiskPool { shared, threads: Vec::new() }
     }
 
-    /// Takes a disk operation.
     pub(super) fn start(&mut self, token: Token, operation: Operation) {
-        let order = match operation {
+        let request = match operation {
             Operation::ReadAt { file, buffers, offset_bytes } => {
-                Order::Read(file, buffers, offset_bytes)
+                DiskRequest::Read(file, buffers, offset_bytes)
             }
             Operation::WriteAt { file, bytes, offset_bytes } => {
-                Order::Write(file, bytes, offset_bytes)
+                DiskRequest::Write(file, bytes, offset_bytes)
             }
-            Operation::Sync { file } => Order::Sync(file),
+            Operation::Sync { file } => DiskRequest::Sync(file),
             other => unreachable!("not a disk operation: {other:?}"),
         };
-        let mut orders = self.shared.orders();
-        orders.waiting.push_back((token, order));
-        let all_busy = orders.idle_threads < orders.waiting.len();
-        drop(orders);
+        let mut requests = self.shared.requests();
+        requests.waiting.push_back((token, request));
+        let all_busy = requests.idle_threads < requests.waiting.len();
+        drop(requests);
         if all_busy && self.threads.len() < DISK_THREADS_MAX {
             let shared = Arc::clone(&self.shared);
             self.threads.push(std::thread::spawn(move || shared.work()));
         }
-        self.shared.ordered.notify_one();
+        self.shared.has_request.notify_one();
     }
 
-    /// The next operation that has ended.
+    /// The next finished operation.
     pub(super) fn take_done(&self) -> Option<(Token, Outcome)> {
         let (token, done) = self.shared.done.pop()?;
         let outcome = match done {
@@ -97,7 +97,6 @@ impl DiskPool {
         Some((token, outcome))
     }
 
-    /// Whether one has ended.
     pub(super) fn has_done(&self) -> bool {
         !self.shared.done.is_empty()
     }
@@ -105,8 +104,8 @@ impl DiskPool {
 
 impl Drop for DiskPool {
     fn drop(&mut self) {
-        self.shared.orders().closed = true;
-        self.shared.ordered.notify_all();
+        self.shared.requests().closed = true;
+        self.shared.has_request.notify_all();
         for thread in self.threads.drain(..) {
             let ended = thread.join();
             debug_assert!(ended.is_ok(), "a disk thread does not panic");
@@ -115,39 +114,39 @@ impl Drop for DiskPool {
 }
 
 impl Shared {
-    fn orders(&self) -> std::sync::MutexGuard<'_, Orders> {
-        self.orders.lock().unwrap_or_else(PoisonError::into_inner)
+    fn requests(&self) -> std::sync::MutexGuard<'_, RequestQueue> {
+        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn work(&self) {
-        while let Some((token, order)) = self.next() {
-            let done = order.carry_out();
+        while let Some((token, request)) = self.next() {
+            let done = request.execute();
             self.done.push((token, done));
             self.doorbell.ring();
         }
     }
 
-    /// Waits for an order; none when the pool is closed.
-    fn next(&self) -> Option<(Token, Order)> {
-        let mut orders = self.orders();
+    /// Waits for a request. Returns `None` when the pool is closed.
+    fn next(&self) -> Option<(Token, DiskRequest)> {
+        let mut requests = self.requests();
         loop {
-            if orders.closed {
+            if requests.closed {
                 return None;
             }
-            if let Some(order) = orders.waiting.pop_front() {
-                return Some(order);
+            if let Some(request) = requests.waiting.pop_front() {
+                return Some(request);
             }
-            orders.idle_threads += 1;
-            orders = self.ordered.wait(orders).unwrap_or_else(PoisonError::into_inner);
-            orders.idle_threads -= 1;
+            requests.idle_threads += 1;
+            requests = self.has_request.wait(requests).unwrap_or_else(PoisonError::into_inner);
+            requests.idle_threads -= 1;
         }
     }
 }
 
-impl Order {
-    fn carry_out(self) -> Done {
+impl DiskRequest {
+    fn execute(self) -> Done {
         match self {
-            Order::Read(file, mut buffers, offset_bytes) => {
+            DiskRequest::Read(file, mut buffers, offset_bytes) => {
                 let rooms = buffers.iter_mut().map(|buffer| IoSliceMut::new(buffer.unfilled_mut()));
                 let mut rooms: Vec<IoSliceMut<'_>> = rooms.collect();
                 let file = file.as_std();
@@ -155,13 +154,15 @@ impl Order {
                 advance_all(&mut buffers, *read.as_ref().unwrap_or(&0));
                 Done::Read(read, buffers)
             }
-            Order::Write(file, bytes, offset_bytes) => {
+            DiskRequest::Write(file, bytes, offset_bytes) => {
                 let slices: Vec<IoSlice<'_>> = bytes.slices().map(IoSlice::new).collect();
                 let written =
                     file.as_std().and_then(|file| write_vectored_at(file, &slices, offset_bytes));
                 Done::Written(written, bytes.into_buffer())
             }
-            Order::Sync(file) => Done::Synced(file.as_std().and_then(std::fs::File::sync_data)),
+            DiskRequest::Sync(file) => {
+                Done::Synced(file.as_std().and_then(std::fs::File::sync_data))
+            }
         }
     }
 }

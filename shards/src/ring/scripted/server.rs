@@ -1,5 +1,6 @@
-//! The other end of a script's outgoing connections. It responds to each request at once. A body
-//! is only counted into the receive buffers, because a real ring leaves that copy to the kernel.
+//! The server for a scripted ring's outgoing connections. It responds to each request immediately.
+//! Body bytes are counted as received but not written, because a real ring leaves that copy to the
+//! kernel.
 
 use super::placeholder;
 use crate::io::buffer::Buffer;
@@ -31,7 +32,7 @@ impl Server {
         Server { respond, connections: Vec::new() }
     }
 
-    /// Takes an operation of an outgoing connection, and returns any other.
+    /// Handles an operation on an outgoing connection, and returns any other operation.
     pub(super) fn start(
         &mut self,
         token: Token,

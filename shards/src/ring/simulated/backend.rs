@@ -1,5 +1,5 @@
-//! A ring of a simulated world, and the endpoints it opens: thin handles on the network and the disks.
-//! It decides nothing by itself; what happens, and when, is in `network` and `disk`.
+//! The simulated ring and its endpoints: thin handles to the world's network and disks. `network`
+//! and `disk` decide what happens and when.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -17,7 +17,8 @@ use crate::io::endpoint::{Delivery, Endpoint, EndpointKey};
 use crate::ring::{Completion, Operation, Outcome, Ring, RingBody, RingOptions, RingWait, Token};
 use crate::sys::provided::BufferPool;
 
-/// Head buffers of a ring on a host. A cluster has many rings, and clearing the default number would dominate its start.
+/// Head buffers of a ring on a host. A cluster has many rings, and zeroing the default number would
+/// dominate its startup time.
 const HOST_HEAD_BUFFERS: u16 = 32;
 
 pub(super) struct SimulatedRing {
@@ -41,7 +42,7 @@ impl SimulatedRing {
         SimulatedRing { network, disks, heads, number }
     }
 
-    /// Its number in its world.
+    /// The ring's index in its world.
     pub(super) fn number(&self) -> usize {
         self.number
     }
@@ -120,13 +121,14 @@ impl Ring for SimulatedRing {
     }
 
     fn turn(&mut self, wait: RingWait, completions: &mut Vec<Completion>) -> io::Result<()> {
-        // A world never lets its rings sleep: one that wants to is closing.
+        // The world never lets a ring sleep, so a ring that asks to wait is closing.
         if wait != RingWait::No {
             let mut network = self.network.borrow_mut();
             network.end_connects(self.number);
             self.disks.borrow_mut().end_ring(&mut network, self.number);
         }
-        // Not borrowed while completions are made: a dropped endpoint closes itself in the network.
+        // Release the borrow before building completions, because dropping an endpoint borrows the
+        // network.
         let ready = self.network.borrow_mut().take_ready(self.number);
         completions.extend(ready.into_iter().map(|ready| self.completion(ready)));
         Ok(())
@@ -153,7 +155,7 @@ impl Drop for SimulatedRing {
 
 /// One end of a simulated connection, or a simulated listener; closed when dropped.
 pub(crate) struct SimulatedEndpoint {
-    /// Weak, since the network keeps completions that keep endpoints.
+    /// Weak, because the network holds completions that hold endpoints.
     network: Weak<RefCell<Network>>,
     key: EndpointKey,
 }
@@ -177,7 +179,7 @@ impl SimulatedEndpoint {
         })
     }
 
-    /// Bytes sent from here that were let into the other end's window.
+    /// Bytes sent from this end that the peer's window accepted.
     pub(crate) fn taken_bytes(&self) -> io::Result<u64> {
         self.look(|socket| match socket {
             Socket::Listener(_) => 0,

@@ -1,4 +1,5 @@
-//! How well a simulated network carries: delays, pieces, windows, and connections that are reset.
+//! The parameters of the simulated network: delays, fragmentation, window size and connection
+//! resets.
 
 use std::time::Duration;
 
@@ -11,20 +12,22 @@ pub struct LinkCondition {
     pub is_cut: bool,
 }
 
-/// The network's condition, until it is set anew.
+/// The network's parameters, which apply until they are replaced.
 #[derive(Clone, Copy, Debug)]
 pub struct NetworkCondition {
-    /// The longest way between two sockets, mostly.
+    /// The longest normal delay between two sockets.
     pub delay_us_max: u64,
-    /// One in so many ways is slow.
+    /// One in this many packets is slow.
     pub slow_one_in: u64,
-    /// The longest slow way.
+    /// The longest delay of a slow packet.
     pub slow_delay_us_max: u64,
-    /// Pieces that the bytes of one send arrive in.
+    /// The most packets into which one send is split.
     pub pieces_max: usize,
-    /// Bytes sent by one end that the other has not read yet, at most; then a send waits.
+    /// The most bytes that one end may have sent and the other not yet read. A send blocks beyond
+    /// that.
     pub window_bytes: usize,
-    /// One in so many pieces is lost, and its connection reset at both ends; `None` for none.
+    /// One in this many transmissions is lost and resets its connection at both ends. `None` means
+    /// never.
     pub reset_one_in: Option<u64>,
 }
 

@@ -1,6 +1,9 @@
-//! The disks of a simulated world, and their operations in flight: when each ends, and what becomes
-//! of those that do not. Their randomness is their own, so that a disk moves nothing on the network.
-//! Begin at `drive` for what one disk does and `medium` for what is durable; tests enter by `world`.
+//! Schedules the operations of a world's disks: when each completes, and what happens to those that
+//! are interrupted. Disks have their own random generator, so disk activity does not change the
+//! network's random choices.
+//!
+//! `drive` models one disk and its faults, `medium` tracks what is durable, and `world` has the API
+//! for tests.
 
 mod condition;
 mod drive;
@@ -25,10 +28,10 @@ use crate::io::gather::GatherList;
 use crate::ring::{Operation, Outcome, Token};
 use drive::Drive;
 
-/// When an operation ends that hangs.
+/// The completion time of a hung operation.
 const NEVER: Monotonic = Monotonic(u64::MAX);
 
-/// Names a disk, and the world it is of.
+/// Identifies a disk and its world.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DiskId {
     world_seed: u64,
@@ -38,10 +41,10 @@ pub(crate) struct DiskId {
 pub(super) struct Disks {
     clock: Clock,
     world_seed: u64,
-    /// Of the disks' own seeds.
+    /// Generates each disk's seed.
     rng: Rng,
     drives: Vec<Drive>,
-    /// By when they end, and then in the order in which they began.
+    /// Ordered by completion time, then by start order.
     in_flight: BTreeMap<(Monotonic, u64), InFlight>,
     sequence: u64,
     /// The disks whose writes and syncs hang, each with whether its reads do too.
@@ -52,19 +55,19 @@ struct InFlight {
     ring: usize,
     token: Token,
     disk: usize,
-    order: Order,
+    request: DiskRequest,
 }
 
-enum Order {
+enum DiskRequest {
     Read(Vec<Buffer>, u64),
     Write(GatherList, u64),
-    /// Of the first so many of all writes.
+    /// Covers the disk's writes up to this count.
     Sync(u64),
 }
 
 impl Disks {
     pub(super) fn new(world_seed: u64, clock: Clock) -> Disks {
-        // Of the seed's complement: the world draws from the seed itself.
+        // Use the seed's complement, because the world uses the seed itself.
         let rng = Rng::from_seed(Rng::from_seed(!world_seed).next_u64());
         Disks {
             clock,
@@ -83,47 +86,49 @@ impl Disks {
         File::simulated(DiskId { world_seed: self.world_seed, number: self.drives.len() - 1 })
     }
 
-    /// Takes a disk operation. What is wrong with its file is said at once.
+    /// Starts a disk operation. It fails immediately if its file is not simulated.
     pub(super) fn start(
         &mut self,
         network: &mut Network,
         (ring, token): (usize, Token),
         operation: Operation,
     ) {
-        let (file, order) = match operation {
+        let (file, request) = match operation {
             Operation::ReadAt { file, buffers, offset_bytes } => {
-                (file, Order::Read(buffers, offset_bytes))
+                (file, DiskRequest::Read(buffers, offset_bytes))
             }
             Operation::WriteAt { file, bytes, offset_bytes } => {
-                (file, Order::Write(bytes, offset_bytes))
+                (file, DiskRequest::Write(bytes, offset_bytes))
             }
-            Operation::Sync { file } => (file, Order::Sync(0)),
+            Operation::Sync { file } => (file, DiskRequest::Sync(0)),
             other => unreachable!("not a disk operation: {other:?}"),
         };
         match file.disk() {
-            Ok(disk) => self.begin(self.number(disk), (ring, token), order),
-            Err(error) => network.complete(ring, token, order.fail(error)),
+            Ok(disk) => self.begin(self.number(disk), (ring, token), request),
+            Err(error) => network.complete(ring, token, request.fail(error)),
         }
     }
 
-    fn begin(&mut self, disk: usize, (ring, token): (usize, Token), mut order: Order) {
+    fn begin(&mut self, disk: usize, (ring, token): (usize, Token), mut request: DiskRequest) {
         let drive = &mut self.drives[disk];
         let condition = drive.condition;
-        let delay = match &mut order {
-            Order::Read(..) | Order::Write(..) => drive.draw_delay(condition.delay_us_max),
-            Order::Sync(writes) => {
+        let delay = match &mut request {
+            DiskRequest::Read(..) | DiskRequest::Write(..) => {
+                drive.draw_delay(condition.delay_us_max)
+            }
+            DiskRequest::Sync(writes) => {
                 *writes = drive.medium.write_count();
                 drive.draw_delay(condition.sync_delay_us_max)
             }
         };
         self.sequence += 1;
-        let is_read = matches!(order, Order::Read(..));
+        let is_read = matches!(request, DiskRequest::Read(..));
         let hangs = self.hung.get(&disk).is_some_and(|reads_hang| *reads_hang || !is_read);
         let end = if hangs { NEVER } else { self.clock.now().after(delay) };
-        self.in_flight.insert((end, self.sequence), InFlight { ring, token, disk, order });
+        self.in_flight.insert((end, self.sequence), InFlight { ring, token, disk, request });
     }
 
-    /// Makes the operations that hang on a disk due now, in their order.
+    /// Makes a disk's hung operations due now, in their original order.
     fn resume(&mut self, disk: usize) {
         self.hung.remove(&disk);
         let hanging = self.in_flight.extract_if((NEVER, 0).., |_, it| it.disk == disk);
@@ -136,21 +141,21 @@ impl Disks {
         self.in_flight.keys().next().map(|(at, _)| *at).filter(|at| *at != NEVER)
     }
 
-    /// Carries out what is due.
-    pub(super) fn carry_out_due(&mut self, network: &mut Network) {
+    /// Executes the operations that are due.
+    pub(super) fn process_due(&mut self, network: &mut Network) {
         let now = self.clock.now();
         while self.next_event().is_some_and(|at| at <= now) {
-            let (_, InFlight { ring, token, disk, order }) =
+            let (_, InFlight { ring, token, disk, request }) =
                 self.in_flight.pop_first().expect("just seen");
-            let name = order.name();
-            let outcome = order.carry_out(&mut self.drives[disk]);
+            let name = request.name();
+            let outcome = request.execute(&mut self.drives[disk]);
             network.trace.note(name, disk as u64, digest(&outcome));
             network.complete(ring, token, outcome);
         }
     }
 
-    /// Nobody waits for this operation any more. It is withdrawn, or goes on to its end, as one does
-    /// that a real ring has begun. False when it is none of a disk.
+    /// Cancels an operation. As on a real ring, it is either withdrawn or runs to completion.
+    /// Returns false if `token` is not a disk operation.
     pub(super) fn cancel(&mut self, network: &mut Network, ring: usize, token: Token) -> bool {
         let mut all = self.in_flight.iter();
         let found = all.find(|(_, it)| it.ring == ring && it.token == token);
@@ -162,35 +167,35 @@ impl Disks {
         {
             drive.events.withdrawn += 1;
             let cancelled = io::Error::from_raw_os_error(libc::ECANCELED);
-            network.complete(ring, token, withdrawn.order.fail(cancelled));
+            network.complete(ring, token, withdrawn.request.fail(cancelled));
         }
         true
     }
 
-    /// Ends what this ring has in flight: what it wrote may land in part. Time stands still for a ring
-    /// that closes, so there is no later moment at which it could end.
+    /// Cancels a ring's operations in flight; its writes may be partly applied. Simulated time does
+    /// not advance while a ring closes, so they cannot complete later.
     pub(super) fn end_ring(&mut self, network: &mut Network, ring: usize) {
-        for InFlight { token, disk, order, .. } in self.take(|it| it.ring == ring) {
+        for InFlight { token, disk, request, .. } in self.take(|it| it.ring == ring) {
             let drive = &mut self.drives[disk];
             drive.events.cut_short += 1;
-            if let Order::Write(bytes, offset) = &order {
+            if let DiskRequest::Write(bytes, offset) = &request {
                 drive.interrupt_write(&bytes.to_vec(), *offset);
             }
             network.trace.note("end in flight", disk as u64, u64::from(token.index));
             let cancelled = io::Error::from_raw_os_error(libc::ECANCELED);
-            network.complete(ring, token, order.fail(cancelled));
+            network.complete(ring, token, request.fail(cancelled));
         }
     }
 
-    /// Cuts the power of one disk, and puts it on again. What was in flight fails with `EIO`.
+    /// Power-cycles one disk. Its operations in flight fail with `EIO`.
     pub(super) fn crash(&mut self, network: &mut Network, disk: usize) {
         let mut writes = Vec::new();
         let mut waiting = Vec::new();
         let cut_short = self.take(|it| it.disk == disk);
         self.drives[disk].events.cut_short += cut_short.len() as u64;
-        for InFlight { ring, token, order, .. } in cut_short {
-            match order {
-                Order::Write(bytes, offset) => {
+        for InFlight { ring, token, request, .. } in cut_short {
+            match request {
+                DiskRequest::Write(bytes, offset) => {
                     waiting.push((ring, token));
                     writes.push((bytes, offset));
                 }
@@ -201,7 +206,7 @@ impl Disks {
         drive.crash(&writes);
         network.trace.note("crash", disk as u64, drive.events.lost_writes);
         for ((ring, token), (bytes, offset)) in waiting.into_iter().zip(writes) {
-            network.complete(ring, token, Order::Write(bytes, offset).fail(broken()));
+            network.complete(ring, token, DiskRequest::Write(bytes, offset).fail(broken()));
         }
     }
 
@@ -221,37 +226,37 @@ impl Disks {
     }
 }
 
-impl Order {
+impl DiskRequest {
     fn name(&self) -> &'static str {
         match self {
-            Order::Read(..) => "read",
-            Order::Write(..) => "write",
-            Order::Sync(_) => "sync",
+            DiskRequest::Read(..) => "read",
+            DiskRequest::Write(..) => "write",
+            DiskRequest::Sync(_) => "sync",
         }
     }
 
-    fn carry_out(self, drive: &mut Drive) -> Outcome {
+    fn execute(self, drive: &mut Drive) -> Outcome {
         match self {
-            Order::Read(mut buffers, offset) => {
+            DiskRequest::Read(mut buffers, offset) => {
                 Outcome::Read(drive.read(&mut buffers, offset), buffers)
             }
-            Order::Write(bytes, offset) => {
+            DiskRequest::Write(bytes, offset) => {
                 Outcome::Written(drive.write(&bytes, offset), bytes.into_buffer())
             }
-            Order::Sync(writes) => Outcome::Synced(drive.sync(writes)),
+            DiskRequest::Sync(writes) => Outcome::Synced(drive.sync(writes)),
         }
     }
 
     fn fail(self, error: io::Error) -> Outcome {
         match self {
-            Order::Read(buffers, _) => Outcome::Read(Err(error), buffers),
-            Order::Write(bytes, _) => Outcome::Written(Err(error), bytes.into_buffer()),
-            Order::Sync(_) => Outcome::Synced(Err(error)),
+            DiskRequest::Read(buffers, _) => Outcome::Read(Err(error), buffers),
+            DiskRequest::Write(bytes, _) => Outcome::Written(Err(error), bytes.into_buffer()),
+            DiskRequest::Sync(_) => Outcome::Synced(Err(error)),
         }
     }
 }
 
-/// What of an outcome goes into the trace.
+/// The value that the trace records for an outcome.
 fn digest(outcome: &Outcome) -> u64 {
     let number = |error: &io::Error| error.raw_os_error().unwrap_or(0) as u64;
     match outcome {

@@ -18,9 +18,9 @@ const DRIFT_SHIFT: u32 = 20;
 /// How a host's clock differs from the world's.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ClockSkew {
-    /// How far its wall time is ahead; negative if it is behind.
+    /// The offset of the host's wall time; negative if it is behind.
     pub wall_offset_ms: i64,
-    /// How much faster it runs, in parts per 2^20; negative if it is slower.
+    /// How much faster the host's clock runs, in parts per 2^20; negative if it is slower.
     pub drift: i16,
 }
 
@@ -39,23 +39,22 @@ struct State {
 }
 
 impl SimulatedHost {
-    /// Its address, from which its connections come.
+    /// The source address of the host's connections.
     pub fn ip(&self) -> IpAddr {
         self.0.ip
     }
 
-    /// Its clock, which its reactors' timers go by.
+    /// The clock that the host's timers use.
     pub fn clock(&self) -> Clock {
         self.0.clock.clone()
     }
 
-    /// Stops or continues it, as `SIGSTOP` and `SIGCONT` do: no task or timer runs, while its clock goes on
-    /// and its kernel still accepts connections and buffers bytes.
+    /// Pauses or resumes the host, as `SIGSTOP` and `SIGCONT` do. No task or timer runs during a
+    /// pause, but its clock advances, and its kernel still accepts connections and buffers bytes.
     pub fn set_paused(&self, is_paused: bool) {
         self.0.is_paused.set(is_paused);
     }
 
-    /// Whether it is stopped.
     pub fn is_paused(&self) -> bool {
         self.0.is_paused.get()
     }
@@ -65,7 +64,7 @@ impl SimulatedHost {
         self.0.clock.advance_to(Monotonic(((elapsed * self.0.rate) >> DRIFT_SHIFT) as u64));
     }
 
-    /// The first moment of the world at which this host's clock shows `time`.
+    /// The earliest world time at which this host's clock shows `time`.
     pub(super) fn to_world_time(&self, time: Monotonic) -> Monotonic {
         let elapsed = (u128::from(time.0) << DRIFT_SHIFT).div_ceil(self.0.rate);
         Monotonic(self.0.started_at.0.saturating_add(u64::try_from(elapsed).unwrap_or(u64::MAX)))
@@ -73,7 +72,7 @@ impl SimulatedHost {
 }
 
 impl SimulatedWorld {
-    /// Starts a host. An address that was silent since a power cut answers again.
+    /// Starts a host. If its address has been silent since a power cut, it responds again.
     pub fn add_host(&self, ip: IpAddr, skew: ClockSkew) -> SimulatedHost {
         let wall = UnixMillis(self.clock.wall().0.saturating_add_signed(skew.wall_offset_ms));
         let host = SimulatedHost(Rc::new(State {
@@ -103,8 +102,8 @@ impl SimulatedWorld {
         self.hosts.borrow_mut().retain(|other| !is_it(other));
     }
 
-    /// Ends a host as a power cut does: what it has sent and has not arrived is lost, and its address is
-    /// silent until another host starts there. Only then are connections to it reset, if they carry bytes.
+    /// Stops a host as a power cut does. Its packets in flight are lost, and its address is silent
+    /// until another host starts there. Only then are connections to it reset, if they carry bytes.
     pub fn power_off_host(&self, host: &SimulatedHost) {
         self.network.borrow_mut().power_off(host.ip());
         self.kill_host(host);
@@ -121,8 +120,8 @@ impl SimulatedWorld {
         self.network.borrow_mut().set_dialable(address, is_dialable);
     }
 
-    /// Makes a route drop packets of more than so many bytes without a word, or with `None` ends that. A connection
-    /// stalls at its first such packet, as with a wrong MTU.
+    /// Makes a route silently drop packets larger than `bytes_max`; `None` removes the limit. A
+    /// connection stalls at its first such packet, as with a wrong MTU.
     pub fn limit_packets(&self, from: IpAddr, to: IpAddr, bytes_max: Option<usize>) {
         self.network.borrow_mut().limit_packets((from, to), bytes_max);
     }

@@ -1,5 +1,6 @@
-//! The simulated network: listeners, streams, and what is under way between them. Delays and the
-//! pieces that bytes arrive in come from the seed; the order of one direction is kept, as TCP does.
+//! The simulated network: listeners, streams, and the packets in flight between them. The seed
+//! determines delays and how sends are split into packets. As in TCP, each direction preserves
+//! order.
 
 mod link;
 mod packet;
@@ -21,15 +22,15 @@ use crate::io::endpoint::{Delivery, EndpointKey};
 use crate::ring::{Completion, Outcome, Token};
 use crate::sys::provided::BufferPool;
 use link::Links;
-use packet::{UnderWay, What};
+use packet::{Packet, ScheduledPacket};
 
-/// The shortest way between two sockets.
+/// The shortest delay between two sockets.
 const DELAY_US_MIN: u64 = 20;
-/// Heads that one socket gives at a time; others get their turn in between.
-const HEADS_A_ROUND_MAX: usize = 4;
+/// Receives that one socket completes per round, so that it cannot starve the others.
+const HEADS_PER_ROUND_MAX: usize = 4;
 /// Connections that wait for a listener; more are refused.
 const BACKLOG_MAX: usize = 1024;
-/// Ports that are given out when none is asked for.
+/// The first ephemeral port.
 const PORT_FIRST: u16 = 10_000;
 
 pub(super) struct Network {
@@ -44,7 +45,7 @@ pub(super) struct Network {
     links: Links,
     next_key: i32,
     next_port: u16,
-    under_way: BinaryHeap<Reverse<UnderWay>>,
+    in_flight: BinaryHeap<Reverse<ScheduledPacket>>,
     sequence: u64,
     rings: Vec<RingState>,
 }
@@ -67,11 +68,11 @@ struct RingState {
     sockets: BTreeSet<EndpointKey>,
     heads: Rc<BufferPool>,
     ready: Vec<Ready>,
-    /// Sockets that may give more in the next turn.
+    /// Sockets that may have more data in the next turn.
     again: VecDeque<EndpointKey>,
 }
 
-/// A completion, whose endpoint is made when it is taken.
+/// A pending completion. Its endpoint, if any, is created when the ring takes it.
 pub(super) enum Ready {
     Done(Completion),
     Accepted { token: Token, socket: EndpointKey },
@@ -92,7 +93,7 @@ impl Network {
             links: Links::default(),
             next_key: 0,
             next_port: PORT_FIRST,
-            under_way: BinaryHeap::new(),
+            in_flight: BinaryHeap::new(),
             sequence: 0,
             rings: Vec::new(),
         }
@@ -104,11 +105,11 @@ impl Network {
         self.rings.len() - 1
     }
 
-    /// Ends what no socket has yet and a closing ring waits for: its connects.
+    /// Cancels the pending connects of a closing ring, which belong to no socket yet.
     pub(super) fn end_connects(&mut self, ring: usize) {
         let mut ended = self.links.take_connects(ring, |_| true);
-        self.under_way.retain(|Reverse(under_way)| match under_way.what {
-            What::Connect { ring: of, token, .. } if of == ring => {
+        self.in_flight.retain(|Reverse(in_flight)| match in_flight.packet {
+            Packet::Connect { ring: of, token, .. } if of == ring => {
                 ended.push(token);
                 false
             }
@@ -120,7 +121,7 @@ impl Network {
         }
     }
 
-    /// Closes all sockets of a ring that has ended, as the system does for a process.
+    /// Closes all sockets of a ring that has ended, as the kernel does when a process exits.
     pub(super) fn remove_ring(&mut self, ring: usize) {
         let state = &mut self.rings[ring];
         state.ready.clear();
@@ -148,7 +149,7 @@ impl Network {
 
     pub(super) fn accept(&mut self, token: Token, listener: EndpointKey) {
         self.listener(listener).acceptor = Some(token);
-        self.give_connections(listener);
+        self.deliver_connections(listener);
     }
 
     pub(super) fn connect(&mut self, ring: usize, token: Token, address: SocketAddr) {
@@ -157,26 +158,26 @@ impl Network {
             true => self.clock.now(),
             false => self.arrival().after(2 * latency.unwrap_or_default()),
         };
-        self.send_off(at, What::Connect { ring, token, address });
+        self.schedule(at, Packet::Connect { ring, token, address });
     }
 
     pub(super) fn read(&mut self, key: EndpointKey, reader: Reader) {
         let stream = self.stream(key).expect("open while it has operations");
         assert!(stream.reader.replace(reader).is_none(), "one receive at a time");
-        self.give_bytes(key);
+        self.deliver_bytes(key);
     }
 
     pub(super) fn write(&mut self, key: EndpointKey, writer: Writer) {
         let stream = self.stream(key).expect("open while it has operations");
         assert!(stream.writer.replace(writer).is_none(), "one send at a time");
-        self.move_bytes(key);
+        self.flush_writer(key);
     }
 
     pub(super) fn complete(&mut self, ring: usize, token: Token, outcome: Outcome) {
         self.rings[ring].ready.push(Ready::Done(Completion { token, outcome, more: false }));
     }
 
-    /// Takes an operation back; false when there is none of this token.
+    /// Cancels the operation with this token, if it is waiting.
     pub(super) fn cancel(&mut self, ring: usize, token: Token) {
         let cancelled = || io::Error::from_raw_os_error(libc::ECANCELED);
         let mut keys = self.rings[ring].sockets.iter();
@@ -200,16 +201,16 @@ impl Network {
         let Some(stream) = self.stream(key) else { return };
         if !std::mem::replace(&mut stream.shut, true) {
             let other = stream.other;
-            self.send_to(other, What::End { to: other });
-            // What is being sent fails, as on a real socket.
-            self.move_bytes(key);
+            self.send_to(other, Packet::End { to: other });
+            // A send in progress fails, as on a real socket.
+            self.flush_writer(key);
         }
     }
 
     pub(super) fn end_reading(&mut self, key: EndpointKey) {
         if let Some(stream) = self.stream(key) {
             stream.ended = true;
-            self.give_bytes(key);
+            self.deliver_bytes(key);
         }
     }
 
@@ -219,10 +220,10 @@ impl Network {
             Some(Socket::Stream(stream)) => {
                 self.rings[stream.ring].sockets.remove(&key);
                 let to = stream.other;
-                // As TCP does: bytes that nobody will read reset the connection.
+                // As in TCP, closing with unread data resets the connection.
                 let is_orderly = stream.arrived.is_empty() && !stream.resets_on_close;
-                let what = if is_orderly { What::End { to } } else { What::Reset { to } };
-                self.send_to(to, what);
+                let packet = if is_orderly { Packet::End { to } } else { Packet::Reset { to } };
+                self.send_to(to, packet);
             }
             Some(Socket::Listener(listener)) => {
                 self.rings[listener.ring].sockets.remove(&key);
@@ -241,7 +242,8 @@ impl Network {
         }
     }
 
-    /// How far a stream's bytes have come. Nothing is known of the window of an end that has closed.
+    /// A stream's delivery progress. If the peer has closed, its window is unknown and is reported
+    /// as the configured size.
     pub(super) fn delivery(&mut self, key: EndpointKey) -> Option<Delivery> {
         let &mut Stream { taken_bytes, reset, other, .. } = self.stream(key)?;
         let window_bytes = self.condition.window_bytes;
@@ -254,10 +256,10 @@ impl Network {
         })
     }
 
-    /// What has completed on one ring since the last call.
+    /// Takes a ring's completions since the last call.
     pub(super) fn take_ready(&mut self, ring: usize) -> Vec<Ready> {
         for key in std::mem::take(&mut self.rings[ring].again) {
-            self.give_bytes(key);
+            self.deliver_bytes(key);
         }
         std::mem::take(&mut self.rings[ring].ready)
     }
@@ -271,47 +273,47 @@ impl Network {
     }
 
     fn next_arrival(&self) -> Option<Monotonic> {
-        self.under_way.peek().map(|Reverse(first)| first.at)
+        self.in_flight.peek().map(|Reverse(first)| first.at)
     }
 
-    /// Lets arrive what is due.
-    pub(super) fn carry_out_due(&mut self) {
+    /// Processes the packets and releases that are due.
+    pub(super) fn process_due(&mut self) {
         let now = self.clock.now();
         self.release_due();
         while self.next_arrival().is_some_and(|at| at <= now) {
-            let Reverse(first) = self.under_way.pop().expect("just seen");
-            self.pass(first.what);
+            let Reverse(first) = self.in_flight.pop().expect("just seen");
+            self.pass(first.packet);
         }
     }
 
-    fn arrive(&mut self, what: What) {
-        match what {
-            What::Connect { ring, token, address } => self.arrive_connect(ring, token, address),
-            What::Bytes { to, bytes } => {
+    fn arrive(&mut self, packet: Packet) {
+        match packet {
+            Packet::Connect { ring, token, address } => self.arrive_connect(ring, token, address),
+            Packet::Bytes { to, bytes } => {
                 self.trace.note("bytes", to.0 as u64, hash_bytes(&bytes));
                 match self.stream(to) {
                     Some(stream) => {
-                        stream.under_way_bytes -= bytes.len();
+                        stream.in_flight_bytes -= bytes.len();
                         stream.arrived.extend(bytes);
-                        self.give_bytes(to);
+                        self.deliver_bytes(to);
                     }
-                    None => self.answer_with_reset(to),
+                    None => self.respond_with_reset(to),
                 }
             }
-            What::End { to } => {
+            Packet::End { to } => {
                 self.trace.note("end", to.0 as u64, 0);
                 if let Some(stream) = self.stream(to) {
                     stream.ended = true;
-                    self.give_bytes(to);
-                    self.move_bytes(to);
+                    self.deliver_bytes(to);
+                    self.flush_writer(to);
                 }
             }
-            What::Reset { to } => {
+            Packet::Reset { to } => {
                 self.trace.note("reset", to.0 as u64, 0);
                 if let Some(stream) = self.stream(to) {
                     stream.reset = true;
-                    self.give_bytes(to);
-                    self.move_bytes(to);
+                    self.deliver_bytes(to);
+                    self.flush_writer(to);
                 }
             }
         }
@@ -339,10 +341,10 @@ impl Network {
         assert_eq!(self.add_socket(owner, other), server, "numbered in turn");
         self.rings[ring].ready.push(Ready::Connected { token, socket: client });
         self.listener(listener).backlog.push_back(server);
-        self.give_connections(listener);
+        self.deliver_connections(listener);
     }
 
-    fn give_connections(&mut self, key: EndpointKey) {
+    fn deliver_connections(&mut self, key: EndpointKey) {
         let listener = self.listener(key);
         let Some(token) = listener.acceptor else { return };
         let ring = listener.ring;
@@ -351,12 +353,12 @@ impl Network {
         self.rings[ring].ready.extend(accepted);
     }
 
-    /// Gives a stream's reader what has arrived, and lets the other end send on.
-    fn give_bytes(&mut self, key: EndpointKey) {
+    /// Passes arrived bytes to a stream's reader, then lets the peer continue sending.
+    fn deliver_bytes(&mut self, key: EndpointKey) {
         for round in 0.. {
             let Some(Socket::Stream(stream)) = self.sockets.get_mut(&key) else { return };
             let RingState { heads, ready, again, .. } = &mut self.rings[stream.ring];
-            if round == HEADS_A_ROUND_MAX {
+            if round == HEADS_PER_ROUND_MAX {
                 again.push_back(key);
                 break;
             }
@@ -364,12 +366,12 @@ impl Network {
             ready.push(Ready::Done(Completion { token, outcome, more }));
         }
         if let Some(other) = self.stream(key).map(|stream| stream.other) {
-            self.move_bytes(other);
+            self.flush_writer(other);
         }
     }
 
-    /// Sends off what a stream's writer has, as far as the other end's window allows.
-    fn move_bytes(&mut self, key: EndpointKey) {
+    /// Sends a stream's pending data, as far as the peer's window allows.
+    fn flush_writer(&mut self, key: EndpointKey) {
         let Some(stream) = self.stream(key) else { return };
         let (ring, other) = (stream.ring, stream.other);
         if stream.reset || stream.shut {
@@ -380,7 +382,7 @@ impl Network {
             return;
         }
         let Some(mut writer) = stream.writer.take() else { return };
-        // What is sent to a closed end is never acknowledged. It gets lost, and answered by a reset.
+        // Data sent to a closed peer is never acknowledged. It is lost and causes a reset.
         let window_bytes = self.condition.window_bytes;
         let window = self.stream(other).map(|other| other.window_bytes(window_bytes));
         let bytes = writer.take(window.unwrap_or(usize::MAX));
@@ -388,8 +390,8 @@ impl Network {
             stream.taken_bytes += bytes.len() as u64;
         }
         if !bytes.is_empty() && !self.is_instant(key) && self.breaks() {
-            self.send_to(other, What::Reset { to: other });
-            self.send_to(key, What::Reset { to: key });
+            self.send_to(other, Packet::Reset { to: other });
+            self.send_to(key, Packet::Reset { to: key });
         } else {
             self.send_pieces(other, &bytes);
         }
@@ -418,36 +420,36 @@ impl Network {
             let (first, rest) = bytes.split_at(length);
             bytes = rest;
             if let Some(stream) = self.stream(to) {
-                stream.under_way_bytes += first.len();
+                stream.in_flight_bytes += first.len();
             }
-            self.send_to(to, What::Bytes { to, bytes: first.to_vec() });
+            self.send_to(to, Packet::Bytes { to, bytes: first.to_vec() });
         }
     }
 
-    fn answer_with_reset(&mut self, closed: EndpointKey) {
+    fn respond_with_reset(&mut self, closed: EndpointKey) {
         let other = self.sockets.iter().find_map(|(key, socket)| match socket {
             Socket::Stream(stream) if stream.other == closed => Some(*key),
             _ => None,
         });
         if let Some(to) = other {
-            self.send_to(to, What::Reset { to });
+            self.send_to(to, Packet::Reset { to });
         }
     }
 
-    /// Sends something to a stream, after all that was sent to it before.
-    fn send_to(&mut self, to: EndpointKey, what: What) {
+    /// Schedules a packet to arrive after all earlier packets to the same stream.
+    fn send_to(&mut self, to: EndpointKey, packet: Packet) {
         let mut at = if self.is_instant(to) { self.clock.now() } else { self.arrival() };
         if let Some(Socket::Stream(stream)) = self.sockets.get_mut(&to) {
             let latency = self.links.latency((stream.peer.ip(), stream.local.ip()));
             at = at.after(latency).max(stream.last_arrival);
             stream.last_arrival = at;
         }
-        self.send_off(at, what);
+        self.schedule(at, packet);
     }
 
-    fn send_off(&mut self, at: Monotonic, what: What) {
+    fn schedule(&mut self, at: Monotonic, packet: Packet) {
         self.sequence += 1;
-        self.under_way.push(Reverse(UnderWay { at, sequence: self.sequence, what }));
+        self.in_flight.push(Reverse(ScheduledPacket { at, sequence: self.sequence, packet }));
     }
 
     fn arrival(&mut self) -> Monotonic {

@@ -1,5 +1,5 @@
-//! One end of a simulated connection: bytes that have arrived, and the operations that wait for them
-//! or for the other end's window. Pure state; `network` moves the bytes.
+//! One end of a simulated connection: the bytes that have arrived, and the operations that wait for
+//! data or for the peer's window. `network` moves the bytes.
 
 use std::collections::VecDeque;
 use std::io::{self, Read};
@@ -21,19 +21,19 @@ pub(super) struct Stream {
     pub(super) peer: SocketAddr,
     pub(super) other: EndpointKey,
     pub(super) arrived: VecDeque<u8>,
-    /// Bytes that the other end has sent and that are still on their way.
-    pub(super) under_way_bytes: usize,
-    /// When the last thing sent to this end arrives: nothing overtakes it.
+    /// Bytes that the peer has sent and that have not arrived yet.
+    pub(super) in_flight_bytes: usize,
+    /// The arrival time of the last packet to this end. Later packets must not overtake it.
     pub(super) last_arrival: Monotonic,
-    /// The other end sends no more.
+    /// The peer has finished sending.
     pub(super) ended: bool,
-    /// This end sends no more.
+    /// This end has finished sending.
     pub(super) shut: bool,
     pub(super) reset: bool,
     pub(super) resets_on_close: bool,
-    /// The other end's host lost its power: nothing that it sent arrives any more.
+    /// The peer's host lost power, so nothing that it sent will arrive.
     pub(super) is_orphaned: bool,
-    /// Bytes sent from this end that the other's window let in.
+    /// Bytes sent from this end that the peer's window accepted.
     pub(super) taken_bytes: u64,
     pub(super) reader: Option<Reader>,
     pub(super) writer: Option<Writer>,
@@ -51,8 +51,8 @@ pub(super) struct Writer {
     pub(super) sent_bytes: usize,
 }
 
-/// What a reader has got: whose, what, and whether more follows.
-pub(super) type Given = (Token, Outcome, bool);
+/// A token, its outcome, and whether more completions follow.
+pub(super) type StreamCompletion = (Token, Outcome, bool);
 
 impl Stream {
     pub(super) fn new(ring: usize, addresses: [SocketAddr; 2], other: EndpointKey) -> Stream {
@@ -63,7 +63,7 @@ impl Stream {
             peer,
             other,
             arrived: VecDeque::new(),
-            under_way_bytes: 0,
+            in_flight_bytes: 0,
             last_arrival: Monotonic(0),
             ended: false,
             shut: false,
@@ -76,13 +76,13 @@ impl Stream {
         }
     }
 
-    /// Bytes that the other end may still send into a window.
+    /// The free part of this end's receive window, whose size is `window_bytes`.
     pub(super) fn window_bytes(&self, window_bytes: usize) -> usize {
-        window_bytes.saturating_sub(self.arrived.len() + self.under_way_bytes)
+        window_bytes.saturating_sub(self.arrived.len() + self.in_flight_bytes)
     }
 
-    /// Gives the reader what there is, once.
-    pub(super) fn read(&mut self, heads: &Rc<BufferPool>) -> Option<Given> {
+    /// Completes one receive, if there is data, an end of stream or a reset.
+    pub(super) fn read(&mut self, heads: &Rc<BufferPool>) -> Option<StreamCompletion> {
         if self.arrived.is_empty() && !self.ended && !self.reset {
             return None;
         }
@@ -134,13 +134,13 @@ impl Stream {
         }
     }
 
-    /// The other end is gone: whoever waits here is told.
-    pub(super) fn fail_writer(&mut self) -> Option<Given> {
+    /// Fails the pending send with `ECONNRESET`.
+    pub(super) fn fail_writer(&mut self) -> Option<StreamCompletion> {
         let writer = self.writer.take()?;
         Some((writer.token, Outcome::Sent(Err(reset()), writer.parts), false))
     }
 
-    /// Takes back the operation of this token.
+    /// Cancels the operation with this token.
     pub(super) fn cancel(&mut self, token: Token) -> Option<Outcome> {
         let cancelled = || io::Error::from_raw_os_error(libc::ECANCELED);
         let reads = match &self.reader {

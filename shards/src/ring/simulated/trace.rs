@@ -1,4 +1,4 @@
-//! What has happened in a simulated world: a running hash, and the events themselves if wanted.
+//! The event trace of a simulated world: a running hash, and optionally the events themselves.
 
 use nilas_base::{Clock, Monotonic};
 
@@ -6,16 +6,13 @@ const HASH_OFFSET: u64 = 0xCBF2_9CE4_8422_2325;
 /// An odd constant of good dispersion (the 64-bit golden ratio).
 const HASH_FACTOR: u64 = 0x9E37_79B9_7F4A_7C15;
 
-/// One event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceEvent {
-    /// When.
     pub at: Monotonic,
-    /// What.
     pub what: &'static str,
-    /// Whose: a socket's or a ring's number, mostly.
+    /// Usually the number of a socket or a ring.
     pub whose: u64,
-    /// How much: a length, a hash of bytes, an error's number.
+    /// A length, a hash of bytes, or an error number.
     pub how_much: u64,
 }
 

@@ -1,16 +1,16 @@
-//! The anonymous mapping that holds an arena.
-//! It asks for huge pages, and is touched only as its slots are used.
+//! The anonymous mapping that holds an arena. It requests huge pages, and its memory is touched
+//! only as slots are used.
 
 use std::io;
 use std::ptr::NonNull;
 
-/// Zeroed bytes of our own, given back when dropped.
+/// Owned, zeroed memory that is unmapped on drop.
 pub(super) struct Mapping {
     pub(super) base: NonNull<u8>,
     bytes: usize,
 }
 
-// SAFETY: plain memory, owned; who may read or write which byte is ruled by `SlotMemory`.
+// SAFETY: plain memory, owned; `SlotMemory` controls all access to its bytes.
 unsafe impl Send for Mapping {}
 // SAFETY: as above; `&Mapping` itself reads and writes nothing.
 unsafe impl Sync for Mapping {}
@@ -33,7 +33,7 @@ impl Mapping {
         if base == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
-        // A kernel without huge pages refuses the advice; the arena works all the same.
+        // A kernel without huge pages rejects the advice, and the arena works without them.
         // SAFETY: the range is the mapping just made, and the advice changes no byte.
         let _ = unsafe { libc::madvise(base, bytes, libc::MADV_HUGEPAGE) };
         let base = NonNull::new(base.cast()).expect("the kernel never maps at null unasked");
@@ -51,7 +51,7 @@ impl Drop for Mapping {
     }
 }
 
-/// Miri knows no advice on mappings; the heap gives the same zeroed bytes.
+/// Miri does not support `madvise`, so use zeroed heap memory instead.
 #[cfg(miri)]
 impl Mapping {
     pub(super) fn new(bytes: usize) -> io::Result<Mapping> {

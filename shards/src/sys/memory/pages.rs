@@ -1,12 +1,13 @@
-//! The pages behind an arena's slots, where the kernel keeps references to them.
+//! Manages the arena's pages in the two cases where the kernel keeps references to them.
 //!
-//! **Splicing.** A socket may hold a spliced page long after the lease has ended, and nothing says how long. So the pages
-//! of a slot that may have been spliced, a *hot* one, are replaced before the slot is used again. A socket that holds part
-//! of a replaced huge page keeps all of it, outside the budget. Hot slots therefore stay on huge pages only as far as the
-//! machine could spare those pages a second time; the others are split.
+//! **Splicing.** A socket may hold a spliced page long after the lease has ended, and the kernel
+//! does not report when it lets go. So the pages of a *hot* slot, one that may have been spliced,
+//! are replaced before the slot is reused. A socket that holds part of a replaced huge page retains
+//! all of it, outside the memory budget. Hot slots therefore stay on huge pages only while the
+//! machine has spare memory for a second copy of those pages. The other huge pages are split.
 //!
-//! **Registration.** A ring that has registered memory reads into the pages that were there at that moment. Those must
-//! never be replaced, so such slots never become hot.
+//! **Registration.** A ring with registered memory reads into the pages that were mapped when it
+//! was registered. Those pages must never be replaced, so their slots never become hot.
 
 use std::io;
 use std::ops::Range;
@@ -18,21 +19,23 @@ use super::{Shared, SlotMemory, SlotNumber};
 
 /// Large copies after which a slot is hot. Replacing its pages costs about as much as ten copies.
 const HOT_COPIES_MIN: u8 = 12;
-/// With base pages of 4 KiB. Larger ones have huge pages that are too large to spare.
+/// The huge page size with base pages of 4 KiB. With larger base pages, huge pages are too large to
+/// duplicate.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 #[derive(Default)]
 pub(super) struct Pages {
-    /// The first so many slots may become hot.
+    /// Slots below this index may become hot.
     spliceable_slots: usize,
-    /// The first so many slots get no new huge pages.
+    /// Slots below this index get no new huge pages.
     unmerged_slots: usize,
-    /// The huge pages that hot slots have kept, by number, and whether each is still whole.
+    /// The huge pages that hot slots were allowed to keep, by number, and whether each is still
+    /// unsplit.
     kept: HashMap<usize, bool>,
     kept_max: usize,
 }
 
-/// Slots in a row. It keeps them mapped, and gives no access to their bytes.
+/// A range of consecutive slots. It keeps them mapped, but gives no access to their bytes.
 #[derive(Clone)]
 pub(crate) struct ArenaRange {
     addresses: Range<usize>,
@@ -46,7 +49,7 @@ impl ArenaRange {
 }
 
 impl SlotMemory {
-    /// Lets slots become hot. It fails if they share pages, or if the memory is locked.
+    /// Lets slots become hot. Fails if slots share pages, or if the memory is locked.
     pub(crate) fn enable_splicing(&mut self, page_bytes: usize) -> io::Result<()> {
         if !self.slot_bytes.is_multiple_of(page_bytes) {
             let slot_bytes = self.slot_bytes;
@@ -61,7 +64,7 @@ impl SlotMemory {
         Ok(())
     }
 
-    /// Lets hot slots keep so many bytes of huge pages.
+    /// Lets hot slots keep up to `bytes` of huge pages.
     pub(crate) fn spare_huge_pages(&mut self, bytes: usize) {
         self.pages.kept_max = bytes / HUGE_PAGE_BYTES;
     }
@@ -120,12 +123,13 @@ impl SlotMemory {
         self.advise(slot.index()..slot.index() + 1, libc::MADV_DONTNEED)
     }
 
-    /// Kernels without huge pages refuse.
+    /// Errors are ignored, because kernels without huge pages reject the advice.
     fn split_huge_page(&mut self, slot: SlotNumber) {
         let end = slot.index() + 1;
         // Advice on a part of a huge page splits it.
         let _ = self.advise(slot.index()..end, libc::MADV_COLD);
-        // Keeps it from being merged again; for a whole prefix, since a process may have only so many mappings.
+        // Prevent it from being merged again. The advice covers all slots up to this one, because a
+        // process's number of mappings is limited.
         if end > self.pages.unmerged_slots {
             let _ = self.advise(self.pages.unmerged_slots..end, libc::MADV_NOHUGEPAGE);
             self.pages.unmerged_slots = end;
@@ -144,7 +148,8 @@ impl SlotMemory {
 }
 
 impl Pages {
-    /// Whether a huge page may stay whole. One that was kept counts for good, since a socket may still hold it.
+    /// Whether a huge page may stay unsplit. Once kept, a page counts towards the limit
+    /// permanently, since a socket may still hold it.
     fn keep(&mut self, page: usize) -> bool {
         if self.kept.len() < self.kept_max {
             self.kept.entry(page).or_insert(true);

@@ -1,4 +1,5 @@
-//! What memory, slots and leases promise, across threads and after their owner's end.
+//! Tests of the guarantees of slots and leases, including across threads and after their owner has
+//! been dropped.
 
 use std::sync::mpsc;
 use std::thread;
@@ -63,7 +64,7 @@ fn unfilled_bytes_are_not_leased() {
 
 #[test]
 #[should_panic(expected = "a slot holds no more than its size")]
-fn a_slot_does_not_run_over() {
+fn a_slot_cannot_overflow() {
     let (mut memory, _) = memory(2, 4);
     let slot = first_slot(&memory);
     memory.append(slot, &[1; 10]);
@@ -71,7 +72,7 @@ fn a_slot_does_not_run_over() {
 }
 
 #[test]
-fn no_more_leases_are_out_than_the_queue_has_places() {
+fn outstanding_leases_are_limited_by_the_return_queue() {
     let (mut memory, _) = memory(1, 2);
     let slot = first_slot(&memory);
     memory.append(slot, b"x");
@@ -151,7 +152,7 @@ fn slots_reused_under_readers_on_other_threads_never_show_other_bytes() {
 }
 
 #[test]
-fn a_room_is_written_by_one_and_read_when_it_is_accepted() {
+fn a_slot_room_has_one_writer_and_is_readable_once_accepted() {
     let (mut memory, _) = memory(2, 4);
     let slot = first_slot(&memory);
     let mut room = memory.lend(slot).expect("nothing is out");
@@ -170,7 +171,7 @@ fn a_room_is_written_by_one_and_read_when_it_is_accepted() {
 }
 
 #[test]
-fn a_room_that_nobody_accepts_goes_home_empty() {
+fn a_dropped_slot_room_leaves_its_slot_empty() {
     let (mut memory, doorbell) = memory(1, 1);
     let slot = first_slot(&memory);
     let room = memory.lend(slot).expect("nothing is out");

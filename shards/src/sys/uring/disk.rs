@@ -1,8 +1,9 @@
-//! Cheaper reads of the cache devices.
+//! Fast paths for reading the cache devices.
 //!
-//! A registered device and registered memory spare the kernel its lookup of the file and the pinning of pages at each
-//! read. A drive with poll queues spares it the interrupt. A polling ring takes no socket operations, so polled reads go
-//! through a second ring, and the shard does not sleep while one is in flight. Writes use neither path.
+//! With a registered device and registered memory, the kernel need not look up the file or pin
+//! pages for each read. A drive with poll queues also avoids the interrupt. A polling ring cannot
+//! run socket operations, so polled reads use a second ring, and the shard does not sleep while one
+//! is in flight, unless the drive stalls. Writes use neither path.
 
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
@@ -13,7 +14,7 @@ use io_uring::types::Fd;
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
 
 use super::submission::room;
-use super::{Held, InFlight, is_passing};
+use super::{Held, InFlight, is_transient};
 use crate::io::file::File;
 use crate::io::paths::{IoPath, IoPaths, PathRequest, PathState};
 use crate::ring::RingWait;
@@ -21,9 +22,10 @@ use crate::sys::memory::ArenaRange;
 
 /// Polled reads in flight. Further ones go through the main ring.
 const POLLED_READS_MAX: u32 = 128;
-/// Polls in a row without a completion, some milliseconds' worth, after which the drive is taken to stall.
-const POLLS_IN_VAIN_MAX: u32 = 10_000;
-/// How long the shard may then sleep between two polls.
+/// Consecutive polls without a completion (a few milliseconds) after which the drive counts as
+/// stalled.
+const EMPTY_POLLS_MAX: u32 = 10_000;
+/// How long the shard may sleep between polls of a stalled drive.
 const STALLED_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The paths that an operation has taken.
@@ -35,7 +37,7 @@ pub(super) struct Route {
 
 #[derive(Default)]
 pub(super) struct DiskPaths {
-    /// Of the main ring.
+    /// The main ring's registrations.
     registered: Registered,
     polled: Option<Box<PolledRing>>,
 }
@@ -43,7 +45,8 @@ pub(super) struct DiskPaths {
 /// What one ring has registered.
 #[derive(Default)]
 struct Registered {
-    /// In the order of the ring's table. Holding them keeps their descriptors from naming other files.
+    /// In the order of the ring's file table. Holding the files prevents their descriptors from
+    /// being reused.
     devices: Vec<File>,
     memory: Option<ArenaRange>,
 }
@@ -53,7 +56,7 @@ struct PolledRing {
     registered: Registered,
     devices: Vec<File>,
     in_flight: u32,
-    polls_in_vain: u32,
+    empty_polls: u32,
 }
 
 impl DiskPaths {
@@ -77,7 +80,8 @@ impl DiskPaths {
         paths
     }
 
-    /// Takes any operation's entry. Returns what to submit to the main ring, unless the polling ring has taken it.
+    /// Routes the entry of any operation. Returns the entry for the main ring, or `None` if it went
+    /// to the polling ring.
     #[inline]
     pub(super) fn route(
         &mut self,
@@ -102,16 +106,17 @@ impl DiskPaths {
         (route, None)
     }
 
-    /// Counts a result. Returns true if it is that of a read which its device cannot poll after all.
+    /// Updates the path counters. Returns true if the result shows that the read's device does not
+    /// support polling.
     #[inline]
     pub(super) fn note_result(
         &mut self,
-        known: &mut InFlight,
+        pending: &mut InFlight,
         result: i32,
         paths: &IoPaths,
     ) -> bool {
-        let Held::Read(file, ..) = &known.held else { return false };
-        let Route { is_registered, is_polled } = std::mem::take(&mut known.route);
+        let Held::Read(file, ..) = &pending.held else { return false };
+        let Route { is_registered, is_polled } = std::mem::take(&mut pending.route);
         if is_registered && result > 0 {
             paths.count(IoPath::RegisteredRead);
         }
@@ -143,23 +148,24 @@ impl DiskPaths {
 
     /// Lets the next turn sleep, so that a count of turns bounds a wait.
     pub(super) fn stop_busy_polling(&mut self) {
-        self.polled.iter_mut().for_each(|polled| polled.polls_in_vain = POLLS_IN_VAIN_MAX);
+        self.polled.iter_mut().for_each(|polled| polled.empty_polls = EMPTY_POLLS_MAX);
     }
 
     #[inline]
     pub(super) fn next_completion(&mut self) -> Option<cqueue::Entry> {
         let polled = self.polled.as_mut().filter(|polled| polled.in_flight > 0)?;
         let entry = polled.ring.completion().next()?;
-        (polled.in_flight, polled.polls_in_vain) = (polled.in_flight - 1, 0);
+        (polled.in_flight, polled.empty_polls) = (polled.in_flight - 1, 0);
         Some(entry)
     }
 
-    /// The kernel closes a ring in the background. Until then the filesystem would be busy, and the memory locked.
+    /// Unregisters files and memory now. The kernel closes a ring in the background, and until then
+    /// the filesystem would stay busy and the memory locked.
     pub(super) fn unregister(&self, main: &IoUring) {
         let polled = self.polled.iter().map(|polled| (&polled.ring, &polled.registered));
         for (ring, registered) in polled.chain([(main, &self.registered)]) {
             if !registered.devices.is_empty() || registered.memory.is_some() {
-                // What fails here happens a moment later.
+                // On failure, closing the ring does the same a moment later.
                 let _ = ring.submitter().unregister_files();
                 let _ = ring.submitter().unregister_buffers();
             }
@@ -170,7 +176,8 @@ impl DiskPaths {
 impl Registered {
     /// After an error, the devices may be registered without the memory.
     fn add(&mut self, ring: &IoUring, request: &PathRequest) -> io::Result<()> {
-        // A node that has changed its user may not open its devices again. Its reads then name their descriptors.
+        // A node that has changed its user may be unable to reopen its devices. Its reads then use
+        // plain descriptors.
         if let Ok(copies) =
             request.devices.iter().map(open_unlocked).collect::<io::Result<Vec<_>>>()
         {
@@ -202,7 +209,7 @@ impl Registered {
             return Some((entry.flags(flags), false));
         };
         let (pointer, length) = room(buffer);
-        // A buffer lies within one slot, so its start tells.
+        // A buffer lies within one slot, so it is enough to check its start.
         let is_registered =
             self.memory.as_ref().is_some_and(|it| it.addresses().contains(&pointer.addr()));
         let entry = match is_registered {
@@ -223,7 +230,7 @@ impl PolledRing {
         let ring = IoUring::builder().setup_iopoll().build(POLLED_READS_MAX);
         let ring = ring.map_err(|error| PathState::of_error(&error))?;
         let registered = Registered::default();
-        Ok(Box::new(PolledRing { ring, registered, devices, in_flight: 0, polls_in_vain: 0 }))
+        Ok(Box::new(PolledRing { ring, registered, devices, in_flight: 0, empty_polls: 0 }))
     }
 
     fn poll(&mut self, wait: RingWait) -> io::Result<RingWait> {
@@ -231,8 +238,8 @@ impl PolledRing {
         let flags = EnterFlags::GETEVENTS.bits();
         // SAFETY: no argument is passed, and what the queued entries point at is held by the main ring.
         match unsafe { self.ring.submitter().enter::<libc::sigset_t>(queued, 0, flags, None) } {
-            Err(error) if !is_passing(&error) => return Err(error),
-            _ => self.polls_in_vain = self.polls_in_vain.saturating_add(1),
+            Err(error) if !is_transient(&error) => return Err(error),
+            _ => self.empty_polls = self.empty_polls.saturating_add(1),
         }
         Ok(match wait {
             RingWait::UpTo(longest) if self.is_stalled() && self.ring.completion().is_empty() => {
@@ -243,12 +250,12 @@ impl PolledRing {
     }
 
     fn is_stalled(&self) -> bool {
-        self.polls_in_vain >= POLLS_IN_VAIN_MAX
+        self.empty_polls >= EMPTY_POLLS_MAX
     }
 }
 
-/// Opens a device again for reading, without its lock. An unreleased send keeps the ring of a killed node alive for
-/// minutes, and with it the registered files, which must not keep the next node out.
+/// Reopens a device for reading, without its lock. An unreleased send keeps the ring of a killed
+/// node alive for minutes, along with its registered files, which must not lock out the next node.
 fn open_unlocked(file: &File) -> io::Result<std::fs::File> {
     let flags = if is_direct(file)? { libc::O_DIRECT } else { 0 };
     let path = format!("/proc/self/fd/{}", file.descriptor()?);

@@ -7,16 +7,16 @@ use io_uring::{opcode, squeue};
 use super::{Held, InFlight};
 use crate::sys::message::IoVector;
 
-/// After this many, the caller gets the error.
+/// After this many resubmissions, the caller gets the error.
 const RESUBMISSIONS_MAX: u16 = 1000;
 
 /// The entry that repeats an operation after `EAGAIN`, if it is to be repeated.
 #[cold]
-pub(super) fn again(known: &mut InFlight) -> Option<squeue::Entry> {
-    if known.cancelled || known.resubmissions == RESUBMISSIONS_MAX {
+pub(super) fn again(pending: &mut InFlight) -> Option<squeue::Entry> {
+    if pending.cancelled || pending.resubmissions == RESUBMISSIONS_MAX {
         return None;
     }
-    let entry = match &mut known.held {
+    let entry = match &mut pending.held {
         Held::Read(file, buffers, rooms, offset) => {
             *rooms = IoVector::of_rooms(buffers);
             let (pointer, count) = rooms.vector();
@@ -28,7 +28,7 @@ pub(super) fn again(known: &mut InFlight) -> Option<squeue::Entry> {
         }
         _ => return None,
     };
-    known.resubmissions += 1;
+    pending.resubmissions += 1;
     // A kernel worker may block, so it does not fail in the same way.
     Some(entry.flags(squeue::Flags::ASYNC))
 }
@@ -43,18 +43,18 @@ mod tests {
     fn repeat(operation: Operation) -> Outcome {
         let mut ring = Uring::new(RingOptions::default()).unwrap();
         let held = begin(operation, &mut ring.splicer).unwrap().held;
-        let mut known = InFlight {
+        let mut pending = InFlight {
             generation: 0,
             cancelled: true,
             resubmissions: 0,
             route: Default::default(),
             held,
         };
-        assert!(again(&mut known).is_none(), "it was cancelled");
-        known.cancelled = false;
-        let (number, entry) = (1..).zip(std::iter::from_fn(|| again(&mut known))).last().unwrap();
+        assert!(again(&mut pending).is_none(), "it was cancelled");
+        pending.cancelled = false;
+        let (number, entry) = (1..).zip(std::iter::from_fn(|| again(&mut pending))).last().unwrap();
         assert_eq!(RESUBMISSIONS_MAX, number);
-        ring.submit(Token { index: 0, generation: 0 }, Begun { held: known.held, entry });
+        ring.submit(Token { index: 0, generation: 0 }, Begun { held: pending.held, entry });
         let mut completions = Vec::new();
         while completions.is_empty() {
             ring.enter(RingWait::UpTo(None)).unwrap();

@@ -1,4 +1,5 @@
-//! Operations as submission entries: what the kernel is pointed at, and what is held for it meanwhile.
+//! Translates operations into submission queue entries, each with the memory that must stay alive
+//! until it completes.
 
 use std::os::fd::AsRawFd;
 
@@ -17,7 +18,7 @@ use crate::sys::socket::{self, SocketAddress};
 use crate::sys::splice::Splicer;
 use crate::sys::uring::HEADS_GROUP;
 
-/// Bytes of one read or receive: the kernel's own ceiling, rounded down to a page.
+/// The kernel's limit on one read or receive, rounded down to a page.
 const BYTES_MAX: usize = 0x7FFF_F000;
 pub(super) const SEND_FLAGS: u32 = (libc::MSG_WAITALL | libc::MSG_NOSIGNAL) as u32;
 
@@ -27,7 +28,8 @@ pub(super) struct Begun {
     pub(super) entry: squeue::Entry,
 }
 
-/// Makes the entry. An outcome is that of an operation which needs none.
+/// Builds the entry for an operation. Returns `Err` with the outcome if the operation finished
+/// without one.
 pub(super) fn begin(operation: Operation, splicer: &mut Splicer) -> Result<Begun, Outcome> {
     let begun = match operation {
         Operation::Accept { listener, transport } => {
@@ -97,8 +99,9 @@ fn read(descriptor: Fd, (file, mut buffers): (File, Vec<Buffer>), offset_bytes: 
     Begun { held: Held::Read(file, buffers, rooms, offset_bytes), entry }
 }
 
-/// A listener that rings share is asked for one connection at a time: who has got one stands in line again behind
-/// the others, while repeating accepts would leave every connection to whoever asked first.
+/// A Unix listener is shared by all rings, so it uses single-shot accepts: a ring that gets a
+/// connection queues again behind the others. With multishot accepts, the first ring would get
+/// every connection.
 fn accept(listener: Fd, transport: Transport) -> squeue::Entry {
     let flags = libc::SOCK_CLOEXEC;
     match transport {

@@ -1,23 +1,24 @@
-//! The kernel's word that work waits for the ring's thread (`IORING_SQ_TASKRUN`). It is given after the work was put
-//! down, so that it may come when the thread has done it already: then it stands for nothing until there is other work,
-//! and who believed it would look for ever.
+//! Detects a stale `IORING_SQ_TASKRUN` flag. The kernel sets this flag after it queues work for the
+//! ring's thread, so the thread may already have done the work by then. The flag then stays set
+//! until other work arrives, and a thread that trusted it would spin indefinitely.
 
-/// Whether that word is to be believed.
+/// Whether the flag can be trusted.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct WorkHint {
     is_stale: bool,
 }
 
 impl WorkHint {
-    /// Whether it promises anything that an `enter` has not looked for already.
-    pub(super) fn is_news(self, is_given: bool) -> bool {
-        is_given && !self.is_stale
+    /// Whether the flag indicates work that no `enter` has looked for yet.
+    pub(super) fn indicates_work(self, is_set: bool) -> bool {
+        is_set && !self.is_stale
     }
 
-    /// The kernel has been entered, and has done what work there was: whether its word still stands, and whether
-    /// anything has completed. Work that came since is found at the next `enter`, as a sleeper is woken for it.
-    pub(super) fn entered(&mut self, is_given: bool, has_completions: bool) {
-        self.is_stale = is_given && !has_completions;
+    /// Records the state after entering the kernel: whether the flag is still set, and whether
+    /// anything completed. The next `enter` finds any work that arrived since, because such work
+    /// wakes a sleeping thread.
+    pub(super) fn entered(&mut self, is_set: bool, has_completions: bool) {
+        self.is_stale = is_set && !has_completions;
     }
 }
 
@@ -26,16 +27,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_that_led_to_nothing_is_not_believed_until_it_was_taken_back() {
+    fn a_stale_flag_is_ignored_until_it_clears() {
         let mut hint = WorkHint::default();
-        assert!(hint.is_news(true) && !hint.is_news(false));
+        assert!(hint.indicates_work(true) && !hint.indicates_work(false));
         hint.entered(true, false);
-        assert!(!hint.is_news(true), "it was looked for in vain");
+        assert!(!hint.indicates_work(true), "it was looked for in vain");
         hint.entered(true, false);
-        assert!(!hint.is_news(true));
+        assert!(!hint.indicates_work(true));
         hint.entered(false, false);
-        assert!(hint.is_news(true), "it is given anew");
+        assert!(hint.indicates_work(true), "it is given anew");
         hint.entered(true, true);
-        assert!(hint.is_news(true), "there was something");
+        assert!(hint.indicates_work(true), "there was something");
     }
 }

@@ -1,8 +1,9 @@
-//! `SEND_ZC` on the kernel's ring; `io::zero_copy` decides when to use it.
+//! `SEND_ZC` on io_uring; `io::zero_copy` decides when to use it.
 //!
-//! Such a send has two completions with the same user data: its result, and later a notification that the kernel has
-//! released the memory. The result says whether a notification will follow. Whatever is left of the send after its result
-//! goes by an ordinary copy, so the notification can come before or after the operation's end.
+//! Such a send has two completions with the same user data: its result, and later a notification
+//! that the kernel has released the memory. The result says whether a notification will follow. Any
+//! remainder after the result is sent by copying, so the notification can arrive before or after
+//! the operation ends.
 
 use io_uring::types::Fd;
 use io_uring::{Probe, cqueue, opcode, squeue};
@@ -18,7 +19,7 @@ use crate::io::paths::{IoPath, IoPaths, PathState};
 const REPORT_USAGE: u16 = 1 << 3;
 const USAGE_COPIED: i32 = 1 << 31;
 
-/// Where a send stands with the release of its memory.
+/// Whether the kernel still holds a send's memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Release {
     /// The kernel holds nothing beyond the operation.
@@ -44,7 +45,8 @@ pub(super) fn send(socket: EndpointKey, parts: &mut Parts) -> squeue::Entry {
 }
 
 impl Releases {
-    /// Looks at any operation's result. Returns true if it is a send that the kernel would only make with a copy.
+    /// Inspects the result of any operation. Returns true if the kernel refused a zero-copy send,
+    /// which must be repeated by copying.
     #[inline]
     pub(super) fn note_result(
         &mut self,
@@ -64,7 +66,7 @@ impl Releases {
             libc::ENOMEM | libc::ENOBUFS => {
                 paths.set_state(IoPath::SendZc, PathState::LockedMemory)
             }
-            // The kernel knows the operation, but cannot report its copies.
+            // The kernel supports the operation, but cannot report whether it copied.
             libc::EINVAL => {
                 self.is_enabled = false;
                 paths.set_state(IoPath::SendZc, PathState::Unsupported);
@@ -118,10 +120,12 @@ impl Uring {
         let token = token(entry.user_data());
         let (parts, release) = match (&mut ended, &mut self.in_flight[token.index as usize]) {
             (Some((parts, release)), _) => (parts, release),
-            (None, Some(known)) if known.generation == token.generation => match &mut known.held {
-                Held::Send { parts, release, .. } => (parts, release),
-                _ => unreachable!("only a send is released"),
-            },
+            (None, Some(pending)) if pending.generation == token.generation => {
+                match &mut pending.held {
+                    Held::Send { parts, release, .. } => (parts, release),
+                    _ => unreachable!("only a send is released"),
+                }
+            }
             (None, _) => unreachable!("a send is kept until its release"),
         };
         let Release::Awaited { has_sent } = std::mem::replace(release, Release::None) else {

@@ -1,15 +1,15 @@
-//! How well a simulated disk works: how long its operations take, and what goes wrong with them.
+//! The parameters of a simulated disk: latencies and fault rates.
 
-/// One disk's condition, until it is set anew. An operation takes the time of the condition that it
-/// began under, and meets the faults of the one that it ends under.
-/// A fault comes to one in so many operations; `None` for none.
+/// One disk's parameters, which apply until they are replaced. An operation's latency comes from
+/// the parameters at its start, and its faults from those at its completion. Each `*_one_in` fault
+/// affects one in that many operations; `None` means never.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskCondition {
-    /// The longest read or write, mostly.
+    /// The longest normal read or write.
     pub delay_us_max: u64,
-    /// The longest sync, mostly.
+    /// The longest normal sync.
     pub sync_delay_us_max: u64,
-    /// One in so many operations is slow.
+    /// One in this many operations is slow.
     pub slow_one_in: u64,
     /// The longest slow operation.
     pub slow_delay_us_max: u64,
@@ -19,31 +19,32 @@ pub struct DiskCondition {
     pub stall_ms_max: u64,
     /// Reads that fail with `EIO`.
     pub read_error_one_in: Option<u64>,
-    /// Writes that fail with `EIO`; they may have written a part, or all.
+    /// Writes that fail with `EIO`, possibly after writing some or all of their data.
     pub write_error_one_in: Option<u64>,
-    /// Syncs that fail with `EIO`. What such a one was to make durable may be lost in a crash, even
-    /// when a later sync succeeds.
+    /// Syncs that fail with `EIO`. The writes that they covered may be lost in a crash, even if a
+    /// later sync succeeds.
     pub sync_error_one_in: Option<u64>,
     /// Writes that fail with `ENOSPC`.
     pub no_space_one_in: Option<u64>,
-    /// Reads that give one bit wrong, once.
+    /// Reads that return one flipped bit, without changing the medium.
     pub flip_one_in: Option<u64>,
-    /// Reads of bytes of which one bit has changed on the medium, for good.
+    /// Reads that find one bit permanently flipped on the medium.
     pub rot_one_in: Option<u64>,
-    /// Reads some of whose pages are those of another place.
+    /// Reads that return some pages from a wrong offset.
     pub misdirected_read_one_in: Option<u64>,
-    /// Writes some of whose pages go to another place.
+    /// Writes that put some pages at a wrong offset.
     pub misdirected_write_one_in: Option<u64>,
-    /// Reads that give fewer bytes than there are: a multiple of 512, and not none.
+    /// Short reads. The count is a nonzero multiple of 512.
     pub short_read_one_in: Option<u64>,
-    /// Writes that take fewer bytes than they were given: a multiple of 512, and not none.
+    /// Short writes. The count is a nonzero multiple of 512.
     pub short_write_one_in: Option<u64>,
-    /// What offsets, lengths and memory must be a multiple of, as with `O_DIRECT`: else `EINVAL`.
+    /// The required alignment of offsets, lengths and memory, as with `O_DIRECT`. Misaligned
+    /// operations fail with `EINVAL`.
     pub alignment_bytes: usize,
 }
 
 impl Default for DiskCondition {
-    /// An NVMe disk in good health that takes operations of any alignment.
+    /// A healthy NVMe disk that accepts any alignment.
     fn default() -> DiskCondition {
         DiskCondition {
             delay_us_max: 200,

@@ -1,5 +1,5 @@
-//! One simulated disk: carries out operations as well as its condition lets it. How long they take is
-//! drawn here too; when they end, and who waits for them, is in `disk`.
+//! One simulated disk. It executes operations, injects the faults of its `DiskCondition`, and draws
+//! their latencies. The parent module schedules their completions.
 
 use std::io;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use nilas_base::Rng;
 
 use super::condition::DiskCondition;
 use super::event::DiskEvents;
-use super::fault::{Detour, Interruption, draw_fewer, draw_within};
+use super::fault::{Interruption, Misdirection, draw_fewer, draw_within};
 use super::medium::{Medium, Write};
 use crate::io::buffer::Buffer;
 use crate::io::gather::GatherList;
@@ -33,10 +33,10 @@ impl Drive {
         }
     }
 
-    /// How long an operation takes whose kind mostly takes up to `usual_us_max`.
+    /// Draws the latency of an operation that normally takes up to `usual_us_max`.
     pub(super) fn draw_delay(&mut self, usual_us_max: u64) -> Duration {
         let condition = self.condition;
-        if self.strikes(condition.stall_one_in) {
+        if self.draw_fault(condition.stall_one_in) {
             self.events.stalls += 1;
             return Duration::from_millis(1 + self.rng.below(condition.stall_ms_max.max(1)));
         }
@@ -46,7 +46,7 @@ impl Drive {
         Duration::from_micros(DELAY_US_MIN + self.rng.below(beyond))
     }
 
-    /// Reads into the buffers' room, one behind the other; no bytes at the disk's end.
+    /// Reads into the buffers' free space, in order. Returns zero at the end of the disk.
     pub(super) fn read(&mut self, buffers: &mut [Buffer], offset: u64) -> io::Result<usize> {
         self.events.reads += 1;
         let mut room = 0;
@@ -54,7 +54,7 @@ impl Drive {
             self.check_alignment(buffer.unfilled_mut(), offset + room as u64)?;
             room += buffer.room();
         }
-        if self.strikes(self.condition.read_error_one_in) {
+        if self.draw_fault(self.condition.read_error_one_in) {
             self.events.read_errors += 1;
             return Err(errno(libc::EIO));
         }
@@ -74,18 +74,19 @@ impl Drive {
         Ok(count)
     }
 
-    /// Writes to the volatile cache; a disk does not grow, so there is no space beyond its end.
+    /// Writes to the volatile cache. A disk does not grow, so a write beyond its end fails with
+    /// `ENOSPC`.
     pub(super) fn write(&mut self, list: &GatherList, offset: u64) -> io::Result<usize> {
         self.events.writes += 1;
         list.slices().try_for_each(|slice| self.check_alignment(slice, offset))?;
         let bytes = list.to_vec();
         let (offset, there) = self.within(offset, bytes.len());
-        let is_full = self.strikes(self.condition.no_space_one_in);
+        let is_full = self.draw_fault(self.condition.no_space_one_in);
         if is_full || there == 0 && !bytes.is_empty() {
             self.events.no_space += 1;
             return Err(errno(libc::ENOSPC));
         }
-        if self.strikes(self.condition.write_error_one_in) {
+        if self.draw_fault(self.condition.write_error_one_in) {
             self.events.write_errors += 1;
             self.write_in_part(&bytes[..there], offset);
             return Err(errno(libc::EIO));
@@ -96,10 +97,10 @@ impl Drive {
         Ok(count)
     }
 
-    /// Makes the first so many of all writes durable.
+    /// Makes the disk's first `writes` writes durable.
     pub(super) fn sync(&mut self, writes: u64) -> io::Result<()> {
         self.events.syncs += 1;
-        if self.strikes(self.condition.sync_error_one_in) {
+        if self.draw_fault(self.condition.sync_error_one_in) {
             self.events.sync_errors += 1;
             self.medium.fail_sync(writes, (&mut self.rng, &mut self.events));
             return Err(errno(libc::EIO));
@@ -108,16 +109,16 @@ impl Drive {
         Ok(())
     }
 
-    /// A write is interrupted that had not ended: nothing of it is in the cache, or some, or all.
+    /// Applies an interrupted write: none, some or all of it reaches the cache.
     pub(super) fn interrupt_write(&mut self, bytes: &[u8], offset: u64) {
         let (offset, there) = self.within(offset, bytes.len());
         self.write_in_part(&bytes[..there], offset);
     }
 
-    /// The power is cut, with these writes under way.
-    pub(super) fn crash(&mut self, under_way: &[(GatherList, u64)]) {
+    /// Simulates a power cut with these writes in flight.
+    pub(super) fn crash(&mut self, in_flight: &[(GatherList, u64)]) {
         self.events.crashes += 1;
-        let writes: Vec<Write> = under_way
+        let writes: Vec<Write> = in_flight
             .iter()
             .map(|(list, offset)| {
                 let mut bytes = list.to_vec();
@@ -129,13 +130,13 @@ impl Drive {
         self.medium.crash(&writes, (&mut self.rng, &mut self.events));
     }
 
-    pub(super) fn strikes(&mut self, one_in: Option<u64>) -> bool {
+    pub(super) fn draw_fault(&mut self, one_in: Option<u64>) -> bool {
         one_in.is_some_and(|one_in| self.rng.chance(1, one_in))
     }
 
     fn fill(&mut self, into: &mut [u8], offset: usize) {
         let count = into.len();
-        if self.strikes(self.condition.rot_one_in) {
+        if self.draw_fault(self.condition.rot_one_in) {
             self.events.rotten_bits += 1;
             let at = offset + draw_within(&mut self.rng, 0..count);
             let mask = 1 << self.rng.below(8);
@@ -143,14 +144,14 @@ impl Drive {
         }
         let seen = self.medium.seen();
         into.copy_from_slice(&seen[offset..offset + count]);
-        if let Some(Detour { within, to }) =
-            self.draw_detour(self.condition.misdirected_read_one_in, (offset, count))
+        if let Some(Misdirection { within, to }) =
+            self.draw_misdirection(self.condition.misdirected_read_one_in, (offset, count))
         {
             self.events.misdirected_reads += 1;
             let length = within.len();
             into[within].copy_from_slice(&self.medium.seen()[to..to + length]);
         }
-        if self.strikes(self.condition.flip_one_in) {
+        if self.draw_fault(self.condition.flip_one_in) {
             self.events.flipped_bits += 1;
             let at = draw_within(&mut self.rng, 0..count);
             into[at] ^= 1 << self.rng.below(8);
@@ -160,7 +161,7 @@ impl Drive {
     fn put(&mut self, bytes: &[u8], offset: usize) {
         let one_in = self.condition.misdirected_write_one_in;
         let place = (offset, bytes.len());
-        let Some(Detour { within, to }) = self.draw_detour(one_in, place) else {
+        let Some(Misdirection { within, to }) = self.draw_misdirection(one_in, place) else {
             return self.medium.write(offset, bytes);
         };
         self.events.misdirected_writes += 1;
@@ -172,24 +173,28 @@ impl Drive {
 
     fn write_in_part(&mut self, bytes: &[u8], offset: usize) {
         let place = (offset, bytes.len());
-        let interruption = Interruption::TakesEach;
+        let interruption = Interruption::PerWrite;
         for part in interruption.landed(&mut self.rng, &mut self.events, place) {
             self.medium.write(offset + part.start, &bytes[part]);
         }
     }
 
-    fn draw_detour(&mut self, one_in: Option<u64>, place: (usize, usize)) -> Option<Detour> {
+    fn draw_misdirection(
+        &mut self,
+        one_in: Option<u64>,
+        place: (usize, usize),
+    ) -> Option<Misdirection> {
         let disk_bytes = self.medium.seen().len();
-        let misses = self.strikes(one_in) && place.1 > 0;
-        misses.then(|| Detour::draw(&mut self.rng, disk_bytes, place)).flatten()
+        let misses = self.draw_fault(one_in) && place.1 > 0;
+        misses.then(|| Misdirection::draw(&mut self.rng, disk_bytes, place)).flatten()
     }
 
     fn shorten(&mut self, count: usize, one_in: Option<u64>) -> usize {
-        let is_short = self.strikes(one_in);
+        let is_short = self.draw_fault(one_in);
         is_short.then(|| draw_fewer(&mut self.rng, count)).flatten().unwrap_or(count)
     }
 
-    /// Where on the disk an operation lies, and how many of its bytes do.
+    /// Clamps an offset and a length to the disk's size.
     fn within(&self, offset: u64, length: usize) -> (usize, usize) {
         let disk_bytes = self.medium.seen().len();
         let offset = usize::try_from(offset).unwrap_or(disk_bytes).min(disk_bytes);

@@ -1,13 +1,13 @@
-//! What has happened on a simulated disk, counted: so that a test can show that its faults came.
+//! Event counters of a simulated disk, with which a test can check that its faults occurred.
 
-/// Counts of one disk since it was made.
+/// One disk's counters since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskEvents {
-    /// Reads that have ended, failed ones too.
+    /// Completed reads, including failed ones.
     pub reads: u64,
-    /// Writes that have ended, failed ones too.
+    /// Completed writes, including failed ones.
     pub writes: u64,
-    /// Syncs that have ended, failed ones too.
+    /// Completed syncs, including failed ones.
     pub syncs: u64,
     /// Reads that failed with `EIO`.
     pub read_errors: u64,
@@ -17,32 +17,28 @@ pub struct DiskEvents {
     pub sync_errors: u64,
     /// Writes that failed with `ENOSPC`.
     pub no_space: u64,
-    /// Bits that a read gave wrong once.
+    /// Bits flipped in a read but not on the medium.
     pub flipped_bits: u64,
     /// Bits that have changed on the medium.
     pub rotten_bits: u64,
-    /// Reads that gave pages of another place.
+    /// Reads that returned pages from a wrong offset.
     pub misdirected_reads: u64,
-    /// Writes that put pages in another place.
+    /// Writes that put pages at a wrong offset.
     pub misdirected_writes: u64,
-    /// Reads that gave fewer bytes than there were.
     pub short_reads: u64,
-    /// Writes that took fewer bytes than they were given.
     pub short_writes: u64,
-    /// Operations that stalled.
     pub stalls: u64,
-    /// Operations that failed with `EINVAL` for they were not aligned.
+    /// Operations that failed with `EINVAL` because they were misaligned.
     pub misaligned: u64,
-    /// Operations that were cancelled, and are as if they had never been.
+    /// Operations that were cancelled before they had any effect.
     pub withdrawn: u64,
     /// Operations that were in flight at a crash, or when their ring ended.
     pub cut_short: u64,
-    /// Crashes.
     pub crashes: u64,
-    /// Writes that a crash, a failed sync or an end in flight left whole.
+    /// Writes that survived a crash, a failed sync or an interruption intact.
     pub kept_writes: u64,
-    /// Writes of which those left nothing.
+    /// Writes that such an event lost entirely.
     pub lost_writes: u64,
-    /// Writes of which those left some sectors.
+    /// Writes of which such an event left only some sectors.
     pub torn_writes: u64,
 }

@@ -1,38 +1,38 @@
-//! What a fault does, drawn from a seed: which sectors of an interrupted write land, and where
-//! misdirected pages go. Pure; `drive` says when a fault strikes.
+//! The seeded effects of disk faults: which sectors of an interrupted write persist, and where
+//! misdirected pages go. `drive` decides when a fault occurs.
 
 use super::event::DiskEvents;
 use nilas_base::Rng;
 use std::ops::Range;
 
-/// What a disk writes as one: a write is torn between sectors only.
+/// The unit of atomic writes. A write is torn only between sectors.
 pub(super) const SECTOR_BYTES: usize = 512;
-/// What is misdirected: whole pages.
+/// The unit of misdirected I/O.
 pub(super) const PAGE_BYTES: usize = 4096;
 
-/// What becomes of writes that were interrupted together.
+/// What happens to a group of writes that are interrupted together.
 #[derive(Clone, Copy)]
 pub(super) enum Interruption {
-    /// All are as if they had been in time.
+    /// All persist.
     KeepsAll,
-    /// None has reached the medium.
+    /// None persists.
     LosesAll,
-    /// Each is kept, lost or torn for itself.
-    TakesEach,
+    /// Each is independently kept, lost or torn.
+    PerWrite,
 }
 
 impl Interruption {
-    /// Of all writes at once: a crash that keeps or loses all is one that a fair draw of many writes
-    /// would never show.
+    /// Draws for the whole group, because independent draws for many writes would almost never keep
+    /// or lose all of them.
     pub(super) fn draw(rng: &mut Rng) -> Interruption {
         match rng.below(8) {
             0 => Interruption::KeepsAll,
             1 => Interruption::LosesAll,
-            _ => Interruption::TakesEach,
+            _ => Interruption::PerWrite,
         }
     }
 
-    /// The parts of a write to `offset` that land; counted by what they come to.
+    /// Returns the ranges of a write that persist, and counts it as kept, lost or torn.
     pub(super) fn landed(
         self,
         rng: &mut Rng,
@@ -54,7 +54,7 @@ impl Interruption {
         match self {
             Interruption::KeepsAll => whole.collect(),
             Interruption::LosesAll => Vec::new(),
-            Interruption::TakesEach => match rng.below(3) {
+            Interruption::PerWrite => match rng.below(3) {
                 0 => whole.collect(),
                 1 => Vec::new(),
                 _ => sectors(offset, length).filter(|_| rng.chance(1, 2)).collect(),
@@ -72,22 +72,23 @@ fn sectors(offset: usize, length: usize) -> impl Iterator<Item = Range<usize>> {
     })
 }
 
-/// A run of pages of an operation that goes elsewhere.
+/// A run of an operation's pages that is redirected to another offset.
 #[derive(Debug)]
-pub(super) struct Detour {
-    /// Which of the operation's bytes.
+pub(super) struct Misdirection {
+    /// The affected range of the operation's bytes.
     pub(super) within: Range<usize>,
-    /// Where on the disk they go to or come from.
+    /// The disk offset that is accessed instead.
     pub(super) to: usize,
 }
 
-impl Detour {
-    /// Some of the pages of `length` bytes at `offset`, or all; none on a disk without another place.
+impl Misdirection {
+    /// Chooses some or all pages of `length` bytes at `offset`. Returns `None` if the disk has no
+    /// other position for them.
     pub(super) fn draw(
         rng: &mut Rng,
         disk_bytes: usize,
         (offset, length): (usize, usize),
-    ) -> Option<Detour> {
+    ) -> Option<Misdirection> {
         let pages = offset / PAGE_BYTES..(offset + length).div_ceil(PAGE_BYTES);
         let first = draw_within(rng, pages.clone());
         let count = 1 + draw_within(rng, 0..pages.end - first);
@@ -97,16 +98,16 @@ impl Detour {
         let start = offset.max(first * PAGE_BYTES);
         let end = (offset + length).min((first + count) * PAGE_BYTES);
         let to = place * PAGE_BYTES + start % PAGE_BYTES;
-        Some(Detour { within: start - offset..end - offset, to })
+        Some(Misdirection { within: start - offset..end - offset, to })
     }
 }
 
-/// One of a range that is not empty.
+/// A random element of a non-empty range.
 pub(super) fn draw_within(rng: &mut Rng, range: Range<usize>) -> usize {
     range.start + rng.below(range.len() as u64) as usize
 }
 
-/// Fewer bytes than `bytes`: a multiple of a sector, and not none. None where there is no such number.
+/// A random nonzero multiple of the sector size below `bytes`, or `None` if there is none.
 pub(super) fn draw_fewer(rng: &mut Rng, bytes: usize) -> Option<usize> {
     let sectors_max = bytes.checked_sub(1)? / SECTOR_BYTES;
     (sectors_max > 0).then(|| SECTOR_BYTES * draw_within(rng, 1..sectors_max + 1))
@@ -124,17 +125,17 @@ mod tests {
     }
 
     #[test]
-    fn a_detour_leads_to_another_place_within_the_disk() {
+    fn a_misdirection_targets_another_offset_within_the_disk() {
         let mut rng = Rng::from_seed(1);
         let mut lengths = std::collections::BTreeSet::new();
         for _ in 0..10_000 {
             let disk_bytes = SECTOR_BYTES * draw_within(&mut rng, 16..100);
             let offset = draw_within(&mut rng, 0..disk_bytes);
             let length = 1 + draw_within(&mut rng, 0..disk_bytes - offset);
-            let Some(detour) = Detour::draw(&mut rng, disk_bytes, (offset, length)) else {
+            let Some(detour) = Misdirection::draw(&mut rng, disk_bytes, (offset, length)) else {
                 continue;
             };
-            let Detour { within, to } = detour;
+            let Misdirection { within, to } = detour;
             assert!(!within.is_empty() && within.end <= length);
             assert!(to + within.len() <= disk_bytes);
             assert_ne!(to, offset + within.start);
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn fewer_bytes_are_sectors_and_not_none() {
+    fn a_short_count_is_a_nonzero_multiple_of_a_sector() {
         let mut rng = Rng::from_seed(2);
         assert_eq!(draw_fewer(&mut rng, 0), None);
         assert_eq!(draw_fewer(&mut rng, 512), None);

@@ -1,5 +1,5 @@
-//! The bytes of a simulated disk: what reads see, what is durable, and the writes between the two,
-//! which a crash may keep, lose or tear. Nothing fails here; see `drive`.
+//! The contents of a simulated disk: what reads see, what is durable, and the unsynced writes that
+//! make up the difference, which a crash may keep, lose or tear. Faults are injected by `drive`.
 
 use super::event::DiskEvents;
 use super::fault::Interruption;
@@ -7,19 +7,18 @@ use nilas_base::Rng;
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// Bytes that the volatile cache holds; beyond them its oldest writes become durable.
+/// The size of the volatile cache. When it is exceeded, the oldest writes become durable.
 const CACHE_BYTES_MAX: usize = 64 << 20;
 
 pub(super) struct Medium {
     seen: Vec<u8>,
     durable: Vec<u8>,
-    /// In the order in which reads came to see them.
+    /// In the order in which they became visible to reads.
     unsynced: VecDeque<Write>,
     unsynced_bytes: usize,
     write_count: u64,
 }
 
-/// Some bytes and where they are written.
 pub(super) struct Write {
     pub(super) offset: usize,
     pub(super) bytes: Vec<u8>,
@@ -46,7 +45,7 @@ impl Medium {
         &self.seen
     }
 
-    /// How many writes there have been: what a sync that begins now makes durable.
+    /// The number of writes so far. A sync that starts now covers exactly these.
     pub(super) fn write_count(&self) -> u64 {
         self.write_count
     }
@@ -65,15 +64,15 @@ impl Medium {
         }
     }
 
-    /// Makes the first so many of all writes durable.
+    /// Makes the disk's first `writes` writes durable.
     pub(super) fn sync(&mut self, writes: u64) {
         for _ in 0..self.unsynced_of(writes) {
             self.sync_oldest();
         }
     }
 
-    /// Forgets that the first so many of all writes are not durable, and makes some of them so. Reads
-    /// see them all until a crash.
+    /// Marks the disk's first `writes` writes as synced, but makes only some of them durable. Reads
+    /// see all of them until a crash.
     pub(super) fn fail_sync(&mut self, writes: u64, (rng, events): (&mut Rng, &mut DiskEvents)) {
         let interruption = Interruption::draw(rng);
         let count = self.unsynced_of(writes);
@@ -84,22 +83,23 @@ impl Medium {
         }
     }
 
-    /// The power is cut, with these writes under way.
+    /// Simulates a power cut with these writes in flight.
     pub(super) fn crash(
         &mut self,
-        under_way: &[Write],
+        in_flight: &[Write],
         (rng, events): (&mut Rng, &mut DiskEvents),
     ) {
         let interruption = Interruption::draw(rng);
         let unsynced = std::mem::take(&mut self.unsynced);
         self.unsynced_bytes = 0;
-        for write in unsynced.iter().chain(under_way) {
+        for write in unsynced.iter().chain(in_flight) {
             self.land(interruption, write, (rng, events));
         }
         self.seen.copy_from_slice(&self.durable);
     }
 
-    /// Changes what is there, as if it had always been so: no crash takes it back.
+    /// Modifies the visible, durable and unsynced copies of a range, so that no crash undoes the
+    /// change.
     pub(super) fn change(&mut self, range: Range<usize>, change: impl Fn(usize, &mut u8)) {
         let apply = |bytes: &mut [u8], at: usize| {
             let end = range.end.min(at + bytes.len());

@@ -1,16 +1,16 @@
-//! What lies between the addresses of hosts: latency, partitions and hosts without power.
-//! A cut link holds what TCP would retransmit, and delivers it in order when it heals.
+//! The links between hosts: latency, partitions and hosts without power. A cut link holds what TCP
+//! would retransmit, and delivers it in order when the link heals.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use super::{Network, Socket, What};
+use super::{Network, Packet, Socket};
 use crate::io::endpoint::EndpointKey;
 use crate::ring::Token;
 use crate::ring::simulated::condition::LinkCondition;
 
-/// From one address to another.
+/// Source and destination addresses.
 type Route = (IpAddr, IpAddr);
 
 #[derive(Default)]
@@ -20,14 +20,14 @@ pub(super) struct Links {
     silent: BTreeSet<IpAddr>,
     /// Addresses to which new connections are held.
     undialable: BTreeSet<SocketAddr>,
-    /// The longest piece of a send that passes, for the routes that have a limit.
+    /// The largest packet that passes, for routes with a limit.
     piece_bytes_max: BTreeMap<Route, usize>,
-    /// The sockets that wait for a longer piece. All that follows it waits too.
+    /// Sockets whose next packet exceeds that limit. Later packets wait behind it.
     stalled: BTreeSet<EndpointKey>,
     /// An address whose connections have no delay and no random resets.
     pub(super) instant: Option<IpAddr>,
-    /// What could not pass, oldest first.
-    held: Vec<What>,
+    /// Blocked packets, oldest first.
+    held: Vec<Packet>,
 }
 
 impl Links {
@@ -41,14 +41,15 @@ impl Links {
             || self.silent.contains(&route.1)
     }
 
-    /// Whether a connection is held up by a piece that is too long for its route, which may be this one.
-    fn stalls(&mut self, route: Route, to: EndpointKey, what: &What) -> bool {
-        if let (What::Bytes { bytes, .. }, Some(limit)) = (what, self.piece_bytes_max.get(&route))
+    /// Whether a connection is stalled by an oversized packet, which may be this one.
+    fn stalls(&mut self, route: Route, to: EndpointKey, packet: &Packet) -> bool {
+        if let (Packet::Bytes { bytes, .. }, Some(limit)) =
+            (packet, self.piece_bytes_max.get(&route))
             && bytes.len() > *limit
         {
             self.stalled.insert(to);
         }
-        self.stalled.contains(&to) && !matches!(what, What::Reset { .. })
+        self.stalled.contains(&to) && !matches!(packet, Packet::Reset { .. })
     }
 
     /// Removes a ring's held connects that `which` selects, and returns their tokens.
@@ -58,8 +59,8 @@ impl Links {
         which: impl Fn(Token) -> bool,
     ) -> Vec<Token> {
         let mut taken = Vec::new();
-        self.held.retain(|what| match *what {
-            What::Connect { ring: of, token, .. } if of == ring && which(token) => {
+        self.held.retain(|packet| match *packet {
+            Packet::Connect { ring: of, token, .. } if of == ring && which(token) => {
                 taken.push(token);
                 false
             }
@@ -82,7 +83,7 @@ impl Network {
     /// Resets the other end of a connection without delay. Elsewhere the end of the stream arrives first.
     pub(in crate::ring::simulated) fn reset_if_instant(&mut self, key: EndpointKey) {
         if let Some(to) = self.stream(key).map(|it| it.other).filter(|to| self.is_instant(*to)) {
-            self.send_to(to, What::Reset { to });
+            self.send_to(to, Packet::Reset { to });
         }
     }
 
@@ -134,41 +135,41 @@ impl Network {
         };
         let streams = self.sockets.iter().filter(|(_, socket)| is_between(socket));
         let keys: Vec<EndpointKey> = streams.map(|(key, _)| *key).collect();
-        keys.into_iter().for_each(|to| self.arrive(What::Reset { to }));
+        keys.into_iter().for_each(|to| self.arrive(Packet::Reset { to }));
     }
 
-    /// Delivers what has reached the end of its link, unless the link holds it or its sender lost power.
-    pub(super) fn pass(&mut self, what: What) {
-        let is_blocked = match what {
-            What::Connect { ring, address, .. } => self.rings[ring].ip.is_some_and(|ip| {
+    /// Delivers a packet that is due, unless its link is blocked or its sender lost power.
+    pub(super) fn pass(&mut self, packet: Packet) {
+        let is_blocked = match packet {
+            Packet::Connect { ring, address, .. } => self.rings[ring].ip.is_some_and(|ip| {
                 self.links.is_blocked((ip, address.ip()))
                     || self.links.is_blocked((address.ip(), ip))
                     || (ip != address.ip() && self.links.undialable.contains(&address))
             }),
-            What::Bytes { to, .. } | What::End { to } | What::Reset { to } => {
+            Packet::Bytes { to, .. } | Packet::End { to } | Packet::Reset { to } => {
                 match self.sockets.get(&to) {
                     Some(Socket::Stream(stream)) => {
-                        if stream.is_orphaned && !matches!(what, What::Reset { .. }) {
+                        if stream.is_orphaned && !matches!(packet, Packet::Reset { .. }) {
                             return;
                         }
                         let route = (stream.peer.ip(), stream.local.ip());
-                        self.links.is_blocked(route) || self.links.stalls(route, to, &what)
+                        self.links.is_blocked(route) || self.links.stalls(route, to, &packet)
                     }
                     Some(Socket::Listener(_)) | None => false,
                 }
             }
         };
         if is_blocked {
-            self.links.held.push(what);
+            self.links.held.push(packet);
         } else {
-            self.arrive(what);
+            self.arrive(packet);
         }
     }
 
-    /// Held packets arrive at once, so that none of those still under way overtakes them.
+    /// Delivers held packets immediately, so that no packet in flight overtakes them.
     fn release_held(&mut self) {
-        for what in std::mem::take(&mut self.links.held) {
-            self.pass(what);
+        for packet in std::mem::take(&mut self.links.held) {
+            self.pass(packet);
         }
     }
 }

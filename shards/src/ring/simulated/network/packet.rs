@@ -1,5 +1,5 @@
-//! What travels through the simulated network.
-//! Packets are ordered by their time of arrival, and then in the order in which they were sent.
+//! The packets of the simulated network. They are ordered by arrival time, then by the order in
+//! which they were sent.
 
 use std::net::SocketAddr;
 
@@ -8,35 +8,35 @@ use nilas_base::Monotonic;
 use crate::io::endpoint::EndpointKey;
 use crate::ring::Token;
 
-pub(super) struct UnderWay {
+pub(super) struct ScheduledPacket {
     pub(super) at: Monotonic,
     pub(super) sequence: u64,
-    pub(super) what: What,
+    pub(super) packet: Packet,
 }
 
-pub(super) enum What {
+pub(super) enum Packet {
     Connect { ring: usize, token: Token, address: SocketAddr },
     Bytes { to: EndpointKey, bytes: Vec<u8> },
     End { to: EndpointKey },
     Reset { to: EndpointKey },
 }
 
-impl PartialEq for UnderWay {
-    fn eq(&self, other: &UnderWay) -> bool {
+impl PartialEq for ScheduledPacket {
+    fn eq(&self, other: &ScheduledPacket) -> bool {
         self.sequence == other.sequence
     }
 }
 
-impl Eq for UnderWay {}
+impl Eq for ScheduledPacket {}
 
-impl PartialOrd for UnderWay {
-    fn partial_cmp(&self, other: &UnderWay) -> Option<std::cmp::Ordering> {
+impl PartialOrd for ScheduledPacket {
+    fn partial_cmp(&self, other: &ScheduledPacket) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for UnderWay {
-    fn cmp(&self, other: &UnderWay) -> std::cmp::Ordering {
+impl Ord for ScheduledPacket {
+    fn cmp(&self, other: &ScheduledPacket) -> std::cmp::Ordering {
         (self.at, self.sequence).cmp(&(other.at, other.sequence))
     }
 }

@@ -1,5 +1,6 @@
-//! Zero-copy sends in the simulated network. A card may read a send's memory again at any time until its release, to
-//! retransmit. So the network keeps the parts for a random time, in no order, and panics if their bytes have changed.
+//! Zero-copy sends in the simulated network. A network card may reread a send's memory at any time
+//! until its release, to retransmit it. So the network holds each send's parts for a random time,
+//! and panics if their bytes have changed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,13 +10,14 @@ use nilas_base::Monotonic;
 use super::Network;
 use crate::io::parts::{Parts, SendPath};
 
-/// One release in so many is late, as behind a stalled peer.
+/// One in this many releases is late, as with a stalled peer.
 const LATE_ONE_IN: u64 = 4;
 const LATE_DELAY_US_MAX: u64 = 3_000_000;
-/// One release in so many reports a copy.
+/// One in this many releases reports a copy.
 const COPIED_ONE_IN: u64 = 64;
 
-/// The unreleased sends, by the time of their release and a sequence number, each with the bytes that it had.
+/// The unreleased sends by release time and sequence number, each with a copy of its original
+/// bytes.
 pub(super) type Releases = BTreeMap<(Monotonic, u64), (Parts, Vec<u8>)>;
 
 fn bytes_of(parts: &Parts) -> Vec<u8> {
@@ -23,7 +25,7 @@ fn bytes_of(parts: &Parts) -> Vec<u8> {
 }
 
 impl Network {
-    /// Takes the parts of a send that has ended, if it went without a copy.
+    /// Takes the parts of a finished send, if it used zero copy.
     pub(super) fn keep_until_release(&mut self, parts: &mut Parts) {
         if !matches!(parts.path(), SendPath::ZeroCopy(_)) {
             return;
