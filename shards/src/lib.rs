@@ -1,6 +1,7 @@
-//! Shards: one thread a core with its ring, executor, timers, sockets and mailboxes, and the store
-//! whose bytes it alone changes. It knows no protocol; `net` and `engine` do.
-//! Begin at `runtime` for what runs, at `ring` for what talks to the kernel, at `store` for what is kept.
+//! The shard runtime and its stores. A shard is one thread per core, with its own I/O ring, executor, timers, sockets
+//! and mailboxes, and a store that only this thread modifies. Protocols are implemented in `net` and `engine`.
+//!
+//! Start at `runtime` for tasks and sockets, at `ring` for the kernel interface, and at `store` for the memory cache.
 
 pub mod disk;
 mod io;

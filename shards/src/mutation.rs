@@ -1,10 +1,10 @@
-//! Faults planted on purpose for tests and the simulator to find: leased memory that goes home too early, and what
-//! a store or a journal on a device must not do. For the calling thread alone; see `nilas_cache::mutation` for
-//! the others and for who chooses.
+//! Bugs that are injected on purpose, to show that the tests and the simulator detect them: leases that are returned
+//! too early, and violated invariants of a device's store or journal. An injected bug affects only the calling thread.
+//! See `nilas_cache::mutation` for the other mutations and for how one is selected.
 
 use std::cell::Cell;
 
-/// Whether faults can be planted: in debug builds, and with the `mutations` feature. Otherwise every check is a constant
+/// Whether bugs can be injected: in debug builds, and with the `mutations` feature. Otherwise every check is a constant
 /// `false`. Tests and the simulator thus share one build.
 pub const ENABLED: bool = cfg!(any(debug_assertions, feature = "mutations"));
 
@@ -18,21 +18,20 @@ thread_local! {
     static JOURNAL: Cell<Option<JournalMutation>> = const { Cell::new(None) };
 }
 
-/// What a store on a device does wrong.
+/// A bug in the store on a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskMutation {
-    /// A page's checksum is not looked at.
+    /// Page checksums are not verified.
     ChecksumUnread,
-    /// Checksums are of bytes alone, wherever they belong and whosever they are.
+    /// Checksums cover only the data, not its location or its owner.
     ChecksumUnbound,
-    /// A summary is believed without its checksum.
+    /// A segment summary is trusted without verifying its checksum.
     SummaryUnchecked,
     /// A segment is reused while a read of it is in flight.
     SegmentReusedEarly,
 }
 
 impl DiskMutation {
-    /// All.
     pub const ALL: [DiskMutation; 4] = [
         DiskMutation::ChecksumUnread,
         DiskMutation::ChecksumUnbound,
@@ -40,7 +39,7 @@ impl DiskMutation {
         DiskMutation::SegmentReusedEarly,
     ];
 
-    /// Has this thread's stores do it, or nothing wrong.
+    /// Injects the bug into this thread's stores. `None` removes it.
     pub fn plant(mutation: Option<DiskMutation>) {
         OF_DISK.set(mutation);
     }
@@ -50,8 +49,8 @@ impl DiskMutation {
     }
 }
 
-/// Has every second block be one of which the device holds another with the same hash: no mistake, but what hardly
-/// ever happens.
+/// Simulates a hash collision on the device for half of all blocks. This is not a bug, but a case too rare to occur by
+/// chance.
 pub fn collide(planted: bool) {
     COLLIDES.set(planted);
 }
@@ -60,7 +59,7 @@ pub(crate) fn collides(block: crate::store::BlockId) -> bool {
     ENABLED && COLLIDES.get() && !block.version[0].is_multiple_of(2)
 }
 
-/// Has simulated sends give their leases back when they are submitted, and read them afterwards.
+/// Makes simulated sends return their leases at submission, and read the leased memory afterwards.
 pub fn free_leases_at_submit(planted: bool) {
     FREES_AT_SUBMIT.set(planted);
 }
@@ -78,21 +77,20 @@ pub(crate) fn frees_leases_before_release() -> bool {
     ENABLED && FREES_BEFORE_RELEASE.get()
 }
 
-/// A mistake of the journal's.
+/// A bug in the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JournalMutation {
-    /// A ledger is written before the batches are synced that it names.
+    /// A ledger is written before the batches that it lists are synced.
     LedgerBeforeSync,
-    /// A missing batch ends what is read, though the ledger vouches for it.
+    /// Replay stops silently at a missing batch, although the ledger lists it as durable.
     GapsIgnored,
-    /// The place of what counts is used again before the ledger of a checkpoint is durable.
+    /// Space that holds live batches is reused before the ledger of a checkpoint is durable.
     ReusedBeforeLedger,
-    /// What was appended is read without regard to its order: the first word on a key counts, not the last.
+    /// Replay ignores the order of entries, so the first entry for a key wins instead of the last.
     SequenceIgnored,
 }
 
 impl JournalMutation {
-    /// All.
     pub const ALL: [JournalMutation; 4] = [
         JournalMutation::LedgerBeforeSync,
         JournalMutation::GapsIgnored,
@@ -101,7 +99,7 @@ impl JournalMutation {
     ];
 }
 
-/// Has the journals of this thread make a mistake, or none.
+/// Injects the bug into this thread's journals. `None` removes it.
 pub fn plant_in_journal(mutation: Option<JournalMutation>) {
     JOURNAL.set(mutation);
 }
@@ -110,28 +108,28 @@ pub(crate) fn journal_has(mutation: JournalMutation) -> bool {
     ENABLED && JOURNAL.get() == Some(mutation)
 }
 
-/// A mistake in dividing the journals among another number of shards.
+/// A bug in redistributing the journals when the number of shards changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReshardMutation {
-    /// Writes do not void the mappings before them.
+    /// Writes do not invalidate earlier mappings.
     WritesIgnored,
     /// Purges are left out.
     PurgesIgnored,
 }
 
 impl ReshardMutation {
-    /// All, with their names on a command line.
+    /// Every mutation, with its command-line name.
     pub const ALL: &[(ReshardMutation, &str)] = &[
         (ReshardMutation::WritesIgnored, "reshard-ignores-writes"),
         (ReshardMutation::PurgesIgnored, "reshard-ignores-purges"),
     ];
 
-    /// Plants one on this thread, or none.
+    /// Injects the bug on this thread. `None` removes it.
     pub fn plant(mutation: Option<ReshardMutation>) {
         RESHARD.set(mutation);
     }
 
-    /// Whether it is planted on this thread.
+    /// Whether the bug is injected on this thread.
     pub fn is_planted(self) -> bool {
         ENABLED && RESHARD.get() == Some(self)
     }

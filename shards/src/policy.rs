@@ -1,4 +1,4 @@
-//! What the stores admit, keep and evict. No I/O.
+//! The policies that decide what the stores admit, keep and evict. They do no I/O.
 
 pub mod admission;
 pub mod carry_over;

@@ -1,4 +1,4 @@
-//! What runs on a shard's thread: the reactor, its tasks, timers and sockets, and calls between shards.
+//! The runtime of a shard's thread: the reactor, its tasks, timers and sockets, and calls between shards.
 
 pub mod confinement;
 pub(crate) mod exchange;

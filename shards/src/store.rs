@@ -1,7 +1,24 @@
-//! The store: the blocks that one shard holds in DRAM, filled sector by sector, read by lease.
-//! Synchronous and for one thread; it does no I/O and never waits: who must wait is told so.
-//! `arena` owns the memory, `index` says where a block's sectors are, `fill` brings bytes in, and
-//! `policies` choose who leaves, among the blocks without `protection` or a guaranteed `share`.
+//! The memory store: the blocks that one shard caches in DRAM. It is synchronous and single-threaded, does no I/O and
+//! never waits. A caller that has to wait gets a result that says so, and retries later.
+//!
+//! **Blocks and sectors.** A block is filled sector by sector and evicted whole. Each sector occupies one slot of the
+//! `arena`, and the `index` maps blocks to slots. A `fill` reserves all its slots before it starts.
+//!
+//! **Leases.** A read copies nothing: it returns [`Lease`]s, which are references to slots that any thread may hold. A
+//! slot is reused only after its last lease has returned, even if its block is evicted earlier. Leased memory is
+//! limited, so that stalled clients cannot hold the whole arena. The limit counts sectors, because a lease on one byte
+//! keeps its whole sector in memory. Large reads cannot use the last quarter of the limit, so they cannot starve small
+//! ones. At the limit a read returns [`Read::Full`], and [`Store::reclaim`] says when to retry.
+//!
+//! **Eviction.** Only a repeated read counts as a use of a block. The read that filled it does not, nor do reads of its
+//! further bytes, or scans would promote themselves. A block that is being filled is never evicted. Victims are taken
+//! in this order:
+//!
+//! 1. Blocks that were passed to [`Store::demote`].
+//! 2. Blocks that were set aside for a `share` that has since outgrown its guarantee.
+//! 3. The victims of the `policies`, except those that are protected or within a guarantee.
+//! 4. Unpinned blocks under `protection`, so that a read never waits for their memory.
+//! 5. Guaranteed blocks and then pinned ones, while at most an eighth of the arena is in flight.
 
 use std::cell::RefCell;
 use std::hash::{Hash, Hasher};
@@ -43,24 +60,23 @@ pub use batch::take_send;
 pub use config::{INDEX_BYTES_FIXED, INDEX_BYTES_PER_SECTOR_MAX, StoreConfig};
 pub use fill::FillPermit;
 
-/// Leases that one read gives at most.
+/// The most leases that one read returns.
 pub const LEASES_PER_READ_MAX: usize = 16;
 
-/// Bytes that one read gives at most, unless they are hot enough to be sent without a copy.
+/// The most bytes that one read returns, unless they are hot enough to be sent without a copy.
 pub const READ_BYTES_MAX: u64 = 256 << 10;
 
-/// The same for those that are. Such a send costs little beyond its fixed part, so fewer and larger ones are cheaper.
+/// The limit for hot bytes. A zero-copy send has mostly fixed costs, so fewer and larger sends are cheaper.
 pub(crate) const ZERO_COPY_READ_BYTES_MAX: u64 = 512 << 10;
 
-/// Writes to the device lease sectors while less than one part in so many of the ceiling is leased, which is 3 % of
-/// the arena. A device that hangs then starves no reader.
+/// Device writes lease sectors only while less than an eighth of the lease limit is in use, which is 3 % of the arena.
+/// A device that hangs therefore starves no reader.
 const WRITE_LEASES_DIVISOR: u32 = 8;
 
-/// One block can be protected for every so many sectors of the arena, which bounds the memory of their table.
+/// At most one block is protected for every four sectors of the arena, which bounds the memory of their table.
 const SECTORS_PER_PROTECTED_BLOCK: u32 = 4;
 
-/// A block: which version of which object (in which geometry, from which origin), and which block
-/// of it.
+/// Identifies a block by the version of its object (including the geometry and the origin) and its position there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BlockId {
     /// The first 16 bytes of SHA-256 of the full identity.
@@ -70,7 +86,7 @@ pub struct BlockId {
 }
 
 impl Hash for BlockId {
-    /// The version is a hash already: half of it is as good as the whole.
+    /// The version is already a hash, so half of it is enough.
     #[inline]
     fn hash<H: Hasher>(&self, state: &mut H) {
         let [a, b, c, d, e, f, g, h, ..] = self.version;
@@ -79,76 +95,74 @@ impl Hash for BlockId {
     }
 }
 
-/// Who reads: how much of the ceilings on leases a read may use.
+/// The size of the response, which decides how much of the lease limits a read may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadKind {
-    /// Of a small answer: up to the ceilings themselves.
+    /// Part of a small response. It may use the full limits.
     Small,
-    /// Of a large answer, whose reader may stall for long: leaves a share to the small ones.
+    /// Part of a large response, whose client may stall for a long time. It leaves a reserve for small reads.
     Large,
 }
 
 /// The parts of one read, in order and without gaps.
 pub type Leases = ArrayVec<Lease, LEASES_PER_READ_MAX>;
 
-/// The bytes of some leases together.
+/// The total length of the leases.
 #[inline]
 pub fn leased_bytes(leases: &[Lease]) -> u64 {
     leases.iter().map(|lease| lease.len() as u64).sum()
 }
 
-/// What a read found.
+/// The result of a read.
 #[expect(clippy::large_enum_variant, reason = "a hit is the usual case and allocates nothing")]
 #[derive(Debug)]
 pub enum Read {
-    /// A prefix of what was wanted: at least a byte, at most [`READ_BYTES_MAX`], or twice that if it is hot.
-    /// [`Store::read_batch`] may give more.
+    /// A prefix of the requested range: at least one byte, and at most [`READ_BYTES_MAX`], or twice that if it is hot.
+    /// [`Store::read_batch`] may return more.
     Hit(Leases),
-    /// The first wanted byte is in flight: read again when its fill has come further.
+    /// The first requested byte is in flight. Retry when its fill has progressed.
     Filling,
-    /// The first wanted byte is neither held nor in flight.
+    /// The first requested byte is neither held nor in flight.
     Miss,
-    /// As much is leased as a read of this kind may have: read again when [`Store::reclaim`] says
-    /// so.
+    /// The lease limit for this kind of read is reached. Retry when [`Store::reclaim`] returns true.
     Full,
 }
 
-/// No memory for a fill now: begin again when [`Store::reclaim`] says so.
+/// There is no memory for a fill. Retry when [`Store::reclaim`] returns true.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no cache memory is available until other reads finish")]
 pub struct NoSpace;
 
-/// How the memory is used. Held, in flight, detached and free together are the budget, always:
-/// a slot counts whole, however few bytes it holds.
+/// The store's memory usage. Held, in-flight, detached and free bytes always add up to the budget. A slot counts in
+/// full, however few bytes it holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// The arena.
+    /// The size of the arena.
     pub budget_bytes: u64,
     /// Sectors that can be read.
     pub held_bytes: u64,
     /// Reserved by fills that have not ended.
     pub in_flight_bytes: u64,
-    /// Evicted, removed or given back by a fill, but still leased; or scratch.
+    /// Slots that are still leased after an eviction, a removal or an incomplete fill, and scratch slots.
     pub detached_bytes: u64,
-    /// The rest.
     pub free_bytes: u64,
     /// Leased, whether held, in flight or detached; a sector leased twice counts once.
     pub leased_bytes: u64,
-    /// The most that may be leased.
+    /// The limit on leased memory.
     pub leased_bytes_max: u64,
-    /// The most at which a large read may lease more.
+    /// The lower limit that applies to large reads.
     pub leased_bytes_large_max: u64,
     /// Blocks with a sector held or in flight.
     pub blocks: u64,
-    /// Tables beside the arena, estimated.
+    /// The estimated size of the tables outside the arena.
     pub index_bytes: u64,
-    /// Reads that gave bytes.
+    /// Reads that returned bytes.
     pub hits: u64,
-    /// Blocks that left to make room.
+    /// Blocks that were evicted.
     pub evictions: u64,
 }
 
-/// The blocks of one shard and one class.
+/// The cached blocks of one shard and one class of data.
 pub struct Store {
     geometry: Geometry,
     arena: Arena,
@@ -156,7 +170,7 @@ pub struct Store {
     eviction: Policies,
     protections: Protections,
     repeats: Repeats,
-    /// Fills whose permit was dropped before its end, not settled yet.
+    /// Fills whose permit was dropped, and that are not settled yet.
     abandoned: Rc<RefCell<Vec<Fill>>>,
     /// Slots that eviction keeps free, to stand in for evicted ones that a write still leases.
     spare_slots: u32,
@@ -167,8 +181,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// An empty store. Fails when the budget is below two blocks or cannot be mapped; panics on a
-    /// geometry that is none.
+    /// Creates an empty store. Fails if the budget is below two blocks or cannot be mapped. Panics if the sector and
+    /// block sizes are invalid.
     pub fn new(config: StoreConfig, eviction: Box<dyn Eviction>) -> io::Result<Store> {
         let geometry = config.geometry();
         let arena = Arena::new(config.arena_shape()?, config.doorbell)?;
@@ -193,21 +207,22 @@ impl Store {
         })
     }
 
-    /// Lets sockets send large reads of hot sectors without a copy. For a store that is still empty; an error is
-    /// the system's refusal, and leaves it as it was.
+    /// Lets sockets send large reads of hot sectors without a copy. The store must still be empty. If the system
+    /// refuses, the store is unchanged.
     pub fn enable_zero_copy(&mut self) -> io::Result<()> {
         self.arena.enable_zero_copy()
     }
 
-    /// Keeps so many bytes of spliced sectors on huge pages. At worst, sockets hold as much memory beyond the budget.
+    /// Keeps up to `bytes` of spliced sectors on huge pages. At worst, sockets hold as much memory beyond the budget.
     pub fn spare_huge_pages(&mut self, bytes: u64) {
         if crate::memory_page_bytes() == PAGE_BYTES {
             self.arena.spare_huge_pages(usize::try_from(bytes).unwrap_or(usize::MAX));
         }
     }
 
-    /// Allows [`Store::lease_for_write`] for writes of at most `in_flight_bytes_max` together, and keeps as much free as
-    /// they may lease. Else evicting a block that is being written would free nothing, and a hot one would follow it.
+    /// Enables [`Store::lease_for_write`] for writes of at most `in_flight_bytes_max` together, and keeps as much
+    /// memory free as they may lease. Otherwise evicting a block that is being written would free nothing, and a hot
+    /// block would be evicted next.
     pub fn enable_write_leases(&mut self, in_flight_bytes_max: u64) {
         let sector_bytes = u64::from(self.geometry.sector_bytes);
         assert!(sector_bytes >= PAGE_BYTES as u64, "a device writes whole pages");
@@ -224,7 +239,7 @@ impl Store {
         self.read_up_to(id, want, kind, READ_BYTES_MAX)
     }
 
-    /// As [`Store::read`], but it is no use of the block and ends no protection.
+    /// As [`Store::read`], but does not count as a use of the block, and ends no protection.
     pub fn peek(&mut self, id: BlockId, want: ByteRange, kind: ReadKind) -> Read {
         let mut leases = Leases::new();
         match self.lease(id, (want, kind), READ_BYTES_MAX, &mut leases) {
@@ -262,7 +277,7 @@ impl Store {
         Read::Hit(leases)
     }
 
-    /// Leases a prefix of `want`, if the block is there.
+    /// Leases a prefix of `want`. Returns `None` if the block is not in the index.
     #[inline]
     fn lease(
         &mut self,
@@ -274,7 +289,7 @@ impl Store {
         assert!(!want.is_empty(), "a read wants a byte");
         assert!(want.end <= self.geometry.block_bytes, "a read ends in its block");
         self.settle_abandoned();
-        // How a large read is sent depends on the leases that are out, and on how the last ones were sent.
+        // How a large read is sent depends on the outstanding leases, and on how the returned ones were sent.
         if want.len() >= zero_copy::BYTES_MIN as u64 {
             self.arena.take_returns();
         }
@@ -299,8 +314,8 @@ impl Store {
         self.geometry.bytes(gap).intersection(present)
     }
 
-    /// The bytes of `wanted` from its first on that are held without a gap, in pieces. To look at, not to keep: it
-    /// counts as no use of the block.
+    /// Borrows the contiguous cached prefix of `wanted`, as one slice per sector. This takes no lease, and does not
+    /// count as a use of the block.
     pub fn pieces(&self, id: BlockId, wanted: ByteRange) -> Vec<&[u8]> {
         let Some(number) = self.index.find(id) else { return Vec::new() };
         let sector_bytes = u64::from(self.geometry.sector_bytes);
@@ -323,8 +338,8 @@ impl Store {
         pieces
     }
 
-    /// Leases the whole sectors at the start of `wanted`, as far as leases are plentiful, for a write to the device.
-    /// Counts as no use of the block.
+    /// Leases the whole sectors at the start of `wanted` for a write to the device, up to the lease limit for writes.
+    /// This does not count as a use of the block.
     pub fn lease_for_write(&mut self, id: BlockId, wanted: ByteRange) -> Vec<Lease> {
         let sector_bytes = self.geometry.sector_bytes;
         let may_lease = self.spare_slots > 0 && wanted.start.is_multiple_of(sector_bytes.into());
@@ -341,8 +356,8 @@ impl Store {
         leases.collect()
     }
 
-    /// Forgets a block at once. Its leased sectors live on until they are returned, and a fill of
-    /// it goes on without effect.
+    /// Removes a block at once. Its leased sectors stay valid until they are returned, and a fill of the block
+    /// continues without effect.
     pub fn remove(&mut self, id: BlockId) {
         let Some(number) = self.index.find(id) else { return };
         self.protections.remove(id);
@@ -353,8 +368,8 @@ impl Store {
         self.forget(number);
     }
 
-    /// Has the policy count so many reads of a block that did not happen: for bytes that are known to be wanted, which
-    /// a full store would else take for a scan's and let go first.
+    /// Reports `uses` extra reads of a block to the policy, and ends its protection unless it is pinned. Use it for
+    /// data that is known to be needed, which a full store would otherwise treat as a scan and evict first.
     pub fn credit(&mut self, id: BlockId, uses: u8) {
         if !self.protections.is_pinned(id) {
             self.release(id);
@@ -367,7 +382,7 @@ impl Store {
         }
     }
 
-    /// Has a block leave before any that the policy would choose, unless it is read before room is needed. Ends its pin.
+    /// Marks a block for eviction ahead of the policy's victims, unless it is read before room is needed. Ends its pin.
     pub fn demote(&mut self, id: BlockId) {
         self.unpin(id);
         if let Some(number) = self.index.find(id) {
@@ -375,27 +390,27 @@ impl Store {
         }
     }
 
-    /// Takes returned leases back. True when memory or leases were gained since the last call, by
-    /// this or by anything else: whoever waits for [`Read::Full`] or [`NoSpace`] tries again.
+    /// Processes returned leases. Returns true if memory or leases have become available for any reason since the last
+    /// call. Callers that got [`Read::Full`] or [`NoSpace`] should then retry.
     pub fn reclaim(&mut self) -> bool {
         self.settle_abandoned();
         self.arena.take_returns();
         self.arena.take_gain()
     }
 
-    /// Takes returned leases back, and leaves it to [`Store::reclaim`] to tell of them: for who wants
-    /// to know the use, and waits for nothing.
+    /// Processes returned leases, but leaves the notification to [`Store::reclaim`]. Use it to bring the usage up to
+    /// date.
     pub fn take_returns(&mut self) {
         self.settle_abandoned();
         self.arena.take_returns();
     }
 
-    /// Blocks that have left to make room.
+    /// The number of evicted blocks.
     pub fn evictions(&self) -> u64 {
         self.evictions
     }
 
-    /// The use of the memory, as of the last call that changed it.
+    /// The memory usage, as of the last call that changed it.
     pub fn usage(&self) -> Usage {
         let slots = self.arena.counts();
         let bytes = |slots: u32| u64::from(slots) * u64::from(self.geometry.sector_bytes);
@@ -420,7 +435,7 @@ impl Store {
         }
     }
 
-    /// Leases what of `want` can be read without a gap, and says what it stopped at.
+    /// Leases the readable prefix of `want`, and returns why it stopped.
     fn lease_prefix(
         &mut self,
         number: BlockNumber,
@@ -453,7 +468,7 @@ impl Store {
         Stop::End
     }
 
-    /// Lets a demoted block go, else the policy's choice; false when no block may leave.
+    /// Evicts one block, in the order that the module's documentation lists. Returns false if no block is evictable.
     fn evict(&mut self) -> bool {
         if let Some(id) = self.index.take_demoted() {
             self.evictions += 1;
@@ -466,7 +481,7 @@ impl Store {
         loop {
             let index = &self.index;
             let Some(id) = self.eviction.evict(&|id| index.may_leave(id)) else {
-                // A read never waits for memory that a protected block has.
+                // A read never waits for the memory of a protected block.
                 let weakest = self.protections.unpinned().find(|id| index.may_leave(*id));
                 let Some(weakest) = weakest else { return self.evict_guaranteed() };
                 self.release(weakest);
@@ -483,7 +498,7 @@ impl Store {
         }
     }
 
-    /// Takes a block, which the policy holds no more, out of the index.
+    /// Removes a block from the index and releases its held slots. The policy must no longer have it.
     fn forget(&mut self, number: BlockNumber) {
         self.shares.remove(self.index.get_mut(number));
         self.index.unlink(number);
@@ -495,14 +510,14 @@ impl Store {
     }
 }
 
-/// What `lease_prefix` stopped at.
+/// Why `lease_prefix` stopped.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stop {
-    /// The end of what is wanted, of what is held, or of what one read gives.
+    /// It reached the end of the range or of the cached bytes, or the size limit of a read.
     End,
     /// A sector that is still to be filled.
     InFlight,
-    /// A ceiling on leases.
+    /// A lease limit was reached.
     Ceiling,
 }
 

@@ -1,5 +1,5 @@
-//! The store of an area against what was put into it: on every ring body, through restarts and damage, whatever it
-//! gives is right, and its ceilings hold.
+//! Tests that an area's store returns only correct bytes and stays within its memory limits, on every I/O backend, and
+//! through restarts and corruption.
 
 #[path = "area/content.rs"]
 mod content;
@@ -24,7 +24,7 @@ use nilas_shards::area::{AreaPolicies, NotOnDisk};
 use nilas_shards::carry_over::CarryOverKind;
 use stage::Stage;
 
-/// Stamps each claim on the bodies named.
+/// Generates a test for each function on each of the listed backends.
 macro_rules! on_bodies {
     ([$($body:ident),*] $claims:tt) => {
         $(on_bodies!(@one $body $claims);)*
@@ -55,7 +55,7 @@ on_bodies!([io_uring, epoll, simulated] {
     a_segment_that_shows_a_former_life_leaves_nothing_behind,
 });
 
-/// A device of so many segments.
+/// Creates a device with the given number of segments.
 type Body = fn(u64) -> Rc<Medium>;
 
 fn io_uring(segments: u64) -> Rc<Medium> {
@@ -110,7 +110,7 @@ fn what_is_damaged_is_a_miss(body: Body) {
     life.end();
 }
 
-/// A block that is read again and again: of two in one segment a fifth of it would hold one.
+/// The block that is read repeatedly. There is only one, because a fifth of a segment cannot hold two.
 const HOT: [u32; 1] = [0];
 
 fn old_blocks_make_room_and_those_that_are_read_stay(body: Body) {
@@ -141,7 +141,7 @@ fn what_is_carried_over_is_for_a_policy_to_say(body: Body) {
             life.keep_all(block..block + 1);
             life.hits(HOT);
         }
-        // What has just been carried over is found once it is written.
+        // A record that was just carried over is found only once it has been written.
         life.flush();
         let (hits, carried) = (life.hits(HOT), life.usage().counts.carried_bytes);
         let expected = if *carry_over == CarryOverKind::Never { 0 } else { 1 };
@@ -191,7 +191,7 @@ fn where_there_is_no_room_a_scan_is_not_written(body: Body) {
 
 fn where_the_index_is_full_the_oldest_blocks_make_room(body: Body) {
     let medium = body(16);
-    // Of a part of the blocks that the area has room for.
+    // The index can hold only some of the blocks that fit in the area.
     medium.set_ceilings(Ceilings { index_bytes: 2 << 10, header_bytes: 2 << 10, ..Ceilings::WIDE });
     for first in [0, 200] {
         let mut life = Life::begin(&medium);
@@ -255,7 +255,7 @@ fn a_segment_that_shows_a_former_life_leaves_nothing_behind(body: Body) {
     life.keep_all(0..60);
     life.close();
     let former = medium.all();
-    // As long as it takes to use every segment again.
+    // Write until every segment has been reused.
     let mut block = 60;
     while life.usage().counts.reclaimed < 16 {
         life.keep_all(block..block + 1);
@@ -269,7 +269,7 @@ fn a_segment_that_shows_a_former_life_leaves_nothing_behind(body: Body) {
         life.keep_all(block..block + 1);
         block += 1;
     }
-    // What is a miss is not found either.
+    // A block that misses must not be found in the index either.
     life.hits(60..before);
     life.end();
 }
@@ -307,7 +307,7 @@ fn on_whatever_an_area_holds_a_store_begins_and_keeps() {
         let medium = simulated(8);
         medium.write_whatever(seed);
         let mut life = Life::begin(&medium);
-        // What seems to be there is not, and makes room.
+        // The records that appear to be there are misses, and their space is reused.
         assert_eq!(life.hits(0..60), 0, "seed {seed}");
         life.keep_all(0..20);
         assert_eq!(life.hits(0..20), 20, "seed {seed}");
@@ -335,11 +335,11 @@ fn on_a_real_device_no_byte_is_wrong_epoll() {
     on_a_real_device_no_byte_is_wrong(Stage::epoll);
 }
 
-/// Operations in each of a seed's stories, in the simulator and on real files.
+/// The operations for each seed, in the simulator and on real files.
 const STORY_STEPS: u32 = 400;
 const REAL_STORY_STEPS: u32 = 3000;
 
-/// Seeds that are played where nobody says otherwise.
+/// The default number of seeds.
 const STORIES: u64 = 15;
 const LONG_STORIES: u64 = 60;
 const REAL_STORIES: u64 = 3;
@@ -361,7 +361,7 @@ fn a_read_is_one_operation_but_where_its_header_lies_apart_and_is_not_kept() {
         life.read(number, wanted);
         medium.reads() - before
     };
-    // Those that were written last may be kept.
+    // The headers that were written last may be cached.
     let (whole, middle) = (ByteRange::new(0, 200_000), ByteRange::new(81_920, 100_000));
     assert_eq!(operations(0, whole), 1, "header and data side by side");
     assert_eq!(operations(1, middle), 2, "header and data apart");
@@ -419,7 +419,7 @@ mod mutations {
 
     use super::{Story, a_summary_that_is_damaged_loses_no_record, simulated};
 
-    /// Seeds within which a planted mistake must be found.
+    /// An injected bug must be detected within this many seeds.
     const SEEDS_MAX: u64 = 1000;
 
     fn is_found(mutation: DiskMutation, seed: u64) -> bool {

@@ -1,14 +1,14 @@
-//! The probe on this machine, whole and confined: each in a process of its own, since a confinement
-//! is for good.
+//! Runs the probe on this machine, with and without restrictions. Each case has its own process, because a restriction
+//! cannot be undone.
 
 use nilas_shards::confinement::{Denial, deny_io_uring, lower_locked_memory};
 use nilas_shards::{RingBody, RingChoice, RingOptions, open_ring, probe};
 use std::process::Command;
 
-/// Tells the child what to be.
+/// Tells the child process which restriction to apply.
 const CONFINEMENT: &str = "NILAS_TEST_CONFINEMENT";
 
-/// What a child has printed. It runs the ignored test below.
+/// Runs the ignored test below in a child process, and returns its output.
 fn confined(how: &str) -> String {
     let output = Command::new(std::env::current_exe().expect("this test has a file"))
         .args(["--exact", "a_confined_child", "--ignored", "--nocapture"])
@@ -72,7 +72,7 @@ fn a_kernel_without_io_uring_is_named_and_epoll_serves() {
 #[test]
 fn a_small_limit_of_locked_memory_panics_nothing() {
     let printed = confined("memlock");
-    // Whether it binds is the kernel's: newer ones charge a ring's memory elsewhere.
+    // Whether the limit applies depends on the kernel: newer ones account for a ring's memory elsewhere.
     let runs = printed.contains("auto: runs io_uring");
     let falls_back =
         printed.contains("auto: runs epoll") && printed.contains("locked memory limit: 0 bytes");

@@ -1,8 +1,7 @@
-//! One suite for all ring bodies: each claim is stamped on io_uring, epoll and the simulated world,
-//! and each test says which body it runs on. Claims of some bodies only stand apart, in `disk`, `unix`,
-//! `threads` and `simulation`.
+//! One suite for all I/O backends. Each test runs on io_uring, epoll and the simulator, and its name includes the
+//! backend. The modules `disk`, `unix`, `thread` and `simulation` list their tests and backends themselves.
 
-/// Stamps each claim (a function of a stage) on the bodies named.
+/// Generates a test for each function, which takes a `Stage`, on each of the listed backends.
 macro_rules! on_bodies {
     ([$($body:ident),*] $claims:tt) => {
         $(on_bodies!(@one $body $claims);)*

@@ -1,5 +1,5 @@
-//! The disks of a simulated world: what they promise, each of their faults, and what a crash may do.
-//! Claims that hold on real disks too are in `reactor/disk`.
+//! Tests the simulated disks: their guarantees, each of their faults, and the effects of a crash. Tests that also apply
+//! to real disks are in `reactor/disk`.
 
 #[path = "simulated_disk/crash.rs"]
 mod crash;

@@ -1,6 +1,5 @@
-//! Admission: which of the bytes that the origin brought are worth a write to the cache device, once keeping them
-//! means that others leave; while there is room all of it is. Policies are deterministic, as those of `eviction`, and
-//! never tell the time.
+//! Admission policies decide which bytes from the origin are written to a full cache device. While the device has room,
+//! everything is written. Like eviction policies, they are deterministic and never read a clock.
 
 use nilas_base::ByteRange;
 
@@ -8,21 +7,21 @@ use crate::policy::kind::named_kinds;
 use crate::policy::sketch::{Key, Sketch};
 use crate::store::BlockId;
 
-/// What is remembered together: a sector of the data store.
+/// The granularity at which fetches are tracked: one sector of the data store.
 pub const PIECE_BYTES: u64 = 64 << 10;
 
-/// A policy. Its memory does not grow.
+/// An admission policy. Its memory use is fixed.
 pub trait Admission {
-    /// Bytes of a block, at least one, came from the origin, for somebody wanted them: notes it, and says whether they
-    /// are worth keeping. Once for each time that they came.
+    /// Records that a non-empty range of a block was fetched from the origin on demand, and returns whether to store
+    /// it. Call it once for each fetch.
     fn admits(&mut self, block: BlockId, bytes: ByteRange) -> bool;
 
-    /// What the policy itself takes.
+    /// The memory that the policy itself uses.
     fn memory_bytes(&self) -> u64;
 }
 
 named_kinds! {
-    /// The policies there are.
+    /// The available admission policies.
     pub enum AdmissionKind {
         /// [`Always`].
         Always = "always",
@@ -32,7 +31,7 @@ named_kinds! {
 }
 
 impl AdmissionKind {
-    /// One that has seen nothing, and takes no more than this memory, or the least that it can do with.
+    /// Creates a policy without history. It uses at most `bytes_max` of memory, or its minimum size if that is larger.
     pub fn build(self, bytes_max: u64) -> Box<dyn Admission> {
         match self {
             AdmissionKind::Always => Box::new(Always),
@@ -41,7 +40,7 @@ impl AdmissionKind {
     }
 }
 
-/// Everything is worth it.
+/// Admits everything.
 pub struct Always;
 
 impl Admission for Always {
@@ -54,15 +53,15 @@ impl Admission for Always {
     }
 }
 
-/// What came before, not long ago. Of what comes once nothing is written: scans pass by. A frequency sketch
-/// remembers, so that a few strangers are admitted too: few also of the long ones, since most pieces must be known.
+/// Admits data that was also fetched recently, so a single scan is not written. A frequency sketch holds the history,
+/// so there are a few false positives. They are rare for long ranges too, since most pieces of a range must be known.
 pub struct SecondTouch {
     sketch: Sketch,
 }
 
 impl SecondTouch {
-    /// Within this memory: a piece for every sixteen bytes is remembered for as long as twice as many
-    /// come after it, at the least.
+    /// Uses at most `bytes_max` of memory. With 16 bytes for each of `n` pieces, a piece is remembered for at least the
+    /// next `2n` fetched pieces.
     pub fn within(bytes_max: u64) -> SecondTouch {
         SecondTouch { sketch: Sketch::within(bytes_max) }
     }
@@ -76,7 +75,7 @@ impl Admission for SecondTouch {
             let key = Key::of(block, piece);
             known += u64::from(self.sketch.frequency(key) > 0);
             all += 1;
-            // Twice, for what was counted once is forgotten by the next halving, however soon that comes.
+            // Count twice, because the next halving erases a count of one, however soon it comes.
             self.sketch.count(key);
             self.sketch.count(key);
         }
@@ -102,7 +101,7 @@ mod tests {
         BlockId { version, index: number as u32 % 5 }
     }
 
-    /// A run of a block of 2 MiB.
+    /// Draws a random range of a 2 MiB block.
     fn draw(rng: &mut Rng) -> (BlockId, ByteRange) {
         let blocks = if rng.chance(1, 2) { 20 } else { 100_000 };
         let start = rng.below(31) * PIECE_BYTES;
@@ -110,7 +109,7 @@ mod tests {
         (block(rng.below(blocks)), ByteRange::new(start, start + bytes))
     }
 
-    /// When each piece came last, by the count of all that came.
+    /// When each piece was last fetched, measured in fetched pieces.
     #[derive(Default)]
     struct Diary {
         last: BTreeMap<(BlockId, u64), u64>,
@@ -118,7 +117,7 @@ mod tests {
     }
 
     impl Diary {
-        /// What is known of the pieces of a run.
+        /// Records a fetch, and returns whether its pieces were fetched before.
         fn note(&mut self, block: BlockId, bytes: ByteRange) -> Known {
             let mut ages = Vec::new();
             for at in bytes.start / PIECE_BYTES..=(bytes.end - 1) / PIECE_BYTES {
@@ -136,15 +135,15 @@ mod tests {
     }
 
     enum Known {
-        /// Most of its pieces are.
+        /// Most of the pieces were fetched recently.
         Lately,
-        /// Some are, or were long ago.
+        /// Only some were, or they were fetched long ago.
         Partly,
         Never,
     }
 
     const BYTES: u64 = 16 << 10;
-    /// Of which each is remembered for at least so long.
+    /// A piece is remembered for at least this many later pieces.
     const PIECES: u64 = BYTES / 16 * 2;
 
     #[test]
@@ -159,7 +158,7 @@ mod tests {
                 match (kind, known) {
                     (AdmissionKind::Always, _) => assert!(admits),
                     (AdmissionKind::SecondTouch, Known::Lately) => assert!(admits),
-                    // Forgotten or not.
+                    // The sketch may or may not remember the range.
                     (AdmissionKind::SecondTouch, Known::Partly) => {}
                     (AdmissionKind::SecondTouch, Known::Never) => {
                         strangers += 1;

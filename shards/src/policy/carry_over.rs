@@ -1,29 +1,29 @@
-//! Carry-over: which records of the segment that is emptied next are worth being written anew. It is what the cache
-//! device has in the place of `eviction`: its log is emptied oldest first, and what is carried over is young again.
-//! Policies are deterministic, and never tell the time.
+//! Carry-over policies decide which records are rewritten when their segment is reclaimed. They are the cache device's
+//! counterpart of `eviction`: the log is reclaimed oldest first, and a rewritten record counts as new. The policies are
+//! deterministic and never read a clock.
 
 use crate::policy::kind::named_kinds;
 use crate::policy::sketch::{Key, Sketch};
 use crate::store::BlockId;
 
-/// So often must a block have been read lately to be carried over by frequency.
+/// The recent reads that a block needs for [`Frequent`] to carry it over.
 const FREQUENCY_MIN: u8 = 2;
 
-/// A policy. Its memory does not grow.
+/// A carry-over policy. Its memory use is fixed.
 pub trait CarryOver {
-    /// A record of the block was read.
+    /// Notes a read of one of the block's records.
     fn touch(&mut self, block: BlockId);
 
-    /// What a record of the block is worth, which has `uses` reads: up to three, less those that age has taken.
-    /// Nothing: it goes. Else those that are worth most for their bytes are carried over first, as far as there is room.
+    /// Scores a record of the block. `uses` counts its reads, up to three, and decays with age. A record that scores
+    /// zero is dropped. The others are carried over while there is room, the highest score per byte first.
     fn worth(&self, block: BlockId, uses: u8) -> u8;
 
-    /// What the policy itself takes.
+    /// The memory that the policy itself uses.
     fn memory_bytes(&self) -> u64;
 }
 
 named_kinds! {
-    /// The policies there are.
+    /// The available carry-over policies.
     pub enum CarryOverKind {
         /// [`Never`].
         Never = "never",
@@ -35,7 +35,7 @@ named_kinds! {
 }
 
 impl CarryOverKind {
-    /// One that has seen nothing, and takes no more than this memory, or the least that it can do with.
+    /// Creates a policy without history. It uses at most `bytes_max` of memory, or its minimum size if that is larger.
     pub fn build(self, bytes_max: u64) -> Box<dyn CarryOver> {
         match self {
             CarryOverKind::Never => Box::new(Never),
@@ -45,7 +45,7 @@ impl CarryOverKind {
     }
 }
 
-/// Nothing: first in, first out.
+/// Carries nothing over, so the log is first in, first out.
 pub struct Never;
 
 impl CarryOver for Never {
@@ -60,7 +60,7 @@ impl CarryOver for Never {
     }
 }
 
-/// What was read, by how often: a clock of a few rounds.
+/// Scores a record by its reads, like CLOCK with a small counter.
 pub struct Touched;
 
 impl CarryOver for Touched {
@@ -75,14 +75,14 @@ impl CarryOver for Touched {
     }
 }
 
-/// What was read more than once lately, by a frequency sketch. It knows of reads before a record
-/// was written anew, and of more than three.
+/// Carries over blocks that a frequency sketch has seen more than once recently. The sketch can count more than three
+/// reads, including those from before a record was rewritten.
 pub struct Frequent {
     sketch: Sketch,
 }
 
 impl Frequent {
-    /// Within this memory, of which a block takes sixteen bytes.
+    /// Uses at most `bytes_max` of memory, at 16 bytes for each tracked block.
     pub fn within(bytes_max: u64) -> Frequent {
         Frequent { sketch: Sketch::within(bytes_max) }
     }
@@ -117,7 +117,7 @@ mod tests {
         BlockId { version, index: 0 }
     }
 
-    /// Reads of hot and cold blocks, and after each what the policy thinks of the block and of another.
+    /// Reads hot and cold blocks. After each read, collects the scores of that block and of another one.
     fn story(kind: CarryOverKind) -> Vec<u8> {
         let (mut rng, mut policy) = (Rng::from_seed(6), kind.build(BYTES));
         let mut worths = Vec::new();

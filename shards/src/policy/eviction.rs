@@ -1,7 +1,13 @@
-//! Eviction: which block leaves when memory is needed. A policy knows ids and weights, no bytes;
-//! it holds exactly the blocks that may leave, and the store tells it what happens to them.
-//! Policies are deterministic: the same calls give the same victims, and nothing here is random or
-//! tells the time. Each has one name in the table of [`EvictionKind`].
+//! Eviction policies choose the block to evict when the memory store needs room. A policy sees only IDs and weights.
+//! The store tells it when a block is inserted, grows, is read again or is removed, and asks it for victims. Policies
+//! are deterministic: they use no randomness and no clock, so the same calls give the same victims.
+//!
+//! The default is S3-FIFO with a third of the memory for new blocks, because a lakehouse's newest data is its hottest.
+//! W-TinyLFU and SIEVE miss slightly less while popularity is stable. But W-TinyLFU rejects a new block on a tie, and
+//! SIEVE's hand moves closer to the newest block with each partition that it keeps, until the next partition is evicted
+//! before its second read. The other policies remain because they are documented values of `cache.eviction`.
+//!
+//! A policy sizes its queues as fractions of the resident bytes, not of the budget, half of which fills can occupy.
 
 use crate::policy::kind::named_kinds;
 use crate::store::BlockId;
@@ -20,38 +26,38 @@ pub use s3_fifo::S3Fifo;
 pub use sieve::Sieve;
 pub use w_tiny_lfu::WTinyLfu;
 
-/// Where a policy keeps a block: given by `insert`, and good until the block leaves.
+/// A handle to a block in a policy. `insert` returns it, and it is valid until the block is evicted or removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place(u32);
 
-/// A policy. Each call takes constant time, averaged over many, as long as few blocks may not leave; its memory is
-/// bounded by the most blocks that it ever held at once.
+/// An eviction policy. Each call takes amortised constant time, provided that most blocks are evictable. Its memory use
+/// is bounded by the largest number of blocks that it has held at once.
 pub trait Eviction {
-    /// Takes in a block that it does not hold.
+    /// Adds a block, which must not be in the policy already.
     fn insert(&mut self, id: BlockId, weight_bytes: u64) -> Place;
 
-    /// The block was read.
+    /// Records a read of the block.
     fn touch(&mut self, place: Place);
 
-    /// The block became heavier by `weight_bytes`, which is no sign of use.
+    /// Adds `weight_bytes` to the block's weight. This does not count as a use.
     fn grow(&mut self, place: Place, weight_bytes: u64);
 
-    /// The block is gone for a reason of its own, as an invalidation.
+    /// Removes a block for a reason other than eviction, such as an invalidation.
     fn remove(&mut self, place: Place);
 
-    /// Chooses a block among those that `may_leave` and lets it go: the newest, too, where the policy thinks less of
-    /// it than of what is there. `None` when there is none.
+    /// Removes and returns a victim among the blocks that `may_leave` accepts, or `None` if it accepts none. The victim
+    /// can be the newest block.
     fn evict(&mut self, may_leave: &dyn Fn(BlockId) -> bool) -> Option<BlockId>;
 
-    /// The weight of all blocks that it holds.
+    /// The total weight of the blocks in the policy.
     fn weight_bytes(&self) -> u64;
 
-    /// What the policy itself takes, with all that it remembers of blocks that it holds no more, estimated.
+    /// The estimated memory of the policy itself, including its history of evicted blocks.
     fn memory_bytes(&self) -> u64;
 }
 
 named_kinds! {
-    /// The policies there are.
+    /// The available eviction policies.
     pub enum EvictionKind {
         /// [`Fifo`].
         Fifo = "fifo",
@@ -67,15 +73,15 @@ named_kinds! {
 }
 
 impl EvictionKind {
-    /// The only one that both lets new data into any full cache and keeps what was read twice through a scan.
+    /// The only policy that both admits new data to any full cache and keeps data that was read twice through a scan.
     pub const DEFAULT: EvictionKind = EvictionKind::S3Fifo;
 
-    /// One that holds nothing.
+    /// Creates an empty policy.
     pub fn build(self) -> Box<dyn Eviction> {
         self.build_sendable()
     }
 
-    /// The same, for a user that moves between threads.
+    /// As [`EvictionKind::build`], for an owner that moves between threads.
     pub(crate) fn build_sendable(self) -> Box<dyn Eviction + Send> {
         match self {
             EvictionKind::Fifo => Box::new(Fifo::new()),

@@ -1,7 +1,7 @@
-//! Kinds of a policy: each policy has one name, which configuration and measurements use. The name, the kind and
-//! what is built of it stand in one table beside the policies themselves.
+//! A macro for the enums that list the policies. Each policy has one name, which the configuration and the benchmarks
+//! use, and which is declared together with its variant.
 
-/// An enum whose variants have names, in the order in which they are shown.
+/// Declares an enum whose variants have names. They are listed in declaration order.
 macro_rules! named_kinds {
     (
         $(#[$meta:meta])*
@@ -12,17 +12,16 @@ macro_rules! named_kinds {
         pub enum $kinds { $($(#[$doc])* $kind,)* }
 
         impl $kinds {
-            /// Every one.
             pub const ALL: &'static [$kinds] = &[$($kinds::$kind),*];
-            /// Their names, in the same order.
+            /// The names, in the order of [`Self::ALL`].
             pub const NAMES: &'static [&'static str] = &[$($name),*];
 
-            /// The name.
+            /// The name in the configuration.
             pub const fn name(self) -> &'static str {
                 match self { $($kinds::$kind => $name),* }
             }
 
-            /// The one of this name.
+            /// Looks a policy up by its name.
             pub fn named(name: &str) -> Option<$kinds> {
                 $kinds::ALL.iter().copied().find(|kind| kind.name() == name)
             }

@@ -1,6 +1,11 @@
-//! Protection: blocks that were cached before anybody read them. To an eviction or admission policy they look like
-//! blocks that nobody wants, so both tiers keep them regardless of their policy, within limits of time and space.
-//! This is the table of those blocks. It does no I/O, and its caller supplies the time.
+//! Protection for blocks that were cached before any client read them. To an eviction or admission policy they look
+//! unwanted, so both tiers keep them regardless of their policy, within limits of time and space. When a kind of
+//! protection exceeds its part of a tier, its oldest blocks lose the protection.
+//!
+//! Protection is one rule above all policies. Crediting unread data with reads instead would fail under LRU, FIFO and
+//! on the device, and elsewhere would let that data displace the working set without limit.
+//!
+//! This file has the table of protected blocks. It does no I/O, and its caller supplies the time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,19 +15,19 @@ use nilas_base::{ByteRange, HashMap, Monotonic};
 use crate::policy::share::ShareLimits;
 use crate::store::BlockId;
 
-/// Warmed blocks give way while they, written and pinned ones take more than one part in so many of a tier.
+/// Warmed blocks lose their protection while warmed, written and pinned blocks together exceed half of a tier.
 const LOADED_DIVISOR: u64 = 2;
-/// Written blocks alone take less, because many are never read.
+/// Written blocks alone get a smaller part, because many are never read.
 const WRITTEN_DIVISOR: u64 = 4;
 /// Blocks that were read ahead have a share of their own, so that a scan cannot displace the others.
 const AHEAD_DIVISOR: u64 = 4;
-/// Protected and guaranteed blocks together leave one part in so many of a tier, so that a device can reclaim segments.
+/// Protected and guaranteed blocks together leave a seventh of a tier, so that a device can reclaim segments.
 const EVICTABLE_DIVISOR: u64 = 7;
-/// Pins leave one part in so many of the entries to the other kinds.
+/// Pins leave a quarter of the entries to the other kinds.
 const UNPINNED_ENTRIES_DIVISOR: usize = 4;
-/// What an entry takes at most in a hash table that has just grown, and in its queue.
+/// The most memory that an entry uses, in a hash table that has just grown and in its queue.
 pub(crate) const ENTRY_BYTES_MAX: u64 = 256;
-/// What an entry takes in a queue whose nodes are half full.
+/// The memory of an entry in a queue whose B-tree nodes are half full.
 const QUEUED_BYTES: usize = 2 * size_of::<(u64, BlockId)>();
 
 /// Why a block is protected. A later variant takes precedence over an earlier one.
@@ -42,7 +47,7 @@ impl Protection {
     const ALL: [Protection; 4] =
         [Protection::Ahead, Protection::Written, Protection::Warmed, Protection::Pinned];
 
-    /// How long it lasts at most.
+    /// The longest time that the protection lasts.
     pub const fn duration(self) -> Duration {
         match self {
             Protection::Ahead => Duration::from_mins(5),
@@ -70,7 +75,7 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// A block that nobody has read earns nothing, or unread data would push out the hot set.
+    /// The reads to credit. An unread block gets none, or unread data would displace the hot set.
     pub(crate) fn earned_reads(&self) -> u8 {
         if self.was_read { self.credit } else { 0 }
     }
@@ -89,11 +94,12 @@ impl Entry {
 pub(crate) struct Protections {
     capacity_bytes: u64,
     pinned_bytes_max: u64,
-    /// What shares hold under their guarantees. Only a device sets it; in memory, protection simply gives way.
+    /// The bytes that shares hold under their guarantees. Only a device sets it; in memory, protected blocks are
+    /// evicted before guaranteed ones.
     guaranteed_bytes: u64,
     entries_max: usize,
     entries: HashMap<BlockId, Entry>,
-    /// By kind, the oldest first.
+    /// One queue for each kind, oldest first.
     queues: [BTreeMap<u64, BlockId>; 4],
     weights_bytes: [u64; 4],
     last_serial: u64,
@@ -116,23 +122,23 @@ impl Protections {
         }
     }
 
-    /// The caller then takes the excess.
+    /// The caller must then release the blocks that [`Self::excess`] returns.
     pub(crate) fn set_capacity(&mut self, capacity_bytes: u64) {
         self.capacity_bytes = capacity_bytes;
         self.pinned_bytes_max = ShareLimits::default().pinned_bytes_max(capacity_bytes);
     }
 
-    /// Likewise.
+    /// The caller must then release the blocks that [`Self::excess`] returns.
     pub(crate) fn set_pinned_bytes_max(&mut self, bytes: u64) {
         self.pinned_bytes_max = bytes;
     }
 
-    /// The caller then takes the excess.
+    /// The caller must then release the blocks that [`Self::excess`] returns.
     pub(crate) fn set_guaranteed_bytes(&mut self, bytes: u64) {
         self.guaranteed_bytes = bytes;
     }
 
-    /// What warmed, written and pinned blocks may take beside the guaranteed ones.
+    /// The bytes available to warmed, written and pinned blocks after the guarantees.
     fn room_bytes(&self) -> u64 {
         (self.capacity_bytes - self.capacity_bytes / EVICTABLE_DIVISOR)
             .saturating_sub(self.guaranteed_bytes)
@@ -151,7 +157,7 @@ impl Protections {
     }
 
     /// Protects a range of a block, or renews its protection. Returns about how many of the bytes were not protected as
-    /// `kind` before. The caller then sets the weight, and takes the excess.
+    /// `kind` before. The caller must then set the weight, and release the excess.
     pub(crate) fn add(
         &mut self,
         id: BlockId,
@@ -182,7 +188,7 @@ impl Protections {
         range.len().min(u64::from(added.count_ones()) << entry.piece_shift)
     }
 
-    /// What a block counts towards the share of its kind, if that is `kind`.
+    /// The block's weight if it is protected as `kind`, and zero otherwise.
     pub(crate) fn weight_as(&self, id: BlockId, kind: Protection) -> u64 {
         let entry = self.entries.get(&id).filter(|entry| entry.kind == kind);
         entry.map_or(0, |entry| entry.weight_bytes.into())
@@ -219,20 +225,21 @@ impl Protections {
         Some(entry)
     }
 
-    /// Where guarantees leave little room, written blocks give way to warmed ones, which are more likely to be read.
+    /// Where guarantees leave little room, warmed blocks take precedence over written ones, which are less likely to be
+    /// read.
     fn written_bytes_max(&self) -> u64 {
         let [.., warmed_bytes, pinned_bytes] = self.weights_bytes;
         let part_bytes = self.capacity_bytes.saturating_sub(pinned_bytes) / WRITTEN_DIVISOR;
         part_bytes.min(self.room_bytes().saturating_sub(warmed_bytes + pinned_bytes))
     }
 
-    /// Whether so many more bytes that were read ahead would displace no others.
+    /// Whether `bytes` more of read-ahead fit without ending the protection of other read-ahead.
     pub(crate) fn has_room_ahead(&self, bytes: u64) -> bool {
         self.weights_bytes[Protection::Ahead as usize] + bytes
             <= self.capacity_bytes / AHEAD_DIVISOR
     }
 
-    /// A block whose protection has to end: the oldest of a kind that is over its share, or one whose time is up.
+    /// Returns a block whose protection must end: the oldest of a kind that is over its limit, or one that has expired.
     pub(crate) fn excess(&self) -> Option<BlockId> {
         let [ahead_bytes, written_bytes, warmed_bytes, pinned_bytes] = self.weights_bytes;
         let oldest = |kind: Protection| self.queues[kind as usize].values().next().copied();
@@ -262,17 +269,17 @@ impl Protections {
         })
     }
 
-    /// All blocks, in the order in which they give way if nothing else can be evicted.
+    /// All blocks, in the order in which they lose their protection if nothing else can be evicted.
     pub(crate) fn weakest_first(&self) -> impl Iterator<Item = BlockId> {
         self.queues.iter().flat_map(|queue| queue.values().copied())
     }
 
-    /// The same without the pinned ones.
+    /// As [`Self::weakest_first`], without the pinned blocks.
     pub(crate) fn unpinned(&self) -> impl Iterator<Item = BlockId> {
         self.weakest_first().take_while(|id| !self.is_pinned(*id))
     }
 
-    /// What the table takes, estimated.
+    /// The estimated memory of the table.
     pub(crate) fn memory_bytes(&self) -> u64 {
         (self.entries.allocation_size() + self.entries.len() * QUEUED_BYTES) as u64
     }

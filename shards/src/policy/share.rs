@@ -1,12 +1,12 @@
-//! Shares: groups of blocks with a guaranteed or a maximum part of a tier. This file has the limits, which the memory
-//! store and the device both apply. Which block belongs to which share is for the caller to say.
+//! Shares are groups of blocks with a guaranteed or a maximum part of a tier. This file has the limits, which the
+//! memory store and the device both apply. The caller assigns blocks to shares.
 
 /// Pinned blocks take at most this part of a tier, so that a broad rule cannot starve other reads.
 const PINNED_FRACTION_MAX: f64 = 0.5;
 /// A device's guarantees are scaled down to this sum. A log that has to keep nearly everything rewrites nearly everything
 /// for each segment that it frees.
 const DEVICE_GUARANTEED_MAX: f64 = 0.75;
-/// The same for its guarantees and pins together.
+/// The limit for a device's guarantees and pins together.
 const DEVICE_KEPT_MAX: f64 = 0.8;
 
 /// The number of a share.
@@ -22,7 +22,6 @@ impl ShareId {
         ShareId(number)
     }
 
-    /// Its number.
     pub const fn index(self) -> usize {
         self.0 as usize
     }
@@ -78,7 +77,7 @@ impl ShareLimits {
         ShareLimits { limits: self.limits.iter().map(scaled).collect(), is_for_device: true }
     }
 
-    /// Up to how many bytes of a tier other blocks cannot evict those of a share.
+    /// The bytes of a tier up to which other blocks cannot evict those of the share.
     pub fn guaranteed_bytes(&self, share: ShareId, capacity_bytes: u64) -> u64 {
         self.of(share).map_or(0, |limit| part(limit.guaranteed, capacity_bytes))
     }
@@ -99,14 +98,14 @@ fn part(fraction: f64, bytes: u64) -> u64 {
     (fraction * bytes as f64).round() as u64
 }
 
-/// How one tier is used.
+/// The usage of one tier.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShareUsage {
-    /// What the limits are fractions of.
+    /// The size of the tier, of which the limits are fractions.
     pub capacity_bytes: u64,
-    /// Of pinned blocks, which also count towards their shares.
+    /// Pinned blocks also count towards their shares.
     pub pinned_bytes: u64,
-    /// What each share holds.
+    /// The bytes that each share holds.
     pub held: ShareBytes,
 }
 
@@ -124,7 +123,7 @@ impl ShareUsage {
 pub struct ShareBytes(Vec<u64>);
 
 impl ShareBytes {
-    /// Those of one share.
+    /// The bytes of one share.
     pub fn of(&self, share: ShareId) -> u64 {
         self.0.get(share.index()).copied().unwrap_or(0)
     }

@@ -4,7 +4,8 @@
 //! A hash picks one block in `n`. A cache of an `n`th of the size, which sees all accesses to those blocks and no others,
 //! fetches about an `n`th of the bytes. There is one such `miniature` for each of [`SIZE_FACTORS`]. They run the real
 //! eviction policy, and hold no data. One table of blocks serves them all, so an access costs one lookup.
-//! The sample starts with all blocks and shrinks as they get more, so that a first trial with a few files is exact.
+//! The sample starts with all blocks and shrinks as their number grows, so that a first trial with a few files is
+//! exact.
 //!
 //! Only misses after an eviction are simulated. First reads are counted as the real cache fetches them, so what a device
 //! has kept over a restart costs nothing. To tell the two apart, the table remembers blocks that every miniature has
@@ -27,11 +28,11 @@ const SIZES: usize = 5;
 
 /// A cache of up to this many blocks is simulated whole. The sample grows with the square root of a larger one.
 const SAMPLED_BLOCKS_MIN: u64 = 192;
-/// The sample that the present size holds at most. Its error is about one point.
+/// The most sampled blocks that the present size holds. The error is then about one percentage point.
 const SAMPLED_BLOCKS_MAX: u64 = 2048;
 /// The size of the table. With the policies' own entries, a block takes up to 500 bytes.
 const BLOCKS_MAX: usize = 16 << 10;
-/// What remains when the table is trimmed.
+/// The blocks that remain after the table is trimmed.
 const BLOCKS_KEPT: usize = BLOCKS_MAX / 8 * 7;
 
 /// The cache that is simulated.
@@ -41,9 +42,8 @@ pub struct CacheShape {
     pub capacity_bytes: u64,
     /// A power of two.
     pub block_bytes: u64,
-    /// What a miss fetches at least: a power of two. A block has at most 64 of these pieces.
+    /// The smallest fetch: a power of two. A block has at most 64 of these pieces.
     pub piece_bytes: u64,
-    /// Its policy.
     pub eviction: EvictionKind,
     /// Whether it is a device, which packs short sectors, and does not protect what was read ahead.
     pub is_device: bool,
@@ -84,10 +84,10 @@ pub fn sample_hash(block: BlockId) -> u64 {
     ((u128::from_le_bytes(block.version) >> 64) as u64).wrapping_add(step)
 }
 
-/// What happens to bytes of a block.
+/// The kind of an access to a range of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessKind {
-    /// A client has read them.
+    /// A client has read the bytes.
     Read,
     /// The real cache has fetched them for a client, which may read less.
     Fetched,
@@ -123,18 +123,18 @@ impl Access {
 /// The estimated bytes from the origin, for the whole cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct OriginBytes {
-    /// Those that the real cache fetched for the first time, as one of any size would have.
+    /// The bytes that the real cache fetched for the first time, as a cache of any size would have.
     pub first: f64,
-    /// Those that were fetched again after an eviction, for each of [`SIZE_FACTORS`].
+    /// The bytes that were fetched again after an eviction, for each of [`SIZE_FACTORS`].
     pub repeated: [f64; SIZES],
 }
 
 /// A sampled block.
 #[derive(Default)]
 struct Block {
-    /// What the real cache has ever fetched, or received in an upload.
+    /// The pieces that the real cache has ever fetched, or received in an upload.
     arrived_pieces: u64,
-    /// What every miniature has ever held.
+    /// The pieces that every miniature has held at some time.
     cached_pieces: u64,
     /// The number of its last access.
     last_access: u64,
@@ -148,7 +148,7 @@ type Blocks = HashMap<u64, Box<Block>>;
 pub struct SizeSimulation {
     shape: CacheShape,
     hash_max: u64,
-    /// What `hash_max` is lowered to, in steps, whenever the table has more than `unsettled_blocks_max`.
+    /// `hash_max` is lowered to this value, in steps, whenever the table has more than `unsettled_blocks_max` blocks.
     settled_hash_max: u64,
     unsettled_blocks_max: usize,
     blocks: Blocks,
@@ -190,7 +190,7 @@ impl SizeSimulation {
         self.origin_bytes
     }
 
-    /// Ends the protections whose time is up. New ones are timed from the last call.
+    /// Ends expired protections. New ones are timed from the last call.
     pub fn set_time(&mut self, now: Monotonic) {
         self.miniatures.iter_mut().for_each(|it| it.set_time(now, &mut self.blocks));
     }

@@ -1,44 +1,43 @@
-//! How often a key was seen lately, in half a byte a counter: a count-min sketch (Cormode and Muthukrishnan 2005)
-//! that forgets by halving, as TinyLFU's (Einziger, Friedman and Manes 2017). It may say too much, where keys share
-//! all their counters, and never too little but for what it forgot. It ages by what is counted, never by time.
+//! A count-min sketch (Cormode and Muthukrishnan 2005) with 4-bit counters, which estimates how often a key was seen
+//! recently. As in TinyLFU (Einziger, Friedman and Manes 2017), it ages by halving all counters after a number of
+//! counts, never by time. It overestimates when a key shares all its counters with other keys, and underestimates only
+//! through ageing and saturation.
 
 use crate::store::BlockId;
 
-/// Counters that a key has: one in each row.
+/// A key has one counter in each row.
 const ROWS: usize = 4;
-/// Columns for each key where two are weighed against each other, and one halving is between what is hot and what came
-/// once. With eight, a scan of ten times the keys counts so many of its blocks twice that strangers, once all is halved,
-/// look hotter than what is hot.
+/// Columns per key in a sketch that compares keys, where a single halving separates a hot key from one seen once. With
+/// eight, a scan of ten times as many keys collides so often that, after a halving, new keys look hotter than hot ones.
 const COLUMNS_TO_WEIGH: usize = 16;
-/// Columns for each key where memory is given, and the longer it remembers the better.
+/// Columns per key in a sketch of fixed memory, which should remember as many keys as possible.
 const COLUMNS_TO_REMEMBER: usize = 8;
-/// What a counter holds at most.
+/// Counters saturate at this value.
 pub(crate) const COUNT_MAX: u8 = 15;
-/// After so many counts for each key that is to be remembered, all counters are halved.
+/// All counters are halved after this many counts for each key of capacity.
 const SAMPLE_PER_KEY: u64 = 10;
-/// Keys that the smallest sketch is for.
+/// The capacity of the smallest sketch.
 const KEYS_MIN: usize = 16;
-/// Counters in a byte.
 const COUNTERS_PER_BYTE: usize = 2;
 
-/// The counters, and how many counts they have taken.
+/// The counters, and the count that triggers their next halving.
 pub(crate) struct Sketch {
-    /// Row by row of each column, two to a byte. The columns are a power of two.
+    /// In column-major order, two to a byte. The number of columns is a power of two.
     counters: Vec<u8>,
     columns_per_key: usize,
     counted: u64,
 }
 
 impl Sketch {
-    /// One that weighs so many keys against others.
+    /// Creates a sketch for comparing the frequencies of `keys` keys.
     pub(crate) fn for_keys(keys: usize) -> Sketch {
         Sketch::new(keys, COLUMNS_TO_WEIGH)
     }
 
-    /// The largest that takes no more than this memory, or the smallest there is.
+    /// Creates the largest sketch that fits in `bytes`, or the smallest one if none fits.
     pub(crate) fn within(bytes: u64) -> Sketch {
         let keys = bytes as usize * COUNTERS_PER_BYTE / (COLUMNS_TO_REMEMBER * ROWS);
-        // Rounded down to a power of two, since it would else be rounded up.
+        // Round down to a power of two, because `new` would round up.
         Sketch::new(keys.checked_ilog2().map_or(0, |log| 1 << log), COLUMNS_TO_REMEMBER)
     }
 
@@ -51,24 +50,24 @@ impl Sketch {
         }
     }
 
-    /// Keys that it tells about apart.
+    /// The number of keys that the sketch is sized for.
     pub(crate) fn keys(&self) -> usize {
         self.columns() / self.columns_per_key
     }
 
-    /// Grows until it is for so many keys; what was counted stays.
+    /// Grows the sketch to a capacity of at least `keys`, and keeps the counts.
     pub(crate) fn expect_keys(&mut self, keys: usize) {
         while self.keys() < keys {
-            // A key's new column is its old one or as far into the second half: both begin as the old one was.
+            // A key keeps its column, or moves to the same position in the second half. Both start with the old count.
             self.counters.extend_from_within(..);
         }
     }
 
-    /// Counts a key once more.
+    /// Counts one occurrence of the key.
     pub(crate) fn count(&mut self, key: Key) {
         let least = self.frequency(key);
         if least < COUNT_MAX {
-            // Only the least: the others have counted strangers.
+            // Conservative update: increment only the lowest counters, since the others include collisions.
             for row in 0..ROWS {
                 let at = self.counter(key, row);
                 if self.get(at) == least {
@@ -82,7 +81,7 @@ impl Sketch {
         }
     }
 
-    /// How often it was seen, about.
+    /// Estimates how often the key was seen.
     pub(crate) fn frequency(&self, key: Key) -> u8 {
         let counts = (0..ROWS).map(|row| self.get(self.counter(key, row)));
         counts.min().expect("there are rows")
@@ -93,7 +92,7 @@ impl Sketch {
     }
 
     fn halve(&mut self) {
-        // Both halves of the byte at once: the low bit of the upper would fall into the lower.
+        // Halve both nibbles at once. The mask keeps the upper one's low bit out of the lower one.
         self.counters.iter_mut().for_each(|byte| *byte = (*byte >> 1) & 0x77);
         self.counted /= 2;
     }
@@ -102,7 +101,7 @@ impl Sketch {
         self.counters.len() * COUNTERS_PER_BYTE / ROWS
     }
 
-    /// Where a key's counter of a row is.
+    /// The index of the key's counter in `row`.
     fn counter(&self, key: Key, row: usize) -> usize {
         key.column(row, self.columns()) * ROWS + row
     }
@@ -116,30 +115,30 @@ fn shift(at: usize) -> usize {
     at % COUNTERS_PER_BYTE * 4
 }
 
-/// What is counted: a block, or a piece of one, by its hash.
+/// The hash of a block, or of a piece of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Key(u64, u64);
 
 impl Key {
-    /// A block's piece of this number; a block as a whole is its piece 0.
+    /// A whole block is counted as its piece 0.
     pub(crate) fn of(block: BlockId, piece: u64) -> Key {
         let [first, second] = [0, 8].map(|at| {
             let half = block.version[at..at + 8].try_into().expect("eight bytes are eight");
             u64::from_le_bytes(half)
         });
         let base = mixed(first ^ mixed(u64::from(block.index) ^ piece << 32));
-        // The step follows from all of the key, so that two keys that meet in one row part in the next.
+        // The step depends on the whole key, so that two keys that collide in one row differ in the next.
         Key(base, mixed(second ^ base.rotate_left(32)))
     }
 
-    /// Its column of a row, where there are so many columns.
+    /// The key's column in `row`. `columns` is a power of two.
     pub(crate) fn column(self, row: usize, columns: usize) -> usize {
         let hash = self.0.wrapping_add(self.1.wrapping_mul(row as u64));
         hash as usize & (columns - 1)
     }
 }
 
-/// SplitMix64's last step: every bit of the input reaches every bit of the output.
+/// The finaliser of SplitMix64: every input bit affects every output bit.
 fn mixed(bits: u64) -> u64 {
     let bits = (bits ^ bits >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     let bits = (bits ^ bits >> 27).wrapping_mul(0x94D0_49BB_1331_11EB);

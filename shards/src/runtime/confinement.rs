@@ -1,5 +1,5 @@
-//! Less than this machine allows: what containers and careful administrators take away, taken away
-//! by a test, so that the fallbacks are tried, or by a node that drops its privileges.
+//! Restricts the process. Tests impose the restrictions of containers and hardened hosts to exercise the fallbacks, and
+//! a node drops its privileges.
 
 use crate::sys;
 use std::io;
@@ -11,12 +11,11 @@ pub use sys::user::{is_root, switch_user};
 pub enum Denial {
     /// As by a container's seccomp profile.
     NotPermitted,
-    /// As by a kernel or a sandbox that does not know it.
+    /// As by a kernel or a sandbox that does not implement it.
     NotImplemented,
 }
 
-/// Denies io_uring to the calling thread, and to the threads and processes that it starts from now
-/// on, for good.
+/// Permanently denies io_uring to the calling thread, and to the threads and processes that it starts afterwards.
 pub fn deny_io_uring(denial: Denial) -> io::Result<()> {
     sys::confinement::deny_io_uring(match denial {
         Denial::NotPermitted => libc::EPERM,
@@ -24,7 +23,7 @@ pub fn deny_io_uring(denial: Denial) -> io::Result<()> {
     })
 }
 
-/// Lowers the limit of locked memory of the whole process, for good.
+/// Permanently lowers the locked memory limit of the whole process.
 pub fn lower_locked_memory(bytes: u64) -> io::Result<()> {
     sys::limit::lower_locked_memory(bytes)
 }

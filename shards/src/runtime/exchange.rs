@@ -1,7 +1,8 @@
-//! Mailboxes between shards: a question travels in a box and comes back in it with its answer.
-//! A call reserves the place of its reply before it is sent, so a reply never waits and never fails,
-//! and full mailboxes cannot lock each other up. How many calls may be in flight is in `slots`;
-//! `lane` explains why handlers cannot deadlock on those limits.
+//! Calls between shards. A request is sent in a box, and the same box returns with the response.
+//!
+//! A call reserves a slot for its reply before it is sent, so a reply never waits and never fails, and full mailboxes
+//! cannot block each other. `slots` limits the calls in flight, and `lane` explains why handlers cannot deadlock on
+//! those limits.
 
 mod lane;
 mod mesh;
@@ -27,13 +28,13 @@ use slots::Slots;
 /// Calls in flight on [`Lane::Client`] from one shard to another; more wait in the order of their arrival.
 pub const CALLS_IN_FLIGHT_MAX: usize = 512;
 
-/// One shard's end of the mailboxes; clones are the same one.
+/// One shard's end of the mailboxes. Clones share the same state.
 pub struct Exchange<C: Send + 'static>(Rc<Desk<C>>);
 
 struct Desk<C: Send + 'static> {
     me: ShardId,
     mesh: Arc<Mesh<C>>,
-    /// Not the reactor itself, which keeps this desk by its hook.
+    /// Holds only the flag, because the reactor owns this state through its hook and a handle would form a cycle.
     closing: Rc<Cell<bool>>,
     /// Calls of this shard, by the shard called and the lane.
     calls: Vec<[RefCell<Slots<C>>; Lane::ALL.len()]>,
@@ -46,19 +47,20 @@ struct Desk<C: Send + 'static> {
 
 type Handler<C> = Rc<dyn Fn(Delivered<C>)>;
 
-/// The reactor's hold on a desk: it answers until the reactor is closed, whoever else has let go.
+/// The reactor's reference to the exchange. The shard serves calls until the reactor closes, even if every [`Exchange`]
+/// has been dropped.
 struct Seated<C: Send + 'static>(Rc<Desk<C>>);
 
 impl<C: Send + 'static> Drop for Seated<C> {
     fn drop(&mut self) {
-        // A handler may keep what keeps this desk. Dropped after the borrow has ended.
+        // The handler may own a reference to the exchange. Drop it only after the borrow has ended.
         let handler = self.0.handler.take();
         drop(handler);
     }
 }
 
 impl<C: Send + 'static> Exchange<C> {
-    /// The seats of `shards` shards, to be sent to their threads.
+    /// Creates the mailboxes of `shards` shards, and returns a seat to send to each shard's thread.
     pub fn mesh(shards: usize) -> Vec<ExchangeSeat<C>> {
         mesh::seats(shards)
     }
@@ -88,16 +90,16 @@ impl<C: Send + 'static> Exchange<C> {
         self.0.me
     }
 
-    /// How many shards there are.
+    /// The number of shards.
     pub fn shards(&self) -> usize {
         self.0.mesh.shards()
     }
 
-    /// Answers the calls of all shards from now on, this one's included. It is called on this
-    /// shard's thread, at a turn's start or from within `call`, and may answer later.
+    /// Sets the handler for calls from all shards, including this one. The handler runs on this shard's thread, at the
+    /// start of a turn or inside `call`, and may reply later.
     pub fn serve(&self, handler: impl Fn(Delivered<C>) + 'static) {
         *self.0.handler.borrow_mut() = Some(Rc::new(handler));
-        // What has come before there was a handler waits in the queues.
+        // Requests that arrived before there was a handler are still in the queues.
         self.0.mesh.mark_all(self.0.me);
     }
 
@@ -116,8 +118,8 @@ impl<C: Send + 'static> Exchange<C> {
         slot.answer().await
     }
 
-    /// Sends a hint whose answer nobody waits for; it is dropped if no place is free. Its box is kept for the next
-    /// one as it comes back, so the handler should leave nothing in it.
+    /// Sends a hint without waiting for a response, or drops it if no slot is free. The returned box is reused for the
+    /// next hint, so the handler should leave nothing in it.
     pub fn notify(&self, lane: Lane, to: ShardId, notice: C) {
         let taken = self.0.slots(to, lane).borrow_mut().take_for_notice();
         let Some((slot, used)) = taken else { return };
@@ -158,7 +160,7 @@ impl<C: Send + 'static> Desk<C> {
     }
 
     fn deliver(self: &Rc<Self>, from: ShardId, parcel: Parcel<C>) {
-        // Cloned, since the handler may call, and so come back here, or be replaced.
+        // Clone the handler, because it may make a call that re-enters this function, or be replaced.
         let handler = self.handler.borrow().clone();
         let handler = handler.expect("a shard serves before it calls itself");
         let Parcel { lane, slot, content } = parcel;
@@ -171,7 +173,8 @@ impl<C: Send + 'static> Desk<C> {
         );
     }
 
-    /// Takes what other shards have sent: answers to its callers, questions to its handler.
+    /// Drains the incoming queues: responses go to their callers, and requests to the handler. Returns whether there
+    /// were any.
     fn collect(self: &Rc<Self>) -> bool {
         let mut found = false;
         self.mesh.for_each_marked(self.me, |from| {
@@ -202,7 +205,7 @@ impl<C: Send + 'static> fmt::Debug for Exchange<C> {
     }
 }
 
-/// A question on the shard that answers it: read it, write the answer into it, and reply.
+/// A request on the shard that handles it. The handler reads it, writes the response into it, and replies.
 pub struct Delivered<C: Send + 'static> {
     desk: Rc<Desk<C>>,
     from: ShardId,
@@ -212,12 +215,12 @@ pub struct Delivered<C: Send + 'static> {
 }
 
 impl<C: Send + 'static> Delivered<C> {
-    /// Who asks.
+    /// The calling shard.
     pub fn from(&self) -> ShardId {
         self.from
     }
 
-    /// Sends the box back. Never waits and never fails: its place was reserved.
+    /// Sends the box back. This never waits and never fails, because its slot is reserved.
     pub fn reply(mut self) {
         self.send_back();
     }

@@ -1,5 +1,5 @@
-//! The executor of one shard: local tasks, a queue of those that can run, and a second queue through
-//! which other threads make them runnable. It never waits; see `reactor` for what happens in between.
+//! The executor of one shard: its tasks, a run queue, and a second queue through which other threads wake tasks. The
+//! executor never blocks; `reactor` waits for events between its runs.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -12,7 +12,7 @@ use crossbeam_queue::SegQueue;
 use crate::io::doorbell::Doorbell;
 use crate::sys::thread::OwnerCell;
 
-/// Rounds in which dropped tasks may start others before the shard gives up on ending them.
+/// The most rounds of `close`, in which dropped tasks may spawn others. After that, it panics.
 const CLOSE_ROUNDS_MAX: usize = 100;
 
 /// From this size on, `async_task` keeps a future in a box of its own.
@@ -92,7 +92,7 @@ impl Executor {
         tasks.slots.len() - tasks.free.len()
     }
 
-    /// Drops all tasks, and those that they start as they are dropped.
+    /// Drops all tasks, including those that are spawned meanwhile.
     pub(crate) fn close(&self) {
         for _ in 0..CLOSE_ROUNDS_MAX {
             let tasks: Vec<_> = {

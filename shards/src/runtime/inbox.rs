@@ -1,5 +1,5 @@
-//! What a repeating operation has delivered and nobody has read yet: heads of one socket, or
-//! connections of one listener. A full inbox ends the operation; an empty one begins it again.
+//! Buffers the results of a multishot operation until they are read: the received heads of one socket, or the
+//! connections of one listener. A full inbox cancels the operation, and a read from an empty one restarts it.
 
 use crate::ring::Token;
 use std::cell::RefCell;
@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::task::Waker;
 
-/// Results of one repeating operation, in order.
+/// The results of one multishot operation, in order.
 pub(crate) struct Inbox<T> {
     state: RefCell<State<T>>,
     arrived_max: usize,
@@ -24,7 +24,7 @@ enum Stream {
     Idle,
     Running(Token),
     Ending,
-    /// Ended for want of buffers; begins again when told that there are some.
+    /// Stopped because the ring had no buffers. It can restart after [`Inbox::feed`].
     Starved,
 }
 
@@ -44,7 +44,7 @@ pub(crate) enum Reaction {
 }
 
 impl<T> Inbox<T> {
-    /// An inbox that holds `arrived_max` results, and those that arrive while the operation ends.
+    /// The operation is cancelled at `arrived_max` results. Those that arrive during the cancellation are kept too.
     pub(crate) fn new(arrived_max: usize) -> Inbox<T> {
         let state = State { arrived: VecDeque::new(), waker: None, stream: Stream::Idle };
         Inbox { state: RefCell::new(state), arrived_max }
@@ -60,12 +60,12 @@ impl<T> Inbox<T> {
         if state.stream == Stream::Idle { Next::Begin } else { Next::Wait }
     }
 
-    /// The operation has been started.
+    /// Records that the operation has been started.
     pub(crate) fn began(&self, token: Token) {
         self.state.borrow_mut().stream = Stream::Running(token);
     }
 
-    /// Asks for the operation's end: returns the token to cancel, if it is not ending already.
+    /// Stops the operation. Returns the token to cancel, if it is running and not already being cancelled.
     pub(crate) fn end(&self) -> Option<Token> {
         let mut state = self.state.borrow_mut();
         match state.stream {
@@ -81,7 +81,7 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Whether the operation has ended; `waker` is woken when it has not.
+    /// Returns whether the operation has ended, and registers `waker` for its next completion.
     pub(crate) fn has_ended(&self, waker: &Waker) -> bool {
         let mut state = self.state.borrow_mut();
         state.set_waker(waker);
@@ -93,13 +93,13 @@ impl<T> Inbox<T> {
         self.state.borrow().stream == Stream::Idle
     }
 
-    /// Takes the results that wait, leaving out errors and the end: the next receive meets them again.
+    /// Takes the buffered results and discards errors, which the next receive encounters again.
     pub(crate) fn take_arrived(&self) -> Vec<T> {
         let arrived = std::mem::take(&mut self.state.borrow_mut().arrived);
         arrived.into_iter().filter_map(Result::ok).collect()
     }
 
-    /// Takes one delivery of the operation; `more` as in its completion.
+    /// Handles one completion. `more` says whether the operation continues.
     pub(crate) fn deliver(&self, result: io::Result<T>, more: bool) -> (Reaction, Option<Waker>) {
         let mut state = self.state.borrow_mut();
         let ending = state.stream == Stream::Ending;
@@ -126,7 +126,7 @@ impl<T> Inbox<T> {
         (reaction, state.waker.take())
     }
 
-    /// There are buffers again.
+    /// Signals that buffers are available again, and returns the reader's waker.
     pub(crate) fn feed(&self) -> Option<Waker> {
         let mut state = self.state.borrow_mut();
         if state.stream == Stream::Starved {

@@ -1,4 +1,4 @@
-//! A listener: connections by a repeating accept. Several shards listen on one address
+//! A listener, which receives connections through a multishot accept. Several shards listen on one address
 //! (`SO_REUSEPORT`), or on one shared Unix socket, and the kernel spreads the connections over them.
 
 use std::future::poll_fn;
@@ -14,7 +14,7 @@ use crate::runtime::operation::Keeper;
 use crate::runtime::reactor::Reactor;
 use crate::runtime::socket::Socket;
 
-/// Connections that wait to be taken before the repeating accept pauses; more wait in the kernel.
+/// The multishot accept pauses when this many connections are buffered. Further ones wait in the kernel.
 const CONNECTIONS_ARRIVED_MAX: usize = 64;
 
 /// Accepts connections on one address.
@@ -35,8 +35,8 @@ impl Listener {
         Listener { core, reactor: reactor.clone() }
     }
 
-    /// The next connection. An error (out of descriptors, say) is one failed accept: the caller
-    /// waits a little and asks again. Dropping the future loses nothing.
+    /// Returns the next connection. An error, such as a lack of descriptors, affects only one accept: the caller should
+    /// wait briefly and retry. Dropping the future loses no connection.
     pub async fn accept(&mut self) -> io::Result<Socket> {
         let endpoint = poll_fn(|context| match self.core.connections.next(context.waker()) {
             Next::Item(result) => Poll::Ready(result),
@@ -55,7 +55,7 @@ impl Listener {
         self.core.endpoint.local_address()
     }
 
-    /// Has the kernel refuse new TCP connections. Those already established can still be accepted.
+    /// Makes the kernel refuse new TCP connections. Those already established can still be accepted.
     pub fn refuse_new_connections(&self) -> io::Result<()> {
         self.core.endpoint.refuse_new_connections()
     }

@@ -1,5 +1,5 @@
-//! Operations in flight: who waits for each, and what must stay open until it has completed.
-//! The buffers are with the ring; a dropped waiter leaves its operation abandoned, never its memory.
+//! The table of operations in flight: the task that waits for each, and the descriptor that must stay open until it
+//! completes. The ring owns the buffers, so dropping a future frees nothing that the kernel still uses.
 
 use std::rc::Rc;
 use std::task::{Poll, Waker};
@@ -27,11 +27,11 @@ enum State {
     Waiting(Option<Waker>),
     Done(Outcome),
     Abandoned,
-    /// Repeats; its outcomes go to its keeper.
+    /// A multishot operation, whose outcomes go to its [`Keeper`].
     Repeating,
 }
 
-/// What an operation keeps open, and where a repeating one delivers.
+/// The object that an operation keeps open. It also receives the results of a multishot operation.
 #[derive(Clone)]
 pub(crate) enum Keeper {
     None,
@@ -40,22 +40,22 @@ pub(crate) enum Keeper {
     File(#[expect(dead_code, reason = "held for its descriptor")] File),
 }
 
-/// What is left to do about a completion once the table is no longer borrowed.
+/// The work that remains for a completion once the table is no longer borrowed.
 pub(crate) enum Delivery {
     Wake(Option<Waker>),
-    /// An outcome to drop, and what it kept open after it.
+    /// The operation was abandoned: drop its outcome first, then the object that it kept open.
     Drop(Outcome, Keeper),
     Socket(Rc<SocketCore>, Outcome),
     Listener(Rc<ListenerCore>, Outcome),
 }
 
 impl Operations {
-    /// A token for an operation that somebody will wait for.
+    /// Registers an operation that a task will wait for.
     pub(crate) fn insert(&mut self, keeper: Keeper) -> Token {
         self.insert_state(keeper, State::Waiting(None))
     }
 
-    /// A token for one that repeats.
+    /// Registers a multishot operation.
     pub(crate) fn insert_repeating(&mut self, keeper: Keeper) -> Token {
         self.insert_state(keeper, State::Repeating)
     }
@@ -71,7 +71,7 @@ impl Operations {
         Token { index, generation: slot.generation }
     }
 
-    /// Takes the outcome, or remembers whom to wake.
+    /// Takes the outcome, or stores the waker.
     pub(crate) fn poll(&mut self, token: Token, waker: &Waker) -> Poll<Outcome> {
         let slot = self.slot(token);
         match &mut slot.state {
@@ -92,7 +92,7 @@ impl Operations {
         }
     }
 
-    /// Nobody waits any more. Returns what has come meanwhile, if it has.
+    /// Records that no task waits for the operation any more. Returns its outcome if it has already completed.
     pub(crate) fn abandon(&mut self, token: Token) -> Option<Outcome> {
         match self.slot(token).state {
             State::Done(_) => Some(self.take_outcome(token)),
@@ -103,7 +103,7 @@ impl Operations {
         }
     }
 
-    /// Notes a completion and says what to do about it.
+    /// Records a completion, and returns the work that remains.
     pub(crate) fn complete(&mut self, completion: Completion) -> Delivery {
         let Completion { token, outcome, more } = completion;
         let slot = self.slot(token);
@@ -126,7 +126,7 @@ impl Operations {
         }
     }
 
-    /// Operations whose completion has not come or was not fetched.
+    /// The number of operations that are in flight, or whose outcome has not been taken.
     pub(crate) fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }

@@ -1,14 +1,14 @@
-//! Threads and cores: which cores this process may use, a thread's place on one of them, and who goes
-//! first where several threads want one.
+//! CPU affinity and scheduling: the cores that this process may use, pinning a thread to one, and which thread runs
+//! first on a shared core.
 
 use crate::sys::{affinity, scheduling};
 use std::io;
 use std::time::Duration;
 
-/// The slices in which a shard asks for its core: the shortest that the kernel knows.
+/// The time slice that a shard requests: the shortest that the kernel accepts.
 const SLICE: Duration = Duration::from_micros(100);
 
-/// Keeps the calling thread on one core. An error names a core that this process may not use.
+/// Pins the calling thread to one core. Fails if this process may not use that core.
 pub fn pin_to_core(core: usize) -> io::Result<()> {
     affinity::pin(core)
 }
@@ -30,27 +30,27 @@ pub fn available_cores() -> usize {
     cpu_quota_cores().unwrap_or_else(|| usable_cores().map_or(1, |cores| cores.len().max(1)))
 }
 
-/// Has the calling thread go before others that become ready on its core, for short turns each time; its share of the
-/// core stays what it was.
+/// Requests short time slices, so that the calling thread runs before other runnable threads on its core. Its share of
+/// the CPU time does not change.
 pub fn go_first() -> io::Result<()> {
     scheduling::take_short_slices(SLICE)
 }
 
-/// How long the calling thread has been on a core since it began.
+/// The CPU time of the calling thread since it started.
 pub fn processor_time() -> io::Result<Duration> {
     scheduling::processor_time()
 }
 
-/// How long the calling thread has wanted a core since it began: on one, or in line for one. Where the kernel keeps no
-/// `schedstat`, the first alone.
+/// The time that the calling thread has spent running or waiting in a run queue. If the kernel has no `schedstat`, only
+/// the running time counts.
 pub fn runnable_time() -> io::Result<Duration> {
     let counts = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let waited_ns = counts.split(' ').nth(1).and_then(|count| count.parse().ok());
     Ok(processor_time()? + Duration::from_nanos(waited_ns.unwrap_or(0)))
 }
 
-/// Has the calling thread, and those that it starts, interrupt nobody who runs on their core; their share of it stays
-/// what it was.
+/// Keeps the calling thread, and the threads that it starts, from preempting others when they wake. Their share of the
+/// CPU time does not change.
 pub fn give_way() -> io::Result<()> {
     scheduling::give_way()
 }

@@ -1,6 +1,6 @@
-//! The probe: asks, before anything is constructed, what this machine allows, and says what is
-//! missing, what follows from it and what to change. It decides which ring body runs. What it asks is
-//! in `facts`, what it concludes in `judgement`.
+//! The startup probe checks what this machine allows, before anything is constructed, and selects the I/O backend. For
+//! each limitation it reports the cause, the consequence and the fix. `facts` inspects the machine, and `judgement`
+//! evaluates the results.
 
 mod facts;
 mod judgement;
@@ -8,15 +8,14 @@ mod judgement;
 use crate::ring::RingBody;
 use std::fmt;
 
-/// Which ring body is wanted.
+/// The configured I/O backend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RingChoice {
-    /// io_uring, and epoll where that is denied.
+    /// io_uring, or epoll if io_uring is unavailable.
     #[default]
     Auto,
-    /// io_uring, or no start.
+    /// io_uring. The node does not start without it.
     IoUring,
-    /// epoll.
     Epoll,
 }
 
@@ -43,28 +42,28 @@ impl fmt::Display for RingChoice {
     }
 }
 
-/// Not a ring body's name.
+/// The name is not that of an I/O backend.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown ring {0:?}: choose auto, io_uring or epoll")]
 pub struct UnknownRing(pub String);
 
-/// How bad a finding is.
+/// The severity of a [`Finding`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// The node runs, and gives less than it could.
+    /// The node runs, with reduced performance or capacity.
     Warning,
-    /// What was demanded cannot be had: the node does not start.
+    /// A required feature is unavailable, so the node does not start.
     Fatal,
 }
 
-/// Something the machine does not allow: one sentence each.
+/// A limitation of the machine. Each of its texts is one sentence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// What is missing, and where that was seen.
+    /// What is missing, and how that was detected.
     pub cause: String,
-    /// What follows from it.
+    /// The effect on the node.
     pub consequence: String,
-    /// What to change.
+    /// How to fix it.
     pub cure: String,
     /// Whether the node can start.
     pub severity: Severity,
@@ -76,21 +75,22 @@ impl fmt::Display for Finding {
     }
 }
 
-/// What the machine allows.
+/// The result of a probe that allows the node to start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProbeReport {
-    /// The body that will run.
+    /// The I/O backend to use.
     pub ring: RingBody,
-    /// What is missing.
+    /// The limitations that were found.
     pub findings: Vec<Finding>,
 }
 
-/// The node cannot start as it was asked to; the finding says why.
+/// The node cannot start as configured. The finding says why.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ProbeError(pub Finding);
 
-/// Asks the machine. Raises this process's limits of open files and locked memory as far as it may on the way.
+/// Probes the machine. As a side effect, raises this process's limits on open files and locked memory as far as
+/// allowed.
 pub fn probe(choice: RingChoice, wanted_shards: usize) -> Result<ProbeReport, ProbeError> {
     judgement::judge(choice, wanted_shards, &facts::gather(choice))
 }

@@ -1,6 +1,6 @@
-//! The reactor of one shard: runs its tasks, submits their operations, reaps completions, fires
-//! timers. Everything here belongs to one thread; other threads reach it by wakers and mailboxes.
-//! What a turn of the kernel costs is in `ring`; how a shard sleeps is in `turn`.
+//! The reactor of one shard runs its tasks, submits their operations, reaps completions and fires timers. It belongs to
+//! one thread, and other threads reach it through wakers and mailboxes. `ring` has the kernel interface, and `turn` has
+//! the event loop.
 
 pub(crate) mod alarm;
 mod pace;
@@ -35,14 +35,14 @@ use crate::runtime::socket::{Socket, SocketCore};
 use crate::runtime::timer::Timers;
 use sleep::{Sleep, Timeout};
 
-/// A handle on one shard's reactor; clones are the same one.
+/// A handle to one shard's reactor. Clones refer to the same reactor.
 #[derive(Clone)]
 pub struct Reactor(Rc<Core>);
 
 pub(crate) struct Core {
-    // Dropped first: it waits for what the kernel still holds.
+    // Dropped first, because it waits until the kernel has released its buffers.
     ring: RefCell<Box<dyn Ring>>,
-    // Dropped after it: these keep descriptors open until their operations have completed.
+    // Dropped after the ring, because it keeps descriptors open until their operations have completed.
     operations: RefCell<Operations>,
     body: RingBody,
     doorbell: Doorbell,
@@ -61,11 +61,11 @@ pub(crate) struct Core {
     closing: Rc<Cell<bool>>,
 }
 
-/// Looks for work that other threads have left; true when there was some.
+/// Processes work from other threads, and returns whether there was any.
 type Hook = Rc<dyn Fn() -> bool>;
 
 impl Reactor {
-    /// A reactor on `ring`, on the calling thread for good.
+    /// Creates a reactor on `ring`. It stays on the calling thread.
     pub fn new(ring: Box<dyn Ring>, clock: Clock) -> Reactor {
         let doorbell = ring.doorbell();
         Reactor(Rc::new(Core {
@@ -88,29 +88,29 @@ impl Reactor {
         }))
     }
 
-    /// Which body runs: the one it was made with, always.
+    /// The I/O backend, which never changes.
     pub fn ring_body(&self) -> RingBody {
         self.0.body
     }
 
-    /// The body's name: `io_uring`, `epoll` or `simulated`.
+    /// The name of the I/O backend: `io_uring`, `epoll` or `simulated`.
     pub fn ring_name(&self) -> &'static str {
         self.0.body.name()
     }
 
-    /// The clock that its timers go by.
+    /// The clock that drives the timers.
     #[inline]
     pub fn clock(&self) -> &Clock {
         &self.0.clock
     }
 
-    /// When the current turn began. It spares a task a reading of the clock where a little earlier does no harm.
+    /// When the current turn began. It saves a clock read where a slightly earlier time is good enough.
     #[inline]
     pub fn turn_time(&self) -> Monotonic {
         self.0.turn_time.get()
     }
 
-    /// Wakes it from any thread.
+    /// Returns a handle that wakes the reactor from any thread.
     pub fn doorbell(&self) -> Doorbell {
         self.0.doorbell.clone()
     }
@@ -125,29 +125,29 @@ impl Reactor {
         self.0.executor.task_count()
     }
 
-    /// Operations that the ring has, or whose outcome nobody has fetched yet.
+    /// Operations that are in flight, or whose outcome has not been taken yet.
     pub fn operation_count(&self) -> usize {
         self.0.operations.borrow().len()
     }
 
-    /// Timers that wait.
+    /// Timers that have not fired.
     pub fn timer_count(&self) -> usize {
         self.0.timers.borrow().len()
     }
 
-    /// Has `hook` look for work at every turn, and once more before the shard sleeps. Who leaves
-    /// work for it rings the doorbell afterwards. Hooks stay until the reactor is closed.
+    /// Calls `hook` at every turn, and once more before the shard sleeps. A thread that queues work for the hook must
+    /// ring the doorbell afterwards. Hooks stay until the reactor is closed.
     pub fn add_hook(&self, hook: impl Fn() -> bool + 'static) {
         let mut hooks = self.0.hooks.borrow_mut();
         *hooks = hooks.iter().cloned().chain([Rc::new(hook) as Hook]).collect();
     }
 
-    /// An empty send, from the pool.
+    /// Takes an empty list of parts for a send from the pool.
     pub fn parts(&self) -> Parts {
         self.0.pools.parts()
     }
 
-    /// An empty head, from the pool.
+    /// Takes an empty head buffer from the pool.
     pub fn head_buffer(&self) -> HeadBuffer {
         self.0.pools.head_buffer()
     }
@@ -158,14 +158,14 @@ impl Reactor {
         Ok(Listener::new(self, endpoint))
     }
 
-    /// Accepts from a Unix socket that listens already, and that other reactors of this body share.
-    /// `Unsupported` on the simulated body.
+    /// Accepts from a listening Unix socket, which other reactors with the same I/O backend share. The simulated
+    /// backend returns `Unsupported`.
     pub fn listen_unix(&self, listener: UnixListener) -> io::Result<Listener> {
         let endpoint = self.0.ring.borrow_mut().listen_unix(listener)?;
         Ok(Listener::new(self, endpoint))
     }
 
-    /// Takes over a Unix socket that is connected already. `Unsupported` on the simulated body.
+    /// Takes over a connected Unix socket. The simulated backend returns `Unsupported`.
     pub fn adopt_unix(&self, stream: UnixStream) -> io::Result<Socket> {
         let endpoint = self.0.ring.borrow_mut().adopt_unix(stream)?;
         Ok(Socket::new(self, endpoint))
@@ -196,8 +196,8 @@ impl Reactor {
         }
     }
 
-    /// Reads into the buffer's room from `offset_bytes`; fewer bytes than that at the file's end.
-    /// `InvalidInput` for a file that is not of this body.
+    /// Reads into the buffer's spare capacity from `offset_bytes`. The read is short at the end of the file. Returns
+    /// `InvalidInput` for a file of another I/O backend.
     pub async fn read_at(
         &self,
         file: &File,
@@ -208,16 +208,16 @@ impl Reactor {
         (read, buffers.pop().expect("it was given"))
     }
 
-    /// The same into the room of several buffers, one behind the other, by one operation. It begins at once, and
-    /// goes on while nobody waits for it.
+    /// As [`Reactor::read_at`], but fills several buffers in order with one operation. The read starts at once, and
+    /// proceeds even while the future is not polled.
     pub fn read_into(&self, file: &File, buffers: Vec<Buffer>, offset_bytes: u64) -> Reading {
         let file = file.clone();
         let operation = Operation::ReadAt { file: file.clone(), buffers, offset_bytes };
         Reading(self.operate(operation, Keeper::File(file)))
     }
 
-    /// Writes what is filled at `offset_bytes`; may write fewer bytes. `InvalidInput` for a file that
-    /// is not of this body.
+    /// Writes `bytes` at `offset_bytes`. The write may be short. Returns `InvalidInput` for a file of another I/O
+    /// backend.
     pub async fn write_at(
         &self,
         file: &File,
@@ -232,8 +232,8 @@ impl Reactor {
         }
     }
 
-    /// Makes durable what was written to the file before. `InvalidInput` for a file that is not of this
-    /// body. After an error it is not known what is durable, and no later sync mends that.
+    /// Makes earlier writes to the file durable. Returns `InvalidInput` for a file of another I/O backend. After an
+    /// error it is unknown which writes are durable, even if a later sync succeeds.
     pub async fn sync(&self, file: &File) -> io::Result<()> {
         let file = file.clone();
         match self.operate(Operation::Sync { file: file.clone() }, Keeper::File(file)).await {
@@ -242,17 +242,17 @@ impl Reactor {
         }
     }
 
-    /// Ends when the clock has gone on by `duration`.
+    /// Completes after `duration`.
     pub fn sleep(&self, duration: Duration) -> Sleep {
         self.sleep_until(self.0.clock.now().after(duration))
     }
 
-    /// Ends when the clock shows `deadline`.
+    /// Completes when the clock reaches `deadline`.
     pub fn sleep_until(&self, deadline: Monotonic) -> Sleep {
         Sleep::until(self.clone(), deadline)
     }
 
-    /// What `future` gives within `duration`, from now on; it is dropped with the time-out.
+    /// Limits `future` to `duration`, counted from this call. `future` is dropped with the returned [`Timeout`].
     pub fn timeout<F: Future>(&self, duration: Duration, future: F) -> Timeout<F> {
         Timeout { future, sleep: self.sleep(duration) }
     }
@@ -274,7 +274,7 @@ impl Reactor {
         Operating { reactor: self.clone(), token: Some(token) }
     }
 
-    /// Whether both are handles on the same one.
+    /// Whether both handles refer to the same reactor.
     pub(crate) fn is(&self, other: &Reactor) -> bool {
         Rc::ptr_eq(&self.0, &other.0)
     }
@@ -289,8 +289,8 @@ impl Reactor {
 pub struct Reading(pub(crate) Operating);
 
 impl Reading {
-    /// Asks for an early end. Unlike dropping the future, this gives the buffers back: it completes with what it has
-    /// read, or with `ECANCELED` if it has read nothing.
+    /// Requests cancellation. Unlike dropping the future, this returns the buffers: the future completes with the bytes
+    /// read so far, or with `ECANCELED` if there are none.
     pub fn cancel(&self) {
         self.0.token.into_iter().for_each(|token| self.0.reactor.cancel(token));
     }

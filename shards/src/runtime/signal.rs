@@ -1,24 +1,24 @@
-//! Waiting for what another task of the shard changes. Who changes it raises the signal; who waits looks again. It
-//! carries nothing and counts nothing, so a waiter may be dropped at any time.
+//! A condition variable for the tasks of one shard. A task that changes shared state raises the signal, and the waiters
+//! check their conditions again. The signal has no value and no count, so a waiter may be dropped at any time.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
 
-/// Those who wait for a change.
+/// The tasks that wait for a change.
 #[derive(Default)]
 pub(crate) struct Signal {
     waiting: RefCell<Vec<Waker>>,
 }
 
 impl Signal {
-    /// Has all who wait look again, those first who have waited longest.
+    /// Wakes all waiters, in arrival order.
     pub(crate) fn raise(&self) {
         let waiting = std::mem::take(&mut *self.waiting.borrow_mut());
         waiting.into_iter().for_each(Waker::wake);
     }
 
-    /// Waits until there is something to give.
+    /// Waits until `look` returns `Some`.
     pub(crate) async fn until<T>(&self, mut look: impl FnMut() -> Option<T>) -> T {
         poll_fn(|context| match look() {
             Some(found) => Poll::Ready(found),
@@ -30,7 +30,7 @@ impl Signal {
         .await
     }
 
-    /// Waits until it is raised.
+    /// Waits until the signal is raised.
     pub(crate) async fn next(&self) {
         let mut has_waited = false;
         self.until(|| std::mem::replace(&mut has_waited, true).then_some(())).await;

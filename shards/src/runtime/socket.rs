@@ -1,6 +1,6 @@
-//! A connection: heads by a repeating receive into the ring's buffers, bodies by sized receives into
-//! the caller's, answers by one vectored send. Dropping it is safe at any time; it is closed when the
-//! kernel has done with its last operation.
+//! A connection. Heads arrive through a multishot receive into the ring's buffers, bodies through sized receives into
+//! the caller's buffers, and a response leaves in one vectored send. A socket can be dropped at any time; it is closed
+//! when the kernel has finished its last operation.
 
 use std::cell::{Cell, OnceCell};
 use std::future::poll_fn;
@@ -20,8 +20,8 @@ use crate::runtime::operation::Keeper;
 use crate::runtime::reactor::{Reactor, Reading};
 use crate::sys::splice;
 
-/// Receives of one socket that wait to be read before the repeating receive pauses. Four hold 32 KiB
-/// of pipelined heads, and a sender that is not read takes no more of the ring's buffers.
+/// The multishot receive pauses when this many receives of a socket are unread. Four hold 32 KiB of pipelined heads,
+/// and a connection that is not being read takes no more of the ring's buffers.
 const HEADS_ARRIVED_MAX: usize = 4;
 
 /// One connection, on the reactor that accepted or opened it.
@@ -71,8 +71,8 @@ impl Socket {
         Rc::into_inner(core).expect("no operation is in flight").endpoint
     }
 
-    /// The next received bytes, whole heads or not; none at the peer's end. Dropping the future
-    /// loses nothing. The bytes hold one of the ring's few buffers: read them and let them go.
+    /// Returns the next received bytes, which need not be whole heads. An empty result means that the peer has closed.
+    /// Dropping the future loses nothing. The bytes occupy one of the ring's few buffers, so drop them promptly.
     pub async fn receive_head(&self) -> io::Result<Received> {
         poll_fn(|context| match self.core.heads.next(context.waker()) {
             Next::Item(result) => Poll::Ready(result),
@@ -85,8 +85,8 @@ impl Socket {
         .await
     }
 
-    /// Ends the repeating receive, before a sized one, and returns what it had received already: the
-    /// first bytes of a body that followed its head. The next `receive_head` begins it again.
+    /// Stops the multishot receive before a sized one, and returns the bytes that it had already received: the start of
+    /// a body that followed its head. The next `receive_head` restarts it.
     pub async fn pause_heads(&self) -> Vec<Received> {
         if let Some(token) = self.core.heads.end() {
             self.reactor.cancel(token);
@@ -100,8 +100,8 @@ impl Socket {
         arrived
     }
 
-    /// One receive into the buffer's room; a count of zero is the peer's end. Heads must be paused.
-    /// A dropped future may have taken bytes from the connection: it can only be closed then.
+    /// Receives once into the buffer's spare capacity. A count of zero means that the peer has closed. Heads must be
+    /// paused. A dropped future may have consumed bytes, so the connection can then only be closed.
     pub async fn receive_into(&self, buffer: Buffer) -> (io::Result<usize>, Buffer) {
         if buffer.room() == 0 {
             return (Ok(0), buffer);
@@ -122,8 +122,8 @@ impl Socket {
         }
     }
 
-    /// One receive into the room of several buffers, one behind the other; a count of zero is the peer's end. It begins
-    /// at once, and no other receive may be in flight. After a dropped future the connection can only be closed.
+    /// Receives once into several buffers, in order. A count of zero means that the peer has closed. The receive starts
+    /// at once, and no other may be in flight. If the future is dropped, the connection can only be closed.
     pub fn receive_vectored(&self, buffers: Vec<Buffer>) -> Reading {
         assert!(buffers.iter().any(|buffer| buffer.room() > 0), "a receive has room");
         assert!(self.core.heads.is_idle(), "heads are paused before a sized receive");
@@ -131,8 +131,8 @@ impl Socket {
         Reading(self.reactor.operate(operation, Keeper::Socket(Rc::clone(&self.core))))
     }
 
-    /// Makes a receive that has to wait go on only when `bytes` have arrived, or the connection ends; the default is 1.
-    /// A receive may still return fewer. Give it a time limit, since the peer may never send so many.
+    /// Makes a waiting receive resume only when `bytes` have arrived or the connection ends. The default is 1. A
+    /// receive may still return fewer bytes. Give it a timeout, since the peer may never send that many.
     ///
     /// # Errors
     /// `Unsupported` for Unix and simulated sockets.
@@ -140,8 +140,8 @@ impl Socket {
         self.core.endpoint.set_receive_threshold(bytes)
     }
 
-    /// Sends all parts in one vectored send and returns their length, or fails. A dropped future may
-    /// have sent some of them: every later send fails then.
+    /// Sends all parts in one vectored send, and returns their length. If the send fails or the future is dropped, some
+    /// bytes may have been sent, so every later send fails.
     pub async fn send(&self, mut parts: Parts) -> io::Result<usize> {
         if parts.is_empty() {
             return Ok(0);
@@ -160,7 +160,8 @@ impl Socket {
         }
     }
 
-    /// Large sends go without a copy where the network card reads them, and may be spliced where the kernel would copy.
+    /// Chooses zero-copy for a large send if the network card can read the memory, or a splice if the kernel would copy
+    /// it.
     fn choose_path(&self, parts: &mut Parts) -> io::Result<()> {
         let core = &*self.core;
         if self.reactor.zero_copy_bytes_min().is_some_and(|min| parts.len() >= min) {
@@ -184,7 +185,7 @@ impl Socket {
         }
         if parts.len() >= splice::BYTES_MIN {
             parts.splice_if_hot();
-            // A splice has no flag of its own that keeps it from waiting for the socket.
+            // A splice has no flag that prevents it from blocking on the socket.
             if matches!(parts.path(), SendPath::Splice(_)) && !core.is_nonblocking.replace(true) {
                 core.endpoint.set_nonblocking()?;
             }
@@ -192,12 +193,10 @@ impl Socket {
         Ok(())
     }
 
-    /// Who is at the other end.
     pub fn peer(&self) -> io::Result<Peer> {
         self.core.endpoint.peer()
     }
 
-    /// What it goes by.
     pub fn transport(&self) -> Transport {
         self.core.endpoint.transport()
     }
@@ -207,8 +206,8 @@ impl Socket {
         self.core.endpoint.local_address()
     }
 
-    /// Bytes that the peer has taken so far, over the connection's life: how a send that goes on is
-    /// told from one that stands still. What waits in this side's kernel does not count.
+    /// The total bytes that the peer has accepted, excluding those queued in the local kernel. It distinguishes a slow
+    /// send from a stalled one.
     pub fn taken_bytes(&self) -> io::Result<u64> {
         self.core.endpoint.taken_bytes()
     }
@@ -218,13 +217,14 @@ impl Socket {
         self.core.sent_bytes.get()
     }
 
-    /// How far those bytes have come. It takes a system call. What was sent on a Unix socket counts as acknowledged.
+    /// The delivery state of the sent bytes, at the cost of a system call. On a Unix socket they all count as
+    /// acknowledged.
     pub fn delivery(&self) -> Delivery {
         let sent = || Delivery { acknowledged_bytes: self.sent_bytes(), ..Delivery::default() };
         self.core.endpoint.delivery().unwrap_or_else(sent)
     }
 
-    /// Makes sends wait while the kernel holds so many bytes that the peer has no room for. The lowest limit stays.
+    /// Makes sends wait while the kernel holds `bytes` of unsent data. The limit can only be lowered.
     pub fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
         if bytes >= self.core.unsent_bytes_max.get() {
             return Ok(());
@@ -238,8 +238,8 @@ impl Socket {
         self.core.endpoint.reset_on_close()
     }
 
-    /// Ends the connection at once, whatever the peer has not taken. A send in flight fails; its
-    /// parts are given back with its completion, as always.
+    /// Ends the connection at once, and discards undelivered data. A send in flight fails, and its parts are released
+    /// with its completion as usual.
     pub fn abort(&self) -> io::Result<()> {
         self.core.endpoint.abort()
     }
@@ -249,7 +249,7 @@ impl Socket {
         self.core.endpoint.shutdown(how)
     }
 
-    /// The reactor it lives on.
+    /// The reactor that owns the socket.
     pub fn reactor(&self) -> &Reactor {
         &self.reactor
     }
@@ -273,8 +273,8 @@ impl Drop for Socket {
     }
 }
 
-/// One direction in use by one operation; torn when that was dropped or failed, since what has passed
-/// of its bytes is not known then.
+/// Exclusive use of one direction by one operation. If the operation fails or is dropped, it is unknown how many bytes
+/// were transferred, so the direction becomes unusable: nothing may follow half a response.
 struct Claim<'a>(&'a Cell<Direction>);
 
 impl<'a> Claim<'a> {

@@ -1,22 +1,23 @@
-//! Timers of one shard: deadlines in a heap that knows where each of them stands, so that the many
-//! time-outs that never fire are removed without a trace and without an allocation.
+//! The timers of one shard, in a binary heap that tracks each timer's position. Most timeouts never fire, and they are
+//! removed without a tombstone or an allocation. A heap also gives the exact, deterministic deadlines that the
+//! simulator needs.
 
 use nilas_base::Monotonic;
 use std::task::Waker;
 
-/// Names a timer until it has fired or was removed.
+/// Identifies a timer until it fires or is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TimerKey {
     index: u32,
     generation: u32,
 }
 
-/// All timers that wait.
+/// All pending timers.
 #[derive(Default)]
 pub(crate) struct Timers {
     slots: Vec<Slot>,
     free: Vec<u32>,
-    /// Indexes of slots, the earliest deadline first; ties by order of arrival.
+    /// A min-heap of slot indexes, ordered by deadline and then by arrival.
     heap: Vec<u32>,
     arrivals: u64,
 }
@@ -30,7 +31,7 @@ struct Slot {
 }
 
 impl Timers {
-    /// Wakes `waker` when the time is `deadline`.
+    /// Adds a timer that wakes `waker` at `deadline`.
     pub(crate) fn insert(&mut self, deadline: Monotonic, waker: Waker) -> TimerKey {
         let place = self.heap.len();
         let arrival = self.arrivals;
@@ -48,7 +49,7 @@ impl Timers {
         TimerKey { index, generation }
     }
 
-    /// Sets who is woken; false when the timer has fired.
+    /// Replaces the waker. Returns false if the timer has fired.
     pub(crate) fn set_waker(&mut self, key: TimerKey, waker: &Waker) -> bool {
         let slot = &mut self.slots[key.index as usize];
         if slot.generation != key.generation {
@@ -61,7 +62,7 @@ impl Timers {
         true
     }
 
-    /// Forgets a timer, if it has not fired.
+    /// Removes a timer, unless it has fired.
     pub(crate) fn remove(&mut self, key: TimerKey) {
         let slot = &self.slots[key.index as usize];
         if slot.generation == key.generation {
@@ -77,12 +78,10 @@ impl Timers {
         self.take(0)
     }
 
-    /// The earliest deadline.
     pub(crate) fn next_deadline(&self) -> Option<Monotonic> {
         self.heap.first().map(|&index| self.slots[index as usize].deadline)
     }
 
-    /// How many wait.
     pub(crate) fn len(&self) -> usize {
         self.heap.len()
     }

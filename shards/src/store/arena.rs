@@ -1,7 +1,13 @@
-//! The arena: a shard's DRAM budget, cut into slots of one sector each.
-//! It knows for every slot whether it is free, in flight, held or detached, and keeps the ceilings
-//! on leases. It knows no block: which slot holds what is the store's `index`.
-//! The memory itself, and why leasing it is sound, is `sys::memory`.
+//! The arena is a shard's DRAM budget, divided into slots of one sector each. It tracks the state of each slot, and
+//! enforces the lease limits. The store's `index` maps blocks to slots, and `sys::memory` owns the memory and explains
+//! why leasing it is sound.
+//!
+//! A fill takes a *free* slot, which is then *in flight*, and *held* once the fill keeps it. A slot that is released
+//! while it is leased becomes *detached*, and is free when its last lease returns. A lease may be dropped on any
+//! thread, so it returns through a queue, which [`Arena::take_returns`] drains.
+//!
+//! There are two limits: on the slots that are leased, and on the number of leases, which bounds that queue. A *room*
+//! is the unfilled rest of a slot, lent to one I/O operation to write into. It returns through the same queue.
 
 use std::io;
 use std::ops::Range;
@@ -12,12 +18,12 @@ use crate::sys::memory::{ArenaRange, Lease, Returned, SlotMemory, SlotNumber, Sl
 use crate::sys::page::memory_page_bytes;
 use crate::sys::splice;
 
-/// One part in so many of each ceiling on leases is kept for small reads.
+/// A quarter of each lease limit is reserved for small reads.
 const SMALL_SHARE_DIVISOR: u32 = 4;
-/// A lease may outlive its send while at most one part in so many of the ceiling for large reads is leased.
+/// A lease may outlive its send only while at most a quarter of the limit for large reads is in use.
 const OUTLIVING_DIVISOR: u32 = 4;
 
-/// What a slot is used for. Each slot is in exactly one use, so the four together are the budget.
+/// The state of a slot. The slots in the first four states add up to the budget.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SlotUse {
     Free,
@@ -25,30 +31,30 @@ enum SlotUse {
     InFlight,
     /// Holds a sector of a block in the index.
     Held,
-    /// Gone from the index while leased: free at the last return.
+    /// In no block, but still leased or lent. It becomes free at the last return.
     Detached,
-    /// Set aside for small reads of the device, and no part of the budget.
+    /// Reserved for small reads from the device, and not part of the budget.
     Registered,
 }
 
-/// The size of an arena and the ceilings on its leases.
+/// The size of an arena, and its lease limits.
 pub(crate) struct ArenaShape {
     pub(crate) slots: u32,
     pub(crate) slot_bytes: u32,
     /// Slots that may be leased at one time.
     pub(crate) slots_leased_max: u32,
-    /// Leases that may be out at one time.
+    /// Leases that may be outstanding at one time.
     pub(crate) leases_max: usize,
 }
 
-/// Slots by use.
+/// The number of slots in each state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SlotCounts {
     pub(crate) free: u32,
     pub(crate) in_flight: u32,
     pub(crate) held: u32,
     pub(crate) detached: u32,
-    /// Of those in flight, held or detached.
+    /// These are also counted as in flight, held or detached, unless they are registered.
     pub(crate) leased: u32,
 }
 
@@ -58,17 +64,17 @@ impl SlotCounts {
     }
 }
 
-/// Slots of one size in one mapping, with the use of each.
+/// Equal slots in one mapping, with the state of each.
 pub(crate) struct Arena {
     memory: SlotMemory,
     uses: Vec<SlotUse>,
-    /// The last given back is the first reused: memory that was never needed is never touched.
+    /// A stack, so that memory that was never needed is never touched.
     free: Vec<SlotNumber>,
     counts: SlotCounts,
     slots_leased_max: u32,
-    /// Something a waiter may wait for has happened since `take_gain` was last asked.
+    /// Whether a slot or lease was released, or a fill's slot was kept, since the last call of `take_gain`.
     gained: bool,
-    /// The registered slots that nobody uses.
+    /// The registered slots that are not in use.
     registered: Vec<SlotNumber>,
 }
 
@@ -90,21 +96,21 @@ impl Arena {
         self.counts
     }
 
-    /// A free slot, in flight from now on.
+    /// Takes a free slot, and marks it as in flight.
     pub(crate) fn take(&mut self) -> Option<SlotNumber> {
         let slot = self.free.pop()?;
         self.set_use(slot, SlotUse::InFlight);
         Some(slot)
     }
 
-    /// A slot in flight is held from now on.
+    /// Marks a slot that is in flight as held.
     pub(crate) fn keep(&mut self, slot: SlotNumber) {
         assert!(self.uses[slot.index()] == SlotUse::InFlight, "only a fill's slot is kept");
         self.set_use(slot, SlotUse::Held);
         self.gained = true;
     }
 
-    /// A slot in flight or held is needed no more: free now, or at the last return.
+    /// Releases a slot that is in flight or held. It becomes free now, or when its last lease returns.
     pub(crate) fn give_back(&mut self, slot: SlotNumber) {
         let before = self.uses[slot.index()];
         assert!(matches!(before, SlotUse::InFlight | SlotUse::Held), "given back once");
@@ -121,29 +127,29 @@ impl Arena {
         self.memory.append(slot, bytes);
     }
 
-    /// The unfilled rest of a slot in flight, for one operation to write into; `None` where too much is out.
+    /// Lends the unfilled rest of a slot in flight to one operation. Returns `None` if too many leases are outstanding.
     pub(crate) fn lend(&mut self, slot: SlotNumber) -> Option<SlotRoom> {
         assert!(self.uses[slot.index()] == SlotUse::InFlight, "only a fill is lent to");
         self.memory.lend(slot)
     }
 
-    /// The first bytes of a slot's room follow what it holds.
+    /// Marks the first `bytes` of a room as filled.
     pub(crate) fn accept(&mut self, room: SlotRoom, bytes: u32) {
         self.memory.accept(room, bytes);
     }
 
-    /// Whether rooms may be lent for a long time: half of the leases stay with readers.
+    /// Whether rooms may be lent for a long time. Half of the leases are kept for readers.
     pub(crate) fn has_spare_leases(&self) -> bool {
         self.memory.leases_out() < self.memory.leases_max() / 2
     }
 
-    /// Whether `count` further leases would leave large reads far from both ceilings.
+    /// Whether `count` more leases would leave large reads far below both limits.
     pub(crate) fn has_ample_leases(&self, count: u32) -> bool {
         self.counts.leased + count <= self.slots_leased_max(ReadKind::Large) / 2
             && self.memory.leases_out() + count <= self.memory.leases_max() / 8
     }
 
-    /// Takes the room of a slot back that has come home.
+    /// Processes the returns if the slot's room is still recorded as lent.
     pub(crate) fn take_back(&mut self, slot: SlotNumber) {
         if self.memory.is_lent(slot) {
             self.take_returns();
@@ -158,12 +164,12 @@ impl Arena {
         self.memory.filled(slot)
     }
 
-    /// The most slots at which a read of this kind may lease one more.
+    /// The limit on leased slots for this kind of read.
     pub(crate) fn slots_leased_max(&self, kind: ReadKind) -> u32 {
         without_small_share(self.slots_leased_max, kind)
     }
 
-    /// A lease on filled bytes of `slot`; `None` at a ceiling for this kind of read.
+    /// Leases filled bytes of `slot`. Returns `None` at a limit for this kind of read.
     pub(crate) fn lease(
         &mut self,
         slot: SlotNumber,
@@ -179,7 +185,8 @@ impl Arena {
         }
         let mut lease = self.memory.lease(slot, range)?;
         self.counts.leased += u32::from(first);
-        // No send is under way that could be cut to get such a lease back, so they stay far below the ceilings.
+        // Once its send has completed, there is nothing to abort to recover such a lease. So these leases stay far
+        // below the limits.
         if self.counts.leased <= self.slots_leased_max(ReadKind::Large) / OUTLIVING_DIVISOR
             && self.has_ample_leases(0)
         {
@@ -206,7 +213,7 @@ impl Arena {
         }
     }
 
-    /// The room of a registered slot, which is unused again once that and its leases have come back.
+    /// Lends the room of a registered slot. The slot is available again once the room and its leases have returned.
     pub(crate) fn lend_registered(&mut self) -> Option<SlotRoom> {
         let room = self.memory.lend(*self.registered.last()?)?;
         self.registered.pop();
@@ -218,7 +225,7 @@ impl Arena {
         self.memory.is_hot(slot)
     }
 
-    /// Takes all returned leases back. Ends: no more than the most leases that can be out.
+    /// Processes all returned leases and rooms. The loop is bounded by the limit on outstanding leases.
     pub(crate) fn take_returns(&mut self) {
         while let Some(returned) = self.memory.take_returned() {
             self.gained = true;
@@ -240,7 +247,7 @@ impl Arena {
         }
     }
 
-    /// The same, with the next return to ring the doorbell: for a caller that is about to wait.
+    /// As [`Arena::take_returns`], and makes the next return ring the doorbell. Call it before waiting.
     pub(crate) fn take_returns_and_want_more(&mut self) {
         self.memory.want_returns();
         self.take_returns();
@@ -251,7 +258,7 @@ impl Arena {
         std::mem::take(&mut self.gained)
     }
 
-    /// Bytes of the tables beside the arena's memory.
+    /// The size of the tables outside the arena's memory.
     pub(crate) fn table_bytes(&self) -> u64 {
         let tables = self.uses.capacity() * size_of::<SlotUse>()
             + self.free.capacity() * size_of::<SlotNumber>();
@@ -281,7 +288,7 @@ impl Arena {
     }
 }
 
-/// A ceiling as a read of this kind meets it; at least one, so that every read gets on.
+/// The part of a limit that this kind of read may use. It is at least one, so that every read can make progress.
 fn without_small_share(ceiling: u32, kind: ReadKind) -> u32 {
     match kind {
         ReadKind::Small => ceiling,

@@ -9,7 +9,8 @@ use super::{
 };
 
 impl Store {
-    /// As [`Store::read`], but may give all [`LEASES_PER_READ_MAX`] leases, whatever their bytes. [`take_send`] splits them.
+    /// As [`Store::read`], but may return all [`LEASES_PER_READ_MAX`] leases, whatever their size. [`take_send`] splits
+    /// them.
     pub fn read_batch(&mut self, id: BlockId, want: ByteRange, kind: ReadKind) -> Read {
         if want.len() > READ_BYTES_MAX {
             self.arena.take_returns();

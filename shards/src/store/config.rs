@@ -1,4 +1,4 @@
-//! What a store is made from, and the sizes that follow from it.
+//! The configuration of a store, and the sizes derived from it.
 
 use std::io;
 use std::ops::Range;
@@ -9,38 +9,38 @@ use super::READ_BYTES_MAX;
 use crate::io::doorbell::Doorbell;
 use crate::store::arena::ArenaShape;
 
-/// Leases out at one time, however small: a bound on the return queue (16 bytes each), far above
-/// what a shard's connections send at once.
+/// The most outstanding leases, however small. It bounds the return queue (16 bytes per entry), and is far above what a
+/// shard's connections send at once.
 const LEASES_MAX: usize = 16 << 10;
 
-/// What the tables beside an arena come to at most for each of its sectors, when each is a block of
-/// its own: the index (a hash table that has just doubled, the block, its list of sectors), the
-/// policy's node and ghost, the slot's state, and a share of the table of protected blocks.
+/// The most memory outside the arena for each sector, reached when every block has one sector. It covers the index (a
+/// hash table that has just doubled, the block and its list of sectors), the policy's node and ghost, the slot's state,
+/// and a share of the table of protected blocks.
 pub const INDEX_BYTES_PER_SECTOR_MAX: u64 = 512;
 
-/// What tables take that are too small to be measured by the sector: a policy's least sketch, the first entries of lists.
+/// The minimum size of the tables: a policy's smallest sketch, and the first entries of lists.
 const SMALLEST_TABLES_BYTES: u64 = 1 << 10;
 
-/// And those that do not grow with the arena: the queue of returned leases, and what the smallest tables take.
+/// The memory that does not grow with the arena: the queue of returned leases, and the minimum size of the tables.
 pub const INDEX_BYTES_FIXED: u64 =
     2 * size_of::<usize>() as u64 * LEASES_MAX as u64 + SMALLEST_TABLES_BYTES;
 
 /// Sectors of one block: 16 MiB in sectors of 4 KiB.
 const SECTORS_PER_BLOCK_MAX: u64 = 4096;
 
-/// What a store is made from.
+/// The configuration of a store.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
-    /// The arena: at least two blocks; rounded down to whole sectors.
+    /// The size of the arena: at least two blocks. It is rounded down to whole sectors.
     pub budget_bytes: u64,
-    /// What is filled and kept at least: a power of two.
+    /// The smallest unit that is filled and cached: a power of two.
     pub sector_bytes: u64,
-    /// A block: a power of two, at least a sector.
+    /// A power of two, and at least one sector.
     pub block_bytes: u64,
     /// Memory that leases may hold at one time; `None` is a quarter of the arena, or two of the
     /// largest reads where the arena is small.
     pub leases_bytes_max: Option<u64>,
-    /// Rung by a lease that returns while the store's user waits for memory.
+    /// Rung when a lease returns while a caller waits for memory.
     pub doorbell: Doorbell,
 }
 
@@ -82,7 +82,7 @@ impl StoreConfig {
     }
 }
 
-/// Blocks cut into sectors.
+/// Converts between the bytes and the sectors of a block.
 #[derive(Clone, Copy)]
 pub(super) struct Geometry {
     pub(super) sector_bytes: u32,

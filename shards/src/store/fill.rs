@@ -1,6 +1,10 @@
-//! Fills: bytes come into reserved sectors, readable as they arrive.
-//! All the memory of a fill is reserved when it begins, so a fill never waits half-way; and fills
-//! together never take more than half of the arena, so reading goes on under any load of misses.
+//! A fill writes a run of a block into reserved sectors, in order. Its bytes are readable as soon as they arrive.
+//!
+//! A fill reserves all its memory when it begins, so it never waits halfway. All fills together take at most half of
+//! the arena, so hits are served under any load of misses.
+//!
+//! Bytes are either copied in with [`Store::append`], or written in place by a device or a socket, which borrows
+//! *rooms*: buffers over the unfilled parts of the fill's slots.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -17,18 +21,18 @@ use crate::policy::share::ShareId;
 
 /// Sectors that one receive fills at most.
 const RECEIVE_SECTORS_MAX: usize = 64;
-/// Fills have at most one part in so many of the arena.
+/// Fills take at most half of the arena.
 pub(super) const IN_FLIGHT_DIVISOR: u32 = 2;
 
-/// The right to fill one run of one block, from its first byte to its last, in order. One that is
-/// dropped before [`Store::end_fill`] ends where it stood.
+/// The right to fill one run of one block, from its first byte to its last, in order. Dropping the permit without
+/// [`Store::end_fill`] ends the fill at its current position.
 pub struct FillPermit {
     id: BlockId,
     fill: Option<Fill>,
     abandoned: Rc<RefCell<Vec<Fill>>>,
 }
 
-/// A fill that goes on.
+/// A fill in progress.
 #[derive(Clone, Copy)]
 pub(super) struct Fill {
     block: BlockNumber,
@@ -37,7 +41,6 @@ pub(super) struct Fill {
 }
 
 impl FillPermit {
-    /// The block.
     pub fn id(&self) -> BlockId {
         self.id
     }
@@ -47,7 +50,7 @@ impl FillPermit {
         self.fill().run
     }
 
-    /// What is still to come of the run, as bytes of the block.
+    /// The unfilled rest of the run, as bytes of the block.
     pub fn remaining(&self) -> ByteRange {
         let fill = self.fill();
         ByteRange::new(fill.run.start + fill.written_bytes, fill.run.end)
@@ -85,7 +88,7 @@ impl Store {
         self.begin_fill(id, run)
     }
 
-    /// Reserves memory for `run`, which [`Store::missing`] gave, evicting where it must.
+    /// Reserves memory for `run`, which [`Store::missing`] returned, and evicts blocks if necessary.
     pub fn begin_fill(&mut self, id: BlockId, run: ByteRange) -> Result<FillPermit, NoSpace> {
         assert!(!run.is_empty() && run.end <= self.geometry.block_bytes, "a run of the block");
         let sector_bytes = u64::from(self.geometry.sector_bytes);
@@ -93,7 +96,7 @@ impl Store {
         self.settle_abandoned();
         let sectors = self.geometry.sectors(run);
         let block = self.index.find_or_add(id);
-        // Before room is made, so that the block itself does not make it.
+        // Count the fill before making room, so that this block is not evicted.
         self.index.get_mut(block).fills += 1;
         self.charge_share(block, sectors.len());
         if let Err(error) = self.make_room(sectors.len() as u32) {
@@ -108,7 +111,7 @@ impl Store {
         Ok(FillPermit { id, fill, abandoned: Rc::clone(&self.abandoned) })
     }
 
-    /// Copies the run's next bytes in; they can be read at once. More than remain is a bug.
+    /// Copies in the next bytes of the run, which are readable at once. Panics if they exceed the run.
     pub fn append(&mut self, permit: &mut FillPermit, bytes: &[u8]) {
         assert!(Rc::ptr_eq(&self.abandoned, &permit.abandoned), "a permit is for its own store");
         assert!(bytes.len() as u64 <= permit.remaining().len(), "a fill stays in its run");
@@ -116,14 +119,14 @@ impl Store {
         let fill = permit.fill.as_mut().expect("a permit has its fill until its end");
         fill.written_bytes += bytes.len() as u64;
         let block = self.index.get(fill.block);
-        // Nobody could read what a removed block gets.
+        // Discard the bytes if the block was removed, since no reader can find them.
         let mut rest = if block.linked { bytes } else { &[] };
         let sector_bytes = self.geometry.sector_bytes as usize;
         for sector in block.sectors.contiguous_from(self.geometry.sector_at(start)) {
             if rest.is_empty() {
                 return;
             }
-            // A room that was accepted has come home, and is still to be taken back.
+            // An accepted room may still be in the return queue.
             self.arena.take_back(sector.slot);
             let room = sector_bytes - self.arena.filled_bytes(sector.slot) as usize;
             let (now, later) = rest.split_at(room.min(rest.len()));
@@ -132,8 +135,8 @@ impl Store {
         }
     }
 
-    /// Room for the run's next `bytes`, in the sectors that will hold them, for a device to read whole pages into: one
-    /// buffer a sector, in order. Nothing where the next byte begins no sector, or too much is lent or leased.
+    /// Lends rooms for the run's next `bytes`, for a device to read whole pages into: one buffer per sector, in order.
+    /// Returns none if the block was removed, the next byte does not start a sector, or too much is lent or leased.
     pub fn lend(&mut self, permit: &FillPermit, bytes: u64) -> Vec<Buffer> {
         assert!(Rc::ptr_eq(&self.abandoned, &permit.abandoned), "a permit is for its own store");
         assert!(bytes <= permit.remaining().len(), "a fill stays in its run");
@@ -155,16 +158,16 @@ impl Store {
             rooms.push(Buffer::of_slot(room, here.next_multiple_of(PAGE_BYTES as u64) as usize));
             left -= here;
         }
-        // All of it or nothing: what was lent goes home unused.
+        // All or nothing. Dropping the rooms returns them unused.
         if left > 0 { Vec::new() } else { rooms }
     }
 
-    /// What was read into the rooms of [`Store::lend`] are the run's next `bytes`; they can be read from now on.
+    /// Accepts the run's next `bytes`, which were read into the rooms of [`Store::lend`], and makes them readable.
     pub fn accept(&mut self, permit: &mut FillPermit, rooms: Vec<Buffer>, bytes: u64) {
         assert!(bytes <= permit.remaining().len(), "a fill stays in its run");
         let fill = permit.fill.as_mut().expect("a permit has its fill until its end");
         fill.written_bytes += bytes;
-        // Nobody could read what a removed block gets.
+        // Discard the bytes if the block was removed, since no reader can find them.
         if !self.index.get(fill.block).linked {
             return;
         }
@@ -178,21 +181,21 @@ impl Store {
         assert_eq!(left, 0, "as much was lent");
     }
 
-    /// Room for about `bytes` more of the run, for a socket to receive into: from the next byte to the end of a sector or
-    /// of the run. Nothing if the block was removed, or too much is lent or leased. The rooms must have come back to
-    /// [`Store::accept_received`], or been dropped, before the fill goes on.
+    /// Lends rooms for about `bytes` more of the run, for a socket to receive into: from the next byte to the end of a
+    /// sector or of the run. Returns none if the block was removed, or too much is lent or leased. The rooms must be
+    /// passed to [`Store::accept_received`], or dropped, before the fill continues.
     pub fn lend_for_receive(&mut self, permit: &FillPermit, bytes: u64) -> Vec<Buffer> {
         assert!(Rc::ptr_eq(&self.abandoned, &permit.abandoned), "a permit is for its own store");
         let block = self.index.get(permit.fill().block);
         if !block.linked {
             return Vec::new();
         }
-        // The rooms of the last receive are among them.
+        // The returns include the rooms of the last receive.
         self.arena.take_returns();
         let (sector_bytes, rest) = (u64::from(self.geometry.sector_bytes), permit.remaining());
         let end = (rest.start + bytes).next_multiple_of(sector_bytes).min(rest.end);
         let count = ((end - rest.start).div_ceil(sector_bytes) as usize).min(RECEIVE_SECTORS_MAX);
-        // One more that the sector's start may add, and one for the receiver's own buffer.
+        // Allow one more room for an unaligned start, and one for the receiver's own buffer.
         let mut rooms = Vec::with_capacity(count + 2);
         let mut at = rest.start;
         let sectors = block.sectors.contiguous_from(self.geometry.sector_at(at));
@@ -208,7 +211,8 @@ impl Store {
         rooms
     }
 
-    /// What is filled in the rooms of [`Store::lend_for_receive`] are the run's next bytes; they can be read from now on.
+    /// Accepts the filled part of the rooms of [`Store::lend_for_receive`] as the run's next bytes, and makes it
+    /// readable.
     pub fn accept_received(&mut self, permit: &mut FillPermit, rooms: Vec<Buffer>) {
         let bytes: u64 = rooms.iter().map(|room| room.len() as u64).sum();
         assert!(bytes <= permit.remaining().len(), "a fill stays in its run");
@@ -266,7 +270,7 @@ impl Store {
         self.drop_if_unused(fill.block);
     }
 
-    /// Frees `slots` slots, unless fills would then have more than their part.
+    /// Frees `slots` slots. Fails if fills would then exceed half of the arena, or if too little can be evicted.
     pub(super) fn make_room(&mut self, slots: u32) -> Result<(), NoSpace> {
         let counts = self.arena.counts();
         if counts.in_flight + slots > counts.all() / IN_FLIGHT_DIVISOR {

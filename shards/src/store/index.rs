@@ -1,6 +1,8 @@
-//! The index: which blocks there are, and what is known of each.
-//! A block has a number for as long as it is in the index or a fill of it goes on; a fill holds
-//! the number, so it outlives the block's id. Never more blocks than slots: each has a sector.
+//! The index maps block IDs to the state of each block. That includes the block's place in the eviction policy, so a
+//! hit takes one hash lookup.
+//!
+//! A block has a number for as long as it is in the index or is being filled. A fill holds the number, so it survives
+//! the removal of the ID. There are never more blocks than slots, because each block has a sector.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -12,35 +14,36 @@ use super::sector::{Sector, SectorTable};
 use crate::policy::eviction::Place;
 use crate::policy::share::ShareId;
 
-/// A block's place in the index.
+/// A block's position in the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BlockNumber(u32);
 
-/// What is known of a block.
+/// The state of a block.
 pub(super) struct Block {
     pub(super) id: BlockId,
-    /// In the map under its id; false once removed while a fill goes on.
+    /// Whether its ID maps to it. False if it was removed during a fill.
     pub(super) linked: bool,
     /// Fills that have not ended.
     pub(super) fills: u32,
-    /// With the policy: only while it is linked and holds a sector, and then always unless it is protected or set aside.
+    /// Its handle in the policy. Set only while it is linked and holds a sector, and then always, unless it is
+    /// protected or set aside.
     pub(super) place: Option<Place>,
     pub(super) sectors: SectorTable,
-    /// Where the next read of the same reader begins; `None` before the first.
+    /// Where a read that continues the last one would begin. `None` before the first read.
     read_end: Option<u32>,
     /// From the lowest to the highest byte that has been read.
     read_span: Range<u32>,
     /// Whether the last read repeated an earlier one, or continued such a read.
     pub(super) is_rereading: bool,
-    /// Of its entry among the store's repeated reads.
+    /// The position of its entry among the store's repeated reads.
     pub(super) repeat_position: Option<u16>,
     /// It has an entry in the store's table of protected blocks.
     pub(super) is_protected: bool,
-    /// To leave before all others; a read takes that back.
+    /// It is evicted before all others, unless a read clears this flag.
     pub(super) is_demoted: bool,
-    /// Its number stands in `Index::demoted`, whichever block has had it since.
+    /// Its number is in `Index::demoted`, possibly from an earlier block with the same number.
     is_queued: bool,
-    /// Which of the store's policies gets it.
+    /// Selects which of the store's two policies has the block.
     pub(super) is_replica: bool,
     pub(super) share: ShareId,
     /// It was read again since its share last cleared this.
@@ -48,7 +51,7 @@ pub(super) struct Block {
 }
 
 impl Block {
-    /// Whether it is unprotected, and neither the policy nor a reader has met it.
+    /// Whether the block is unprotected, unread and not yet in the policy.
     pub(super) fn is_new(&self) -> bool {
         self.place.is_none() && self.read_end.is_none() && !self.is_protected
     }
@@ -73,7 +76,7 @@ impl Block {
         self.sectors.last().is_none_or(|last| self.read_span.end > u32::from(last) * sector_bytes)
     }
 
-    /// A reader was told to come back for the byte at `start`.
+    /// Records that a reader will retry at `start`, so that the retry does not count as a repeated read.
     pub(super) fn expect_read(&mut self, start: u64) {
         self.read_end = Some(start as u32);
     }
@@ -98,7 +101,7 @@ impl Index {
         }
     }
 
-    /// Blocks under an id.
+    /// The number of linked blocks.
     pub(super) fn blocks(&self) -> usize {
         self.numbers.len()
     }
@@ -115,7 +118,7 @@ impl Index {
         &mut self.blocks[number.0 as usize]
     }
 
-    /// Whether the policy may let the block go: a fill's sectors cannot leave.
+    /// Whether the block is evictable, which it is not during a fill.
     pub(super) fn may_leave(&self, id: BlockId) -> bool {
         self.find(id).is_some_and(|number| self.get(number).fills == 0)
     }
@@ -159,7 +162,7 @@ impl Index {
         }
     }
 
-    /// The block that was demoted first and is neither read since nor being filled.
+    /// Takes the earliest demoted block that has not been read since and is not being filled.
     pub(super) fn take_demoted(&mut self) -> Option<BlockId> {
         loop {
             let number = self.demoted.pop_front()?;
@@ -171,7 +174,7 @@ impl Index {
         }
     }
 
-    /// Takes a block from under its id; its number stays.
+    /// Removes the mapping from the block's ID. Its number stays valid.
     pub(super) fn unlink(&mut self, number: BlockNumber) {
         let block = &mut self.blocks[number.0 as usize];
         (block.linked, block.is_demoted, block.is_protected) = (false, false, false);
@@ -179,7 +182,7 @@ impl Index {
         self.numbers.remove(&block.id);
     }
 
-    /// Ends a block that is unlinked, empty and not being filled.
+    /// Frees the number of a block that is unlinked, empty and not being filled.
     pub(super) fn vacate(&mut self, number: BlockNumber) {
         let block = self.get_mut(number);
         assert!(!block.linked && block.fills == 0 && block.place.is_none(), "nobody knows it");
@@ -187,7 +190,7 @@ impl Index {
         self.vacant.push(number);
     }
 
-    /// What the index takes with `sectors` sectors in its tables, estimated.
+    /// Estimates the memory of the index when its blocks have `sectors` sectors in total.
     pub(super) fn memory_bytes(&self, sectors: u32) -> u64 {
         let map_entry_bytes = size_of::<(BlockId, BlockNumber)>() + 1;
         let tables = self.numbers.capacity() * map_entry_bytes

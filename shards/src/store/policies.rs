@@ -39,7 +39,7 @@ impl Policies {
 }
 
 impl Store {
-    /// Makes a block a replica, if its first fill is under way. It stays one for as long as it is held.
+    /// Makes a block a replica, if its first fill is in progress. It stays one for as long as it is held.
     pub fn mark_replica(&mut self, id: BlockId) {
         let Some(number) = self.index.find(id) else { return };
         let block = self.index.get_mut(number);

@@ -1,7 +1,7 @@
 //! Keeps protected blocks in memory until they are read; `policy::protection` has the limits.
 //!
-//! The eviction policy hears of a new block only when its protection ends. A block that the policy already has stays
-//! there, so that it keeps its history. If the policy chooses it, [`Store::evict`] sets it aside instead.
+//! A new block enters the eviction policy only when its protection ends. A block that the policy already has stays
+//! there, so that it keeps its history. If the policy chooses it, [`Store::evict`] keeps it outside the policy instead.
 
 use nilas_base::{ByteRange, Monotonic};
 
@@ -9,8 +9,8 @@ use super::{BlockId, Store};
 use crate::policy::protection::Protection;
 
 impl Store {
-    /// Keeps a block that is held or being filled from eviction until `range` has been read, unless it is pinned. If
-    /// it is read, the policy then counts `credit` more reads of it.
+    /// Protects a block that is held or being filled from eviction until `range` has been read. Reads do not end a pin.
+    /// If the block was read when its protection ends, the policy counts `credit` more reads of it.
     pub fn protect(&mut self, id: BlockId, range: ByteRange, kind: Protection, credit: u8) {
         let Some(number) = self.index.find(id) else { return };
         self.protect_shared(number, kind);
@@ -34,7 +34,7 @@ impl Store {
         }
     }
 
-    /// Ends the protections whose time is up. New ones are timed from the last call, so call it regularly.
+    /// Ends expired protections. New ones are timed from the last call, so call it regularly.
     pub fn expire_protections(&mut self, now: Monotonic) {
         self.protections.set_time(now);
         self.release_excess();
@@ -54,7 +54,7 @@ impl Store {
         }
     }
 
-    /// Leaves a block to the policy from now on.
+    /// Ends a block's protection, and hands the block to the eviction policy.
     pub(super) fn release(&mut self, id: BlockId) {
         let Some(entry) = self.protections.remove(id) else { return };
         let number = self.index.find(id).expect("a removed block is not protected");

@@ -1,13 +1,13 @@
-//! Remembers which bytes were read again, for the cache device. The device sees only the reads that memory misses, so by
-//! itself it would take the hottest data for unread.
+//! Records which bytes were read again, for the cache device. The device sees only the reads that miss in memory, so
+//! without these reports it would treat the hottest data as unread.
 
 use nilas_base::ByteRange;
 
 use super::index::Block;
 use super::{BlockId, Store};
 
-/// Blocks between two calls of [`Store::take_repeated_reads`]. The reads of further blocks are left out, which bounds the
-/// work for a large memory. The more often a block is read, the more likely it is among the first.
+/// The most blocks that are recorded between two calls of [`Store::take_repeated_reads`], which bounds the work for a
+/// large memory. The more often a block is read, the more likely it is among them.
 const BLOCKS_MAX: u16 = 1024;
 
 /// For each block, the range from the lowest to the highest byte that was read again.
@@ -31,8 +31,8 @@ impl Repeats {
 }
 
 impl Store {
-    /// Passes on what was read again since the last call, also if it has been evicted since. Nothing is recorded before
-    /// the first call.
+    /// Reports the ranges that were read again since the last call, including those of evicted blocks. Nothing is
+    /// recorded before the first call.
     pub fn take_repeated_reads(&mut self, mut each: impl FnMut(BlockId, ByteRange)) {
         self.repeats.blocks_max = BLOCKS_MAX;
         for (id, range) in self.repeats.reads.drain(..) {

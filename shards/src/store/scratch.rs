@@ -12,12 +12,12 @@ use crate::disk::format::PAGE_BYTES;
 use crate::io::buffer::Buffer;
 use crate::sys::memory::ArenaRange;
 
-/// The slots that are registered at most: one for each read that a shard has in flight at a device.
+/// The most registered slots: one for each read that a shard has in flight at a device.
 const REGISTERED_SLOTS_MAX: u32 = 64;
-/// They are at most one part in so many of the arena.
+/// Registered slots take at most a 64th of the arena.
 const REGISTERED_DIVISOR: u32 = 64;
 
-/// What a store remembers of its scratch reads.
+/// The history of a store's scratch reads.
 #[derive(Default)]
 pub(super) struct Scratch {
     /// Tags of the pages at which recent reads began and ended, one for each slot of the arena. A new tag overwrites
@@ -106,8 +106,8 @@ impl Store {
         buffers.collect()
     }
 
-    /// Appends leases on the range `wanted` of what was read into `buffers`, which [`Store::take_scratch`] gave. Returns
-    /// false, having leased only a prefix, if a ceiling on leases is reached.
+    /// Appends leases on the range `wanted` of the data in `buffers`, which came from [`Store::take_scratch`]. If a
+    /// lease limit is reached, it leases only a prefix and returns false.
     pub fn lease_scratch(
         &mut self,
         buffers: Vec<Buffer>,

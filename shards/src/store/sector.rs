@@ -1,12 +1,12 @@
-//! A block's sectors: which are there, in which slot, and whether still in flight.
-//! A sorted list rather than a bitmap: it costs eight bytes for each sector that is there, and
-//! nothing for the many that a sparsely read block never has.
+//! The sectors that a block has, with the slot of each and whether it is still in flight. A sorted list costs eight
+//! bytes for each sector that is present. Unlike a bitmap, it costs nothing for the many that a sparsely read block
+//! lacks.
 
 use std::ops::Range;
 
 use crate::sys::memory::SlotNumber;
 
-/// Room in an empty table that is kept for the next block.
+/// The capacity that an empty table keeps for the next block.
 const SECTORS_POOLED_MAX: usize = 64;
 
 /// A sector that is held or in flight.
@@ -14,7 +14,7 @@ const SECTORS_POOLED_MAX: usize = 64;
 pub(super) struct Sector {
     /// Its number in the block.
     pub(super) index: u16,
-    /// Reserved by a fill that has not ended; else held whole.
+    /// Whether a fill that has not ended has reserved it. Otherwise it is complete.
     pub(super) in_flight: bool,
     pub(super) slot: SlotNumber,
 }
@@ -35,12 +35,12 @@ impl SectorTable {
         self.0.len()
     }
 
-    /// The number of the last one.
+    /// The number of the last sector.
     pub(super) fn last(&self) -> Option<u16> {
         self.0.last().map(|sector| sector.index)
     }
 
-    /// How many are not in flight.
+    /// The number of sectors that are not in flight.
     pub(super) fn held(&self) -> usize {
         self.0.iter().filter(|sector| !sector.in_flight).count()
     }
@@ -54,7 +54,7 @@ impl SectorTable {
             .map(|(sector, _)| sector)
     }
 
-    /// The first run of `wanted` sectors that are not here.
+    /// The first run of `wanted` sectors that is missing.
     pub(super) fn first_gap(&self, wanted: Range<u16>) -> Option<Range<u16>> {
         let run = self.contiguous_from(wanted.start).take(wanted.len()).count();
         let start = wanted.start + run as u16;
@@ -62,7 +62,7 @@ impl SectorTable {
         (start < wanted.end).then(|| start..next.min(wanted.end))
     }
 
-    /// Adds a run of which no sector is here, in flight, in slots that `take_slot` gives.
+    /// Adds a run of missing sectors as in flight, in slots from `take_slot`.
     pub(super) fn add_run(&mut self, run: Range<u16>, mut take_slot: impl FnMut() -> SlotNumber) {
         assert_eq!(self.first_gap(run.clone()), Some(run.clone()), "a sector is filled once");
         let at = self.position(run.start);
@@ -70,8 +70,8 @@ impl SectorTable {
         self.0.splice(at..at, added);
     }
 
-    /// Ends a run in flight: its first `kept` sectors are held, the rest leaves. Each slot is told
-    /// whether it is kept.
+    /// Ends a run in flight: its first `kept` sectors become held, and the rest are removed. The callback gets each
+    /// slot, and whether it is kept.
     pub(super) fn settle_run(
         &mut self,
         run: Range<u16>,
@@ -87,7 +87,7 @@ impl SectorTable {
         self.0.drain(from + kept..from + run.len());
     }
 
-    /// Takes out all sectors that are held; those in flight stay.
+    /// Removes all held sectors. Those in flight stay.
     pub(super) fn take_held(&mut self, mut give_back: impl FnMut(SlotNumber)) {
         self.0.retain(|sector| {
             if !sector.in_flight {

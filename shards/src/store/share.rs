@@ -1,8 +1,10 @@
-//! Applies the limits of `policy::share` in memory. A hit does nothing for them but set one flag of its block.
+//! Applies the limits of `policy::share` in memory. They cost a hit only the setting of one flag.
 //!
-//! **Guarantees.** All blocks compete in the store's one eviction policy, so others get an unused share without any
-//! bookkeeping. If the policy chooses a block whose share is within its guarantee, the block is *set aside* instead. Once
-//! the share is above its guarantee, those blocks leave first, unless they have been read meanwhile.
+//! **Guarantees.** All blocks compete in the store's one eviction policy, so others can use an unused share without any
+//! bookkeeping. A policy for each share would divide spare memory evenly instead of by use, and a rule could let a scan
+//! displace hot data. If the policy chooses a block whose share is within its guarantee, the block is *set aside*
+//! instead. Once the share is above its guarantee, those blocks are evicted first, unless they have been read
+//! meanwhile.
 //!
 //! **Maximums.** A share with a maximum also has its blocks in an S3-FIFO of its own, which chooses the victims when the
 //! share is too large. It learns of a read only when it chooses the block.
@@ -17,11 +19,11 @@ use crate::policy::eviction::{Eviction, Fifo, Place, S3Fifo};
 use crate::policy::protection::Protection;
 use crate::policy::share::{ShareBytes, ShareId, ShareLimits, ShareUsage};
 
-/// Fills may take guaranteed memory until one part in so many of the arena is in flight, so that reads go on under any
+/// Fills may evict guaranteed blocks until an eighth of the arena is in flight, so that reads make progress under any
 /// rules. Further fills wait for those. Uploads, whose clients can stall, never hold more than this part.
 const IN_FLIGHT_DIVISOR: u32 = 8;
-/// For so many calls of [`Store::trim_shares`], a maximum spares a block that its reader has not finished. Evicting it
-/// would make the reader fetch it again.
+/// For this many calls of [`Store::trim_shares`], a maximum spares a block that its reader has not finished. Evicting
+/// it would make the reader fetch it again.
 const SPARED_TRIMS: u8 = 2;
 
 /// The shares of one store.
@@ -69,7 +71,7 @@ impl Shares {
         self.members.allocation_size() as u64 + policies.sum::<u64>()
     }
 
-    /// Returns whether the block was set aside.
+    /// Removes the block from its share's set-aside queue, and returns whether it was there.
     fn take_back(&mut self, block: &Block) -> bool {
         if block.share == ShareId::NONE {
             return false;
@@ -162,7 +164,6 @@ impl Store {
         }
     }
 
-    /// What the shares hold.
     pub fn share_usage(&self) -> ShareUsage {
         ShareUsage {
             capacity_bytes: self.capacity_bytes(),
@@ -175,7 +176,8 @@ impl Store {
         u64::from(self.arena.counts().all()) * self.sector_bytes()
     }
 
-    /// Counts the sectors of a fill that is about to begin, so that a share at a limit pays for them itself.
+    /// Charges a share for the sectors of a fill that is about to begin, so that a share at a limit evicts its own
+    /// blocks.
     pub(super) fn charge_share(&mut self, number: BlockNumber, sectors: usize) {
         let Block { id, share, .. } = *self.index.get(number);
         if share == ShareId::NONE {
@@ -188,7 +190,7 @@ impl Store {
         self.trim(share);
     }
 
-    /// Counts a block's sectors, and so many more, towards its share.
+    /// Counts a block's sectors, plus `more_sectors`, towards its share.
     pub(super) fn weigh_shared(&mut self, number: BlockNumber, more_sectors: usize) {
         let block = self.index.get(number);
         if block.share != ShareId::NONE {
@@ -223,7 +225,7 @@ impl Store {
         }
     }
 
-    /// Keeps a block that the policy has let go, if its share is within its guarantee. Returns whether it does.
+    /// Sets a victim of the policy aside if its share is within its guarantee, and returns whether it did.
     pub(super) fn set_aside(&mut self, number: BlockNumber) -> bool {
         let block = self.index.get_mut(number);
         let Some(share) = self.shares.limited.get_mut(&block.share) else { return false };
@@ -255,7 +257,7 @@ impl Store {
         }
     }
 
-    /// When nothing else can leave: evicts a block of the share that is nearest to its guarantee, or else a pinned one.
+    /// The last resort: evicts a block of the share that is nearest to its guarantee, or else a pinned block.
     pub(super) fn evict_guaranteed(&mut self) -> bool {
         let counts = self.arena.counts();
         if counts.in_flight > counts.all() / IN_FLIGHT_DIVISOR {

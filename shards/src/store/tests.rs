@@ -1,4 +1,5 @@
-//! What the store promises, one claim a test; `random` holds it against a naive model.
+//! Tests of the memory store, one property each: fills, reads, lease limits, eviction and the size of its tables.
+//! `random` compares the store with a reference model.
 
 mod model;
 mod policy;

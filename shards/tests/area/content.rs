@@ -1,5 +1,5 @@
-//! What is put into an area: bytes that follow from the block they belong to, some of which look like records; and what
-//! a faulty program might have written there.
+//! Test data for an area: bytes derived from their block, some of which look like records, and metadata that a faulty
+//! program might have written.
 
 use nilas_base::{ByteRange, Rng};
 use nilas_shards::area::RECORD_DATA_BYTES_MAX;
@@ -26,7 +26,7 @@ pub(crate) fn content(number: u32, range: ByteRange) -> Vec<u8> {
     whole[skipped..skipped + range.len() as usize].to_vec()
 }
 
-/// Noise; but one page in so many looks like a record's beginning, and the next like its only page of data.
+/// Random bytes, except that one page in eight looks like a record's header, and the next like its only page of data.
 fn page_content(number: u32, page: u64) -> Vec<u8> {
     const FORGED_ONE_IN: u64 = 8;
     match page % FORGED_ONE_IN {
@@ -41,8 +41,7 @@ fn noise(number: u32, page: u64) -> Vec<u8> {
     (0..PAGE_BYTES / 8).map(|_| rng.next_u64().to_le_bytes()).collect::<Vec<_>>().into_flattened()
 }
 
-/// A record of another block in some life of some segment, with bytes that are not that block's, by somebody who does
-/// not know the device's id.
+/// Forges a record of another block, with wrong bytes, a random generation and a wrong device ID.
 fn forged(number: u32, page: u64) -> Vec<u8> {
     let mut rng = Rng::from_seed(!(u64::from(number) << 32 | page));
     let other = rng.below(60) as u32;
@@ -53,7 +52,7 @@ fn forged(number: u32, page: u64) -> Vec<u8> {
     RecordHeader::new(seed, &identity(other), 0, &data).encode(1, &data)
 }
 
-/// Records that lie behind one another, as they must, or anywhere.
+/// A random summary, whose records are either consecutive, as required, or at arbitrary positions.
 pub(crate) fn whatever_summary(rng: &mut Rng, life: SegmentHeader) -> Summary {
     let (mut page, is_orderly) = (1, rng.chance(1, 2));
     let entries = (0..rng.below(40)).map(|_| {

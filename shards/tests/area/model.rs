@@ -1,5 +1,5 @@
-//! What is put into an area, what is done to it, and what every answer is held against: bytes that follow from the
-//! block they belong to.
+//! The harness for an area: its device, the operations and faults applied to it, and the check of every read against
+//! the bytes derived from its block.
 
 use std::cell::{Cell, RefCell};
 use std::os::unix::fs::FileExt;
@@ -21,15 +21,14 @@ use crate::content::{block, content, identity, whatever_summary};
 use crate::stage::Stage;
 
 pub(crate) const SEGMENT_BYTES: u32 = 1 << 20;
-/// What lies before and behind the area, and is nobody's to write.
+/// The guard regions before and after the area, which must never be written.
 const FENCE_BYTES: u64 = 1 << 20;
 const FENCE: u8 = 0x5a;
-/// A block of the stories.
 const BLOCK_BYTES: u64 = 1 << 20;
-/// So often may what was found be nothing, one record after the other.
+/// The most consecutive failed reads of records that the index has found.
 const READS_MAX: u32 = 100;
 
-/// What the tables of a store may take of memory, bytes.
+/// The memory limits of a store's tables.
 #[derive(Clone, Copy)]
 pub(crate) struct Ceilings {
     pub(crate) index_bytes: u64,
@@ -38,11 +37,11 @@ pub(crate) struct Ceilings {
 }
 
 impl Ceilings {
-    /// So much that nothing is refused.
+    /// Limits so high that nothing is refused.
     pub(crate) const WIDE: Ceilings =
         Ceilings { index_bytes: 64 << 10, header_bytes: 16 << 10, buffer_bytes: 2 << 20 };
 
-    /// In every second story so little that they are reached. From a stream of its own.
+    /// For half of the seeds, draws limits that are low enough to be reached. Uses a separate random stream.
     fn draw(seed: u64) -> Ceilings {
         let mut rng = Rng::from_seed(Rng::from_seed(!seed).next_u64());
         if rng.chance(1, 2) {
@@ -55,7 +54,7 @@ impl Ceilings {
     }
 }
 
-/// In every second story others than usual. From a stream of its own.
+/// For half of the seeds, draws random policies instead of the defaults. Uses a separate random stream.
 fn draw_policies(seed: u64) -> AreaPolicies {
     let mut rng = Rng::from_seed(Rng::from_seed(!seed).next_u64() ^ 1);
     if rng.chance(1, 2) {
@@ -74,9 +73,9 @@ pub(crate) struct Medium {
     segments: u64,
     ceilings: Cell<Ceilings>,
     policies: Cell<AreaPolicies>,
-    /// A segment as it was once.
+    /// The offset and earlier contents of one segment.
     old: RefCell<Option<(u64, Vec<u8>)>>,
-    /// Nobody writes outside the area but a device that writes elsewhere than it was told to.
+    /// Whether the guard regions are checked. Only misdirected writes may change them.
     has_fences: Cell<bool>,
 }
 
@@ -86,13 +85,13 @@ enum Disk {
 }
 
 impl Medium {
-    /// A file of this machine, for stages of a real body.
+    /// A temporary file, for a real I/O backend.
     pub(crate) fn real(body: fn() -> Stage, segments: u64) -> Medium {
         let file = tempfile::tempfile().expect("a temporary file can be made");
         Medium::new(Disk::Real(file, body), segments)
     }
 
-    /// A disk of the world of `seed`.
+    /// A simulated disk.
     pub(crate) fn simulated(seed: u64, segments: u64) -> Medium {
         let world = Rc::new(SimulatedWorld::new(seed));
         let file = world.create_file(2 * FENCE_BYTES + segments * u64::from(SEGMENT_BYTES));
@@ -119,17 +118,17 @@ impl Medium {
         }
     }
 
-    /// What stores that begin from now on may take of memory.
+    /// Sets the memory limits of stores that start later.
     pub(crate) fn set_ceilings(&self, ceilings: Ceilings) {
         self.ceilings.set(ceilings);
     }
 
-    /// What decides in stores that begin from now on.
+    /// Sets the policies of stores that start later.
     pub(crate) fn set_policies(&self, policies: AreaPolicies) {
         self.policies.set(policies);
     }
 
-    /// What may go wrong from now on, and how often.
+    /// Sets the faults to inject from now on, and their rates.
     pub(crate) fn set_faults(&self, condition: DiskCondition) {
         let writes_elsewhere = condition.misdirected_write_one_in.is_some();
         self.has_fences.set(self.has_fences.get() && !writes_elsewhere);
@@ -147,14 +146,14 @@ impl Medium {
         }
     }
 
-    /// A power cut; nothing on a real one.
+    /// Simulates a power failure. Does nothing on a real file.
     pub(crate) fn crash(&self) {
         if let Disk::Simulated(world, file) = &self.disk {
             world.crash_disk(file);
         }
     }
 
-    /// Blank, as it was when it was laid out.
+    /// Fills the area with zeros.
     pub(crate) fn wipe(&self) {
         self.put_all(&vec![0; self.place().length as usize]);
     }
@@ -164,12 +163,12 @@ impl Medium {
         self.read(FENCE_BYTES, self.place().length as usize)
     }
 
-    /// All bytes of the area are these.
+    /// Overwrites the whole area.
     pub(crate) fn put_all(&self, bytes: &[u8]) {
         self.write(FENCE_BYTES, bytes);
     }
 
-    /// Every page is another.
+    /// Corrupts every page.
     pub(crate) fn spoil_everything(&self) {
         let mut bytes = self.all();
         bytes.iter_mut().for_each(|byte| *byte ^= 0x11);
@@ -216,7 +215,7 @@ impl Medium {
         }
     }
 
-    /// Nobody has written outside the area.
+    /// Checks that nothing was written outside the area.
     fn check_fences(&self) {
         if !self.has_fences.get() {
             return;
@@ -227,7 +226,7 @@ impl Medium {
         }
     }
 
-    /// A bit flips in the pages of a segment's end, where summaries are.
+    /// Flips bits at the ends of the segments, where the summaries are.
     pub(crate) fn spoil_summaries(&self, rng: &mut Rng) {
         for segment in 0..self.segments {
             let end = FENCE_BYTES + (segment + 1) * u64::from(SEGMENT_BYTES);
@@ -237,7 +236,7 @@ impl Medium {
         }
     }
 
-    /// What a faulty program might write: heads and summaries that are whole and make no sense, and noise.
+    /// Writes what a faulty program might: well-formed but meaningless headers and summaries, and random bytes.
     pub(crate) fn write_whatever(&self, seed: u64) {
         let (mut rng, place) = (Rng::from_seed(seed), self.place());
         for number in 0..self.segments as u32 {
@@ -266,7 +265,7 @@ impl Medium {
         }
     }
 
-    /// A segment is put back to what it once was, and another remembered, to be put back later.
+    /// Restores the saved segment to its earlier contents, and saves another one for the next call.
     fn put_back(&self, rng: &mut Rng) {
         if let Some((offset, bytes)) = self.old.take() {
             self.write(offset, &bytes);
@@ -276,7 +275,7 @@ impl Medium {
         *self.old.borrow_mut() = Some((offset, bytes));
     }
 
-    /// A flipped bit, a page of zeros, a copy of another page, a segment over another, or as it was once.
+    /// Flips a bit, zeroes a page, copies a page or a segment over another, or restores a segment's earlier contents.
     fn damage(&self, rng: &mut Rng) {
         let area = self.place();
         let pages = area.length / PAGE_BYTES as u64;
@@ -305,7 +304,7 @@ impl Medium {
     }
 }
 
-/// A store from its start to its end.
+/// One run of a store, from startup to shutdown.
 pub(crate) struct Life {
     stage: Stage,
     medium: Rc<Medium>,
@@ -314,7 +313,7 @@ pub(crate) struct Life {
     pub(crate) recovered: Recovered,
 }
 
-/// A store, whose ceilings are looked at whenever anything was asked of it.
+/// A store whose memory limits are checked after each operation.
 #[derive(Clone)]
 struct Kept {
     area: AreaStore,
@@ -329,7 +328,7 @@ impl Life {
         life
     }
 
-    /// A store that is asked to keep blocks while it looks at what the device holds.
+    /// Starts a store, and offers it blocks during its recovery.
     pub(crate) fn begin_keeping(medium: &Rc<Medium>, blocks: std::ops::Range<u32>) -> Life {
         let mut life = Life::unaware(medium);
         let area = life.kept.area.clone();
@@ -340,7 +339,7 @@ impl Life {
         life
     }
 
-    /// A store that does not know yet what the device holds.
+    /// Creates a store that has not recovered yet.
     fn unaware(medium: &Rc<Medium>) -> Life {
         let stage = medium.stage();
         let reactor = stage.reactor();
@@ -360,12 +359,12 @@ impl Life {
         Life { stage, medium: Rc::clone(medium), reactor, kept, recovered }
     }
 
-    /// Keeps these blocks whole, and waits until they are written; how many were taken.
+    /// Offers the blocks and waits until they are written. Returns how many were accepted.
     pub(crate) fn keep_all(&mut self, blocks: std::ops::Range<u32>) -> usize {
         self.keep_first_bytes(blocks, 200_000)
     }
 
-    /// The same for the first `bytes` of each block.
+    /// As `keep_all`, for the first `bytes` of each block.
     pub(crate) fn keep_first_bytes(&mut self, blocks: std::ops::Range<u32>, bytes: u64) -> usize {
         let kept = self.kept.clone();
         self.stage.block_on(async {
@@ -387,7 +386,7 @@ impl Life {
         self.stage.block_on(self.reactor.sleep(time));
     }
 
-    /// The origin brings these blocks, which are kept if they are worth it; how many are.
+    /// Simulates a fetch of each block, and writes those that are admitted. Returns their number.
     pub(crate) fn bring_all(&mut self, blocks: std::ops::Range<u32>) -> usize {
         let mut admitted = 0;
         for number in blocks {
@@ -398,7 +397,7 @@ impl Life {
         admitted
     }
 
-    /// How many of these blocks are there, by reading their first bytes.
+    /// Reads the first bytes of each block, and returns the number of hits.
     pub(crate) fn hits(&mut self, blocks: impl IntoIterator<Item = u32>) -> usize {
         let kept = self.kept.clone();
         self.stage.block_on(async {
@@ -410,7 +409,7 @@ impl Life {
         })
     }
 
-    /// Reads a part of a block that is there.
+    /// Reads a part of a block, which must be a hit.
     pub(crate) fn read(&mut self, number: u32, wanted: ByteRange) {
         let kept = self.kept.clone();
         assert!(self.stage.block_on(kept.read(number, wanted)), "a part of block {number}");
@@ -426,7 +425,7 @@ impl Life {
         self.stage.block_on(reading)
     }
 
-    /// Reads in flight while so much is written that segments are reused.
+    /// Keeps reads in flight while enough is written to reuse segments.
     fn read_while_writing(&mut self, number: u32, rng: &mut Rng) {
         let seeds: Vec<u64> = (0..8).map(|_| rng.next_u64()).collect();
         let (kept, reactor) = (self.kept.clone(), self.reactor.clone());
@@ -464,7 +463,7 @@ impl Life {
         self.kept.area.usage()
     }
 
-    /// Ends as a process does that is killed: what is on its way may have arrived or not.
+    /// Stops like a killed process: writes in flight may or may not reach the device.
     pub(crate) fn end(self) {
         self.kept.check_ceilings();
         drop(self.kept);
@@ -489,7 +488,8 @@ impl Kept {
         offered
     }
 
-    /// Whether the first wanted byte is there; whatever comes is right. What could not be read is not found again.
+    /// Returns whether the first requested byte is a hit, and verifies all returned bytes. A record that failed to read
+    /// must not be found again.
     async fn read(&self, number: u32, wanted: ByteRange) -> bool {
         for _ in 0..READS_MAX {
             if self.area.find(block(number), wanted).is_none() {
@@ -524,15 +524,15 @@ fn check(number: u32, wanted: ByteRange, bytes: &DiskBytes) {
     );
 }
 
-/// Random lives of one area.
+/// A random sequence of operations and restarts on one area.
 pub(crate) struct Story {
     rng: Rng,
     medium: Rc<Medium>,
-    /// Whether anything is damaged but by crashes.
+    /// Whether faults other than crashes are injected.
     has_damage: bool,
 }
 
-/// What has come of a story.
+/// The totals of a scenario.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Ending {
     pub(crate) hits: u64,
@@ -540,7 +540,6 @@ pub(crate) struct Ending {
     pub(crate) failures: u64,
 }
 
-/// What is done next.
 enum Step {
     Keep(u32, ByteRange),
     Read(u32, ByteRange),
@@ -553,7 +552,7 @@ enum Step {
 }
 
 impl Story {
-    /// On a real body, with damage between and under the operations.
+    /// Runs on a real I/O backend, with corruption between and during the operations.
     pub(crate) fn real(seed: u64, body: fn() -> Stage) -> Story {
         let mut rng = Rng::from_seed(seed);
         let medium = Rc::new(Medium::real(body, 8 + rng.below(8)));
@@ -562,7 +561,7 @@ impl Story {
         Story { rng, medium, has_damage: true }
     }
 
-    /// On a simulated disk, with faults of every kind or, without damage, with crashes alone.
+    /// Runs on a simulated disk, with every kind of fault if `has_damage`, and otherwise with crashes only.
     pub(crate) fn simulated(seed: u64, has_damage: bool) -> Story {
         let mut rng = Rng::from_seed(seed);
         let medium = Rc::new(Medium::simulated(rng.next_u64(), 8 + rng.below(8)));
@@ -598,7 +597,7 @@ impl Story {
         ending
     }
 
-    /// Does it; says how the life ends if it does.
+    /// Runs one step. If the step restarts the store, returns whether the device crashes too.
     fn act(&mut self, life: &mut Life, step: Step) -> Option<bool> {
         match step {
             Step::Keep(number, range) => {

@@ -1,4 +1,5 @@
-//! What protection keeps on a full device and what it may not, under every policy.
+//! Tests protection on a full device: protected and frequently read blocks survive a scan, but only within their
+//! limits, and they never stop new writes.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! What shares keep and limit on a full device, and what that costs in writes.
+//! Tests the guarantees and maximums of shares on a full device, and their cost in writes.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -24,7 +24,7 @@ struct Device {
 }
 
 impl Device {
-    /// With so many blocks of the team's, from block 0.
+    /// Creates a device with `blocks` blocks in the team's share, numbered from 0.
     fn new(carry_over: CarryOverKind, blocks: u32, guaranteed: f64, max: Option<f64>) -> Device {
         let medium = std::rc::Rc::new(Medium::simulated(5, SEGMENTS));
         medium.set_policies(AreaPolicies { admission: AdmissionKind::Always, carry_over });

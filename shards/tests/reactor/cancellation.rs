@@ -1,11 +1,11 @@
-//! Claims about what is dropped while the kernel has it.
+//! Tests dropping futures, sockets and reactors while the kernel has their operations.
 
 use crate::stage::{Stage, connection, listener, receive, send};
 use nilas_shards::Buffer;
 use std::time::Duration;
 
 const SHORT: Duration = Duration::from_millis(5);
-/// More than sockets and windows hold.
+/// More than the socket buffers and TCP windows hold.
 const TOO_MUCH: usize = 16 << 20;
 
 pub(crate) fn a_dropped_receive_is_given_back(stage: &Stage) {
@@ -14,7 +14,7 @@ pub(crate) fn a_dropped_receive_is_given_back(stage: &Stage) {
         let (client, server) = connection(&reactor).await;
         let receive_in_vain = server.receive_into(Buffer::with_capacity(1 << 20));
         assert!(reactor.timeout(SHORT, receive_in_vain).await.is_err());
-        // The kernel may hold the buffer still: what comes now must go nowhere else.
+        // The kernel may still hold the buffer, so the bytes sent now must not reach any other memory.
         send(&client, b"too late").await.expect("it is open");
         let (again, _) = server.receive_into(Buffer::with_capacity(10)).await;
         assert!(again.is_err(), "bytes may have been lost, so nothing is received after them");
@@ -30,7 +30,7 @@ pub(crate) fn a_dropped_send_tears_the_socket_only(stage: &Stage) {
         assert!(reactor.timeout(SHORT, send(&server, &flood)).await.is_err());
         assert!(send(&server, b"more").await.is_err(), "half an answer has no second half");
         drop(server);
-        // Some bytes, and the end or a reset.
+        // The client gets some bytes, and then the end of the stream or a reset.
         let mut count = 0;
         while let Ok(received) = client.receive_head().await
             && !received.is_empty()
@@ -51,7 +51,7 @@ pub(crate) fn a_dropped_socket_is_closed_after_its_operations(stage: &Stage) {
     stage.block_on(async {
         for _ in 0..20 {
             let (client, server) = connection(&reactor).await;
-            // One repeating receive and one stuck send in flight, then nobody.
+            // Leave a multishot receive and a blocked send in flight, with no task waiting for them.
             assert!(reactor.timeout(SHORT, server.receive_head()).await.is_err());
             let flood = vec![3; TOO_MUCH];
             assert!(reactor.timeout(SHORT, send(&server, &flood)).await.is_err());
@@ -112,7 +112,7 @@ pub(crate) fn a_dropped_reactor_waits_for_the_ring(stage: &Stage) {
         drop(receiving);
         server
     });
-    // The cancellation is asked for and not yet submitted; nobody turns the reactor any more.
+    // The cancellation is queued but not submitted, and the reactor runs no further turn.
     drop(socket);
     drop(reactor);
 }

@@ -1,4 +1,5 @@
-//! Claims about files, on all bodies: each has disks of its own kind, and refuses the others'.
+//! Tests file reads and writes on all I/O backends, including dropped operations. Each backend has its own kind of
+//! file, and rejects the other kinds.
 
 use crate::stage::Stage;
 use nilas_base::ByteRange;
@@ -71,7 +72,7 @@ fn one_read_fills_several_buffers_one_behind_the_other(stage: &Stage) {
         assert_eq!(count.expect("the file is open"), 4 * 4096);
         let filled: Vec<&[u8]> = read.iter().map(Buffer::filled).collect();
         assert_eq!(filled, [&bytes[..4096], &bytes[4096..3 * 4096], &bytes[3 * 4096..4 * 4096]]);
-        // At the file's end the rest stays empty.
+        // At the end of the file, the remaining buffers stay empty.
         let (count, read) = reactor.read_into(&file, buffers(), from + 3 * 4096).await;
         assert_eq!(count.expect("the file is open"), 2 * 4096);
         let filled: Vec<&[u8]> = read.iter().map(Buffer::filled).collect();

@@ -1,4 +1,5 @@
-//! Claims about the mailboxes between shards.
+//! Tests calls between shards: the replies, the order of calls that wait for a slot, cancellation, and the rules
+//! that keep lanes from deadlocking.
 
 use crate::stage::Stage;
 use nilas_base::ShardId;
@@ -100,7 +101,7 @@ pub(crate) fn a_dropped_call_gives_its_place_back(stage: &Stage) {
     });
     stage.block_on(async {
         let short = Duration::from_millis(2);
-        // Twice as many as there are places: half of them are dropped while they wait for one.
+        // Make twice as many calls as there are slots, so that half of them are dropped while they wait for one.
         let calls: Vec<_> = (0..2 * CALLS_IN_FLIGHT_MAX)
             .map(|_| Box::pin(calling.call(Lane::Client, ShardId(1), question(1, 1))))
             .collect();

@@ -1,11 +1,11 @@
-//! Claims about the simulated world: one seed, one trace.
+//! Tests the simulated world, in which a seed determines the trace.
 
 use crate::stage::{listener, receive, send};
 use nilas_base::{Rng, ShardId};
 use nilas_shards::{Exchange, Lane, SimulatedWorld, TraceEvent};
 use std::time::Duration;
 
-/// Two shards that serve and ask each other, and eight clients on a third reactor.
+/// Runs two shards that serve clients and call each other, and eight clients on a third reactor.
 fn play(seed: u64) -> (u64, Vec<TraceEvent>) {
     let world = SimulatedWorld::new(seed);
     world.keep_trace();
@@ -33,7 +33,7 @@ fn play(seed: u64) -> (u64, Vec<TraceEvent>) {
                         let to = ShardId(u16::from(received[0] % 2));
                         let answer =
                             exchange.call(Lane::Client, to, Box::new(received.len() as u64)).await;
-                        // A client may be gone before it has read the answer to its last piece.
+                        // A client may close before it has read the response to its last request.
                         if send(&socket, &answer.to_le_bytes()).await.is_err() {
                             return;
                         }

@@ -1,4 +1,5 @@
-//! Where a claim is played: reactors of one body on this thread, and time that passes for them.
+//! The test fixture, which drives reactors of one I/O backend on the calling thread, and helpers that open
+//! connections and transfer bytes.
 
 use nilas_base::Clock;
 use nilas_shards::{
@@ -11,7 +12,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-/// A claim that takes longer hangs.
+/// A test that takes longer is considered hung.
 const LONGEST: Duration = Duration::from_secs(60);
 
 pub(crate) struct Stage {
@@ -33,7 +34,7 @@ impl Stage {
         Stage::in_world(&Rc::new(SimulatedWorld::new(1)))
     }
 
-    /// In a world that outlives it.
+    /// Creates a fixture in a simulated world that outlives it.
     pub(crate) fn in_world(world: &Rc<SimulatedWorld>) -> Stage {
         let world = Some(Rc::clone(world));
         Stage { body: RingBody::Simulated, world, reactors: RefCell::default() }
@@ -43,12 +44,12 @@ impl Stage {
         Stage { body, world: None, reactors: RefCell::default() }
     }
 
-    /// A new reactor, which runs the body that the test names.
+    /// Creates a reactor on the test's backend.
     pub(crate) fn reactor(&self) -> Reactor {
         self.reactor_with(RingOptions::default())
     }
 
-    /// One with other sizes; the simulated body has its own.
+    /// Creates a reactor with custom ring sizes. The simulated backend ignores them.
     pub(crate) fn reactor_with(&self, options: RingOptions) -> Reactor {
         let reactor = match &self.world {
             Some(world) => world.reactor(),
@@ -67,7 +68,7 @@ impl Stage {
         self.world.is_some()
     }
 
-    /// A file of so many zeros, of the body's kind.
+    /// Creates a file of `bytes` zeros for the test's backend.
     pub(crate) fn file(&self, bytes: u64) -> File {
         if let Some(world) = &self.world {
             return world.create_file(bytes);
@@ -86,7 +87,7 @@ impl Stage {
         let end = clock.now().after(LONGEST);
         let mut future = pin!(future);
         loop {
-            // One reactor sleeps in its ring, as a shard does; several share the thread awake.
+            // A single reactor sleeps in its ring, as a shard does. Several share the thread, so they must not sleep.
             let reactors = self.reactors.borrow().clone();
             if let [only] = &reactors[..] {
                 return only
@@ -103,7 +104,7 @@ impl Stage {
         }
     }
 
-    /// Lets all reactors run until this holds.
+    /// Runs all reactors until `holds` returns true.
     pub(crate) fn until(&self, reactor: &Reactor, holds: impl Fn() -> bool) {
         self.block_on(async {
             while !holds() {
@@ -112,7 +113,7 @@ impl Stage {
         });
     }
 
-    /// Ends: nothing may be left.
+    /// Closes all reactors, and checks that nothing has leaked.
     pub(crate) fn end(self) {
         for reactor in self.reactors.take() {
             match &self.world {
@@ -124,7 +125,7 @@ impl Stage {
     }
 }
 
-/// A listener on any port, and a connection through it: its client and its server end.
+/// Opens a connection through a new listener, and returns the client's and the server's socket.
 pub(crate) async fn connection(reactor: &Reactor) -> (Socket, Socket) {
     let mut listener = listener(reactor);
     let address = listener.local_address().expect("it listens");

@@ -1,4 +1,5 @@
-//! Claims about connections: heads, bodies, sends, ends.
+//! Tests TCP connections on all I/O backends: pipelined heads, bodies, vectored sends, backpressure from slow
+//! readers, and closing.
 
 use crate::stage::{Stage, connection, listener, receive, send};
 use bytes::Bytes;
@@ -173,7 +174,7 @@ pub(crate) fn a_reader_that_does_not_read_takes_no_more_buffers(stage: &Stage) {
     stage.block_on(async {
         let (client, server) = connection(&reactor).await;
         let (other_client, other_server) = connection(&reactor).await;
-        // The first head is received, and then nothing is read of what follows without a pause.
+        // The server receives the first head, and then stops reading while the client keeps sending.
         let flood = vec![1; 8 << 20];
         let length = flood.len();
         reactor.spawn(async move {

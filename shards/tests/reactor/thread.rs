@@ -1,4 +1,5 @@
-//! Claims about shards on threads of their own: wakes, sleep, stopping. Real bodies only.
+//! Tests shards on their own threads: wake-ups, shutdown, calls between them, a shortage of receive buffers, and
+//! pinning. These need a real I/O backend.
 
 use crate::stage::{connection, receive, send};
 use nilas_base::{Clock, ShardId};
@@ -28,7 +29,7 @@ struct Shard {
 }
 
 impl Shard {
-    /// A shard on a thread of its own, prepared by `begin`.
+    /// Starts a shard on its own thread, and sets it up with `begin`.
     fn start(body: RingBody, begin: impl FnOnce(&Reactor) + Send + 'static) -> Shard {
         let stop = Arc::new(AtomicBool::new(false));
         let (tell, told) = mpsc::channel();
@@ -98,7 +99,7 @@ fn a_sleeping_shard_stops_at_once(body: RingBody) {
     for _ in 0..20 {
         let shard = Shard::start(body, |_| {});
         std::thread::park_timeout(Duration::from_millis(2));
-        // It would sleep for ever if the bell were lost.
+        // The shard would sleep forever if the wake-up were lost.
         shard.end();
     }
 }
@@ -212,7 +213,7 @@ fn a_pinned_shard_runs_on_its_core(body: RingBody) {
     .end();
 }
 
-/// Stamps each claim on both real bodies.
+/// Generates a test for each function on both real backends.
 macro_rules! on_threads {
     ($($claim:ident),* $(,)?) => {
         mod io_uring {

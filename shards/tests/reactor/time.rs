@@ -1,4 +1,4 @@
-//! Claims about timers.
+//! Tests timers.
 
 use crate::stage::Stage;
 use nilas_shards::Elapsed;

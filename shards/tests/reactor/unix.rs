@@ -1,5 +1,5 @@
-//! Claims about Unix sockets, on the bodies that have them: what holds of any connection holds of theirs, and
-//! reactors that share one listener share its connections.
+//! Tests Unix sockets on the backends that support them. They behave like other connections, and reactors that share a
+//! listener share its connections.
 
 use crate::stage::{Stage, receive, send};
 use nilas_shards::{Buffer, Listener, Peer, Reactor, Socket, Transport, bind_unix};
@@ -34,7 +34,7 @@ impl Place {
         UnixStream::connect(&self.path).expect("somebody listens")
     }
 
-    /// A client's end, which blocks, and the server's.
+    /// Returns the client's blocking stream and the server's socket.
     async fn connection(&self, reactor: &Reactor) -> (UnixStream, Socket) {
         let client = self.connect();
         (client, self.listener(reactor).accept().await.expect("the client is there"))
@@ -95,7 +95,7 @@ fn a_big_send_arrives_whole_at_a_slow_reader(stage: &Stage) {
     });
 }
 
-/// Begins a send of this length, which says when it has ended, and how.
+/// Starts a send of `length` bytes. The returned cell records whether it succeeded.
 fn begin_send(reactor: &Reactor, server: &Rc<Socket>, length: usize) -> Rc<Cell<Option<bool>>> {
     let ended = Rc::new(Cell::new(None));
     let (server, flag) = (Rc::clone(server), Rc::clone(&ended));
@@ -161,7 +161,7 @@ fn every_connection_of_a_shared_listener_is_accepted_once(stage: &Stage) {
         });
     }
     let total = || accepted.iter().map(|accepted| accepted.get()).sum::<usize>();
-    // Until both stand in line: who is not yet back in it when the next client comes loses its turn.
+    // Run until both reactors have an accept pending. Otherwise one would miss its turn when the next client connects.
     let settle =
         || reactors.iter().for_each(|it| while !it.turn(nilas_shards::Wait::No).is_idle() {});
     settle();

@@ -1,4 +1,5 @@
-//! What a crash leaves: all that was synced, and of the rest whatever the seed says.
+//! Tests that a crash keeps all synced data. Unsynced writes are kept, lost or torn as the seed determines, and
+//! operations in flight fail.
 
 use crate::scene::Scene;
 use nilas_shards::{Buffer, DiskCondition, DiskEvents};
@@ -8,7 +9,7 @@ use std::time::Duration;
 const SECTOR: usize = 512;
 const WRITE: usize = 8 * SECTOR;
 
-/// Which sectors of the first writes are there, as bits.
+/// Returns a bitmap of the first `count` sectors that hold the written data.
 fn sectors_there(scene: &Scene, count: usize) -> u64 {
     let bytes = scene.bytes();
     let sectors = bytes.chunks(SECTOR).take(count);

@@ -1,4 +1,5 @@
-//! Each fault of a disk strikes when it is asked for, does what it says, and is counted.
+//! Tests that each disk fault occurs when it is enabled, has its documented effect, and is counted. The faults
+//! include errors, corruption, misdirected and short operations, and stalls.
 
 use crate::scene::{DISK_BYTES, Scene};
 use nilas_shards::{Buffer, DiskCondition, SimulatedWorld};

@@ -1,5 +1,5 @@
-//! The naive model of a disk: for each sector what reads see and what a crash may leave; and the
-//! harness that holds a simulated disk to it after every step.
+//! A reference model of a disk, which tracks for each sector what reads return and what a crash may leave, and a
+//! harness that compares a simulated disk with it after every step.
 
 use crate::scene::{DISK_BYTES, Scene};
 use nilas_shards::DiskCondition;
@@ -9,13 +9,13 @@ use std::time::Duration;
 const SECTOR: usize = 512;
 pub(crate) const SECTORS: usize = DISK_BYTES as usize / SECTOR;
 
-/// Sectors hold the number of the write that wrote them, over and over; zero before the first.
+/// The number of the write that filled a sector, repeated throughout the sector. Zero means never written.
 type Stamp = u64;
 
 #[derive(Clone, Default)]
 struct Sector {
     seen: Stamp,
-    /// What a crash may leave: the last one that is surely durable, and all written since.
+    /// The stamps that a crash may leave: the last one that is certainly durable, and all later ones.
     possible: BTreeSet<Stamp>,
     /// Written since the last sync, whether that succeeded or not.
     unsynced: bool,
@@ -31,7 +31,7 @@ fn content(stamp: Stamp, sectors: usize) -> Vec<u8> {
     stamp.to_le_bytes().repeat(sectors * SECTOR / 8)
 }
 
-/// The stamp of each sector. Half of one sector and half of another is never there.
+/// Returns the stamp of each sector, and checks that no sector mixes two writes.
 fn stamps(bytes: &[u8]) -> Vec<Stamp> {
     let sectors = bytes.chunks_exact(SECTOR);
     let stamp = |sector: &[u8]| {
@@ -106,8 +106,8 @@ impl Harness {
         }
     }
 
-    /// Ends the shard while these writes are in flight, and begins another. What was in the disk's
-    /// cache stays there, so only of the writes in flight something may be missing.
+    /// Restarts the shard while these writes are in flight. The disk's cache survives, so only those writes can be
+    /// incomplete.
     pub(crate) fn restart(&mut self, in_flight: &[(usize, usize)]) {
         let (before, writes_before) = (self.sectors.clone(), self.writes);
         self.begin_writes(in_flight);

@@ -1,4 +1,4 @@
-//! A node that is killed, or whose power is cut, and the next one on the same disk in the same world.
+//! Tests killing a node or cutting its power, and restarting it on the same simulated disk.
 
 use crate::scene::Scene;
 use nilas_shards::{Buffer, Listener, Reactor, SimulatedWorld};

@@ -1,9 +1,9 @@
-//! Random operations on a simulated disk, each step held against the model.
+//! Random operations on a simulated disk, compared with the model after each step.
 
 use crate::model::{Harness, SECTORS};
 use proptest::prelude::*;
 
-/// Where a run of sectors begins, and how many it has; cut at the disk's end.
+/// The first sector and the length of a run, which is clipped at the end of the disk.
 type Run = (usize, usize);
 
 #[derive(Clone, Debug)]
@@ -18,7 +18,7 @@ enum Operation {
 }
 
 fn run() -> impl Strategy<Value = Run> {
-    // Few places, so that writes meet.
+    // Prefer a few positions, so that writes overlap.
     prop_oneof![4 => (0..24_usize, 1..12_usize), 1 => (0..SECTORS, 1..SECTORS)]
 }
 

@@ -1,4 +1,4 @@
-//! One disk and one reactor that works on it.
+//! The test fixture: one simulated disk, and one reactor that uses it.
 
 use nilas_shards::{Buffer, DiskCondition, DiskEvents, File, Reactor, SimulatedWorld};
 use std::io;
@@ -19,7 +19,7 @@ impl Scene {
         Scene { world, reactor, file }
     }
 
-    /// One whose disk is in this condition from the beginning.
+    /// Creates a fixture whose disk has this condition from the start.
     pub(crate) fn under(condition: DiskCondition) -> Scene {
         let scene = Scene::new(7);
         scene.world.set_disk(&scene.file, condition);
@@ -46,7 +46,7 @@ impl Scene {
         self.world.block_on(self.reactor.sync(&self.file))
     }
 
-    /// Begins a write that nobody waits for, and leaves it in flight.
+    /// Starts a write, and leaves it in flight.
     pub(crate) fn begin_write(&self, offset: u64, bytes: Vec<u8>) {
         let (reactor, file) = (self.reactor.clone(), self.file.clone());
         self.reactor.spawn(async move {

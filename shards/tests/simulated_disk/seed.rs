@@ -1,4 +1,4 @@
-//! One seed, one trace: faults, crashes and all; and a disk moves nothing on the network.
+//! Tests that a seed determines the trace, including faults and crashes, and that disk I/O does not affect the network.
 
 use crate::scene::{DISK_BYTES, Scene};
 use nilas_base::Rng;
@@ -23,7 +23,7 @@ fn stormy() -> DiskCondition {
     }
 }
 
-/// Eight tasks that read, write and sync at random places, and a crash now and then.
+/// Runs eight tasks that read, write and sync at random offsets, with occasional crashes.
 fn play(seed: u64) -> (Vec<TraceEvent>, Vec<u8>, DiskEvents) {
     let scene = Scene::new(seed);
     scene.world.keep_trace();
@@ -35,7 +35,7 @@ fn play(seed: u64) -> (Vec<TraceEvent>, Vec<u8>, DiskEvents) {
             for _ in 0..100 {
                 let offset = rng.below(DISK_BYTES / 512) * 512;
                 let bytes = (1 + rng.below(32) as usize) * 512;
-                // How each ends is in the trace.
+                // The trace records each result.
                 match rng.below(4) {
                     0 | 1 => {
                         let buffer = Buffer::from_vec(vec![number as u8; bytes]);
@@ -86,7 +86,7 @@ fn every_fault_strikes_in_a_storm() {
     assert!(!shown.contains(": 0"), "{shown}");
 }
 
-/// When each piece of many bytes arrives, with work on a disk meanwhile or without.
+/// Traces the arrivals of a large transfer, with or without concurrent disk I/O.
 fn arrivals(with_disk: bool) -> Vec<TraceEvent> {
     let world = SimulatedWorld::new(5);
     world.keep_trace();

@@ -1,5 +1,5 @@
-//! The ghost queue: ids of blocks that left lately, without their bytes.
-//! A block that comes back while its ghost is here was let go too early.
+//! The ghost queue holds the IDs of recently evicted blocks, without their data. A block that is inserted again while
+//! its ID is here was evicted too early.
 
 use std::collections::VecDeque;
 
@@ -7,13 +7,13 @@ use nilas_base::HashMap;
 
 use crate::store::BlockId;
 
-/// Ids in the order in which they left, bounded by count.
+/// IDs in eviction order, bounded by count.
 pub(super) struct Ghost {
-    /// The first was the `first`-th id that ever came. An id taken back stays here, stale, until
-    /// its turn, so that the bound is on what is really kept.
+    /// The front entry has position `first`, counting all IDs ever pushed. An ID that was taken stays here as a stale
+    /// entry until it reaches the front, so the limit bounds the real memory use.
     queue: VecDeque<BlockId>,
     first: u64,
-    /// Each id's position in the same count; an id that came twice has its later one.
+    /// The position of each ID. An ID that was pushed twice has its later position.
     positions: HashMap<BlockId, u64>,
 }
 
@@ -22,7 +22,7 @@ impl Ghost {
         Ghost { queue: VecDeque::new(), first: 0, positions: HashMap::default() }
     }
 
-    /// Remembers `id`, and of all ids the latest `ids_max`.
+    /// Adds `id`, and drops all but the latest `ids_max` entries.
     pub(super) fn push(&mut self, id: BlockId, ids_max: usize) {
         self.positions.insert(id, self.first + self.queue.len() as u64);
         self.queue.push_back(id);
@@ -31,7 +31,7 @@ impl Ghost {
         }
     }
 
-    /// Whether `id` was remembered; it is no more.
+    /// Removes `id`, and returns whether it was present.
     pub(super) fn take(&mut self, id: BlockId) -> bool {
         self.positions.remove(&id).is_some()
     }

@@ -1,13 +1,13 @@
-//! FIFO and LRU: one queue, whose oldest block leaves. With FIFO blocks stand in the order in which they came, however
-//! often they are read: the least that a policy can do, and what the others are to be better than. With LRU a block
-//! that is read goes back to the newest end. A scan longer than the memory flushes all that is hot from either.
+//! FIFO and LRU, which both evict the oldest block of a single queue. FIFO keeps blocks in insertion order, and is the
+//! baseline for the other policies. LRU moves a block to the newest end when it is read. Under both, a scan that is
+//! larger than the memory evicts all hot data.
 
 use super::queue::{Nodes, Queue};
 use super::{Eviction, Place};
 use crate::store::BlockId;
 
-/// One queue; a block that may not leave when its turn comes goes to the end, and so does one that is read, where that
-/// renews it.
+/// A policy with a single queue. A block moves to the newest end if it is the oldest but cannot be evicted, or if it is
+/// read and `READS_RENEW` is set.
 pub struct OneQueue<const READS_RENEW: bool> {
     nodes: Nodes<()>,
     queue: Queue,
@@ -16,16 +16,15 @@ pub struct OneQueue<const READS_RENEW: bool> {
 /// First in, first out.
 pub type Fifo = OneQueue<false>;
 
-/// Least recently used: the block leaves that was not read for the longest time.
+/// Least recently used.
 pub type Lru = OneQueue<true>;
 
 impl<const READS_RENEW: bool> OneQueue<READS_RENEW> {
-    /// A policy that holds nothing.
     pub fn new() -> Self {
         Self { nodes: Nodes::new(), queue: Queue::new() }
     }
 
-    /// The block that would leave next.
+    /// The next candidate for eviction.
     pub(crate) fn oldest(&self) -> Option<BlockId> {
         self.queue.oldest().map(|place| self.nodes.get(place).id)
     }

@@ -1,14 +1,15 @@
-//! First-in-first-out queues of blocks that also give up blocks in their middle, in constant time.
-//! All queues of a policy share one table of nodes, so a block that moves keeps its place and
-//! nothing is allocated for it. The table grows to the most blocks held at once, no further.
+//! FIFO queues of blocks, as linked lists that can remove any block in constant time.
+//!
+//! All queues of a policy share one table of nodes, so a block keeps its `Place` when it changes queues, and the move
+//! allocates nothing. The table grows only to the largest number of blocks held at once.
 
 use super::Place;
 use crate::store::BlockId;
 
-/// No node: the end of a list.
+/// Marks the end of a list.
 const NOWHERE: u32 = u32::MAX;
 
-/// A block's entry, with what the policy itself knows of the block.
+/// A block's entry. `F` is the policy's own state for the block.
 pub(super) struct Node<F> {
     pub(super) id: BlockId,
     pub(super) weight_bytes: u64,
@@ -28,7 +29,7 @@ impl<F: Default> Nodes<F> {
         Nodes { nodes: Vec::new(), vacant: Vec::new() }
     }
 
-    /// A node in no queue yet.
+    /// Adds a node that is not yet in any queue.
     pub(super) fn add(&mut self, id: BlockId, weight_bytes: u64) -> Place {
         let facts = F::default();
         let node = Node { id, weight_bytes, facts, newer: NOWHERE, older: NOWHERE };
@@ -40,12 +41,12 @@ impl<F: Default> Nodes<F> {
         Place(self.nodes.len() as u32 - 1)
     }
 
-    /// The node that came to its queue next after this one.
+    /// The next newer node in the same queue.
     pub(super) fn newer(&self, of: Place) -> Option<Place> {
         place(self.get(of).newer)
     }
 
-    /// Forgets a node that is in no queue.
+    /// Frees a node, which must not be in a queue.
     pub(super) fn forget(&mut self, place: Place) {
         self.vacant.push(place.0);
     }
@@ -68,7 +69,7 @@ fn place(number: u32) -> Option<Place> {
     (number != NOWHERE).then_some(Place(number))
 }
 
-/// One queue: a list through the nodes, from newest to oldest.
+/// A doubly linked list of nodes, from newest to oldest.
 pub(super) struct Queue {
     newest: u32,
     oldest: u32,
@@ -89,12 +90,12 @@ impl Queue {
         self.weight_bytes
     }
 
-    /// The node that came first, and stays.
+    /// Returns the oldest node without removing it.
     pub(super) fn oldest(&self) -> Option<Place> {
         place(self.oldest)
     }
 
-    /// A block of this queue became heavier.
+    /// Adds weight to a block in this queue.
     pub(super) fn grow<F: Default>(
         &mut self,
         nodes: &mut Nodes<F>,
@@ -118,7 +119,7 @@ impl Queue {
         }
     }
 
-    /// The oldest that may leave, which stays; those before it that may not go to the newest end.
+    /// Returns the oldest evictable node without removing it. Older nodes move to the newest end.
     pub(super) fn oldest_that<F: Default>(
         &mut self,
         nodes: &mut Nodes<F>,
@@ -135,14 +136,14 @@ impl Queue {
         None
     }
 
-    /// Takes the oldest.
+    /// Removes and returns the oldest node.
     pub(super) fn pop<F: Default>(&mut self, nodes: &mut Nodes<F>) -> Option<Place> {
         let place = self.oldest()?;
         self.unlink(nodes, place);
         Some(place)
     }
 
-    /// Takes a node of this queue out of it.
+    /// Removes a node, which must be in this queue.
     pub(super) fn unlink<F: Default>(&mut self, nodes: &mut Nodes<F>, place: Place) {
         let node = nodes.get(place);
         let (newer, older) = (node.newer, node.older);

@@ -1,33 +1,38 @@
-//! S3-FIFO (Yang et al., "FIFO queues are all you need for cache eviction", SOSP 2023), by weight:
-//! a small queue takes every newcomer, and only what is read again on its way through gets into
-//! the main queue, so a scan passes through a third of the memory.
-//! The small queue's third is of what is held, not of the budget: fills in flight may take half of
-//! the budget for a while, and the main queue does not pay for them.
+//! S3-FIFO (Yang et al., "FIFO queues are all you need for cache eviction", SOSP 2023), with weighted blocks.
+//!
+//! A new block enters the small queue. If it is read again before it reaches the end, it is promoted to the main queue.
+//! Otherwise it is evicted, and the ghost queue remembers its ID, so that it enters the main queue directly if it
+//! returns soon. The main queue reinserts a block once for each counted read. A scan thus passes through only a third
+//! of the memory.
+//!
+//! That third is of the resident bytes, not of the budget. Fills in flight can take half of the budget for a while, and
+//! the main queue must not shrink alone to make room for them.
 
 use super::ghost::Ghost;
 use super::queue::{Nodes, Queue};
 use super::{Eviction, Place};
 use crate::store::BlockId;
 
-/// The small queue gives while it holds at least one part in so many. The paper has a tenth. A query reads all its
-/// columns before the next one reads them again, so a new partition hits on its second read only if it fits here.
+/// Victims come from the small queue while it holds at least a third of the weight. The paper uses a tenth. A query
+/// reads all its columns before the next query reads them again, so a new partition hits on its second read only if it
+/// fits in this queue.
 const SMALL_DIVISOR: u64 = 3;
 
-/// Reads are counted up to here; so often may a block go round in the main queue unread.
+/// The read counter saturates here. It is also how often the main queue can reinsert a block that is no longer read.
 const FREQUENCY_MAX: u8 = 3;
 
-/// Reads on its way through the small queue that take a block into the main one (paper: > 1). The store counts
-/// only repeated reads, so one is enough.
+/// The reads in the small queue that promote a block (paper: > 1). The store counts only repeated reads, so one is
+/// enough.
 const PROMOTION_FREQUENCY: u8 = 1;
 
-/// What the policy knows of a block.
+/// The policy's state for one block.
 #[derive(Default)]
 struct Facts {
     frequency: u8,
     in_main: bool,
 }
 
-/// The policy's queues; see the file's head.
+/// The S3-FIFO policy, whose small queue keeps scans out of its main queue.
 pub struct S3Fifo {
     nodes: Nodes<Facts>,
     small: Queue,
@@ -36,7 +41,6 @@ pub struct S3Fifo {
 }
 
 impl S3Fifo {
-    /// A policy that holds nothing.
     pub fn new() -> S3Fifo {
         S3Fifo { nodes: Nodes::new(), small: Queue::new(), main: Queue::new(), ghost: Ghost::new() }
     }
@@ -57,12 +61,12 @@ impl S3Fifo {
             if !may_leave(id) {
                 self.small.push(&mut self.nodes, place);
             } else if node.facts.frequency >= PROMOTION_FREQUENCY {
-                // The paper starts again at zero. Then the scan that promotes a hot block would also evict it.
+                // The paper resets the count to zero. Then the scan that promotes a hot block would also evict it.
                 node.facts = Facts { frequency: node.facts.frequency - 1, in_main: true };
                 self.main.push(&mut self.nodes, place);
             } else {
                 self.nodes.forget(place);
-                // As many ghosts as blocks, which the arena bounds.
+                // Keep as many ghosts as blocks, whose number the arena bounds.
                 self.ghost.push(id, self.small.blocks() + self.main.blocks() + 1);
                 return Some(id);
             }
@@ -71,8 +75,7 @@ impl S3Fifo {
     }
 
     fn evict_main(&mut self, may_leave: &dyn Fn(BlockId) -> bool) -> Option<BlockId> {
-        // Each round takes one from every frequency, so this many visits find a victim if any
-        // block may leave.
+        // Each round decrements every frequency, so this many visits find a victim if any block is evictable.
         for _ in 0..self.main.blocks() * (usize::from(FREQUENCY_MAX) + 1) {
             let place = self.main.pop(&mut self.nodes)?;
             let node = self.nodes.get_mut(place);
@@ -126,11 +129,11 @@ impl Eviction for S3Fifo {
     }
 
     fn evict(&mut self, may_leave: &dyn Fn(BlockId) -> bool) -> Option<BlockId> {
-        // Promotions can take the small queue below its share. Its newcomers must not pay for that.
+        // Promotions can take the small queue below its share. The victim must then come from the main queue.
         self.evict_small(self.weight_bytes().div_ceil(SMALL_DIVISOR), may_leave)
             .or_else(|| self.evict_main(may_leave))
             .or_else(|| self.evict_small(0, may_leave))
-            // What the small queue has just promoted, the main queue may give.
+            // The only evictable blocks may be those that were just promoted.
             .or_else(|| self.evict_main(may_leave))
     }
 

@@ -1,28 +1,27 @@
-//! SIEVE (Zhang et al., "SIEVE is simpler than LRU", NSDI 2024): one queue in the order in which blocks came, and a
-//! hand that goes through it from the oldest to the newest. A block that was read since the hand last passed stays
-//! where it is, and loses its mark; the first without one leaves. Newcomers are sifted fast, since the hand stays
-//! among them while what is older has proved its worth.
+//! SIEVE (Zhang et al., "SIEVE is simpler than LRU", NSDI 2024) keeps one queue in insertion order, and a hand that
+//! moves from the oldest block to the newest. The hand clears the mark of each block that was read since it last
+//! passed, and evicts the first unmarked block. New blocks that go unread are evicted quickly, because the hand spends
+//! most of its time among them.
 
 use super::queue::{Nodes, Queue};
 use super::{Eviction, Place};
 use crate::store::BlockId;
 
-/// What the policy knows of a block.
+/// The policy's state for one block.
 #[derive(Default)]
 struct Facts {
     is_visited: bool,
 }
 
-/// The queue and the hand; see the file's head.
+/// The SIEVE policy: one queue, and a hand that skips blocks that were read.
 pub struct Sieve {
     nodes: Nodes<Facts>,
     queue: Queue,
-    /// The block that is looked at next; none: the oldest.
+    /// The next block to examine. `None` means the oldest.
     hand: Option<Place>,
 }
 
 impl Sieve {
-    /// A policy that holds nothing.
     pub fn new() -> Sieve {
         Sieve { nodes: Nodes::new(), queue: Queue::new(), hand: None }
     }
@@ -58,7 +57,7 @@ impl Eviction for Sieve {
     }
 
     fn evict(&mut self, may_leave: &dyn Fn(BlockId) -> bool) -> Option<BlockId> {
-        // Once round takes every mark away, so twice finds a victim if any block may leave.
+        // One round clears every mark, so two rounds find a victim if any block is evictable.
         for _ in 0..self.queue.blocks() * 2 {
             let place = self.hand.or_else(|| self.queue.oldest())?;
             let node = self.nodes.get_mut(place);

@@ -1,5 +1,5 @@
-//! One suite for every policy: a cache so small that it can be checked by hand, and `sequence`, random calls against
-//! the naive policies of `oracle`. Then what each promises beyond it.
+//! A suite that runs on every policy, with a minimal cache around it, followed by tests of individual policies.
+//! `sequence` compares random calls with the reference implementations in `oracle`.
 
 mod oracle;
 mod sequence;
@@ -17,7 +17,7 @@ fn id(number: u64) -> BlockId {
     BlockId { version, index: number as u32 }
 }
 
-/// The obvious cache around a policy: a map of what is held, evicting until the newcomer fits.
+/// A minimal cache around a policy. It evicts until the new block fits.
 struct Cache {
     policy: Box<dyn Eviction>,
     held: BTreeMap<BlockId, (Place, u64)>,
@@ -48,7 +48,7 @@ impl Cache {
         }
     }
 
-    /// Whether it was a hit.
+    /// Returns whether the access was a hit.
     fn access(&mut self, id: BlockId, weight_bytes: u64) -> bool {
         if let Some((place, _)) = self.held.get(&id) {
             self.policy.touch(*place);
@@ -59,7 +59,7 @@ impl Cache {
         false
     }
 
-    /// Of a block of the least weight.
+    /// Accesses a block of weight 1.
     fn read(&mut self, number: u64) {
         self.access(id(number), 1);
     }
@@ -82,7 +82,7 @@ impl Cache {
         }
     }
 
-    /// A seeded mix of everything, mostly reads of few blocks.
+    /// Runs a seeded mix of all operations, mostly reads of a few blocks.
     fn churn(&mut self, seed: u64, steps: u64) {
         let mut rng = Rng::from_seed(seed);
         for _ in 0..steps {
@@ -172,9 +172,9 @@ macro_rules! eviction_suite {
     };
 }
 
-/// What a policy may take for each block that it holds, tables that have just doubled included.
+/// The memory that a policy may use for each block, including tables that have just doubled.
 const POLICY_BYTES_PER_BLOCK: u64 = 256;
-/// And beside that.
+/// The memory that it may use in addition.
 const POLICY_BYTES_FIXED: u64 = 1024;
 
 eviction_suite! {
@@ -200,7 +200,8 @@ fn a_policy_is_found_by_its_name_and_nothing_else() {
     assert_eq!(EvictionKind::named("S3-FIFO"), None);
 }
 
-/// The part of a hot set, half the budget of so many blocks and read so often, that survives a scan of ten budgets.
+/// The percentage of a hot set that survives a scan of ten times the cache. The cache holds `blocks` blocks, and the
+/// hot set is half of that and is read `reads` times.
 fn hot_percent_after_scan(kind: EvictionKind, reads: usize, blocks: u64, first: u64) -> usize {
     let mut cache = Cache::new(kind, blocks);
     let hot = first..first + blocks / 2;
@@ -218,7 +219,7 @@ fn hot_percent_after_scan(kind: EvictionKind, reads: usize, blocks: u64, first: 
 #[test]
 fn a_hot_set_survives_a_scan_but_under_the_two_that_a_scan_flushes() {
     for kind in EvictionKind::ALL {
-        // Powers of two, where the sketch of W-TinyLFU is the smallest for what it counts, and what is beside them.
+        // Sizes at and near powers of two, where the sketch of W-TinyLFU is smallest for the number of blocks.
         for blocks in [20, 32, 64, 126, 128, 130, 256, 512] {
             for first in (0..20).map(|draw| draw * 1_000_000) {
                 let percent = hot_percent_after_scan(*kind, 2, blocks, first);
@@ -245,7 +246,7 @@ fn the_default_prefers_hot_blocks_to_those_that_a_scan_reads_twice() {
     assert!((0..25).all(|number| cache.holds(number)));
 }
 
-/// SIEVE and W-TinyLFU pass on the first days, and then keep the old partitions for good.
+/// SIEVE and W-TinyLFU pass for the first days, and then keep the old partitions forever.
 #[test]
 fn the_default_fetches_each_new_partition_once_however_many_came_before() {
     let mut cache = Cache::new(EvictionKind::DEFAULT, 100);
@@ -330,7 +331,7 @@ fn sieve_spares_what_was_read_once_and_goes_on_from_there() {
     assert_eq!(evict(), Some(id(2)));
 }
 
-/// Of ten blocks that are read in turns and one newcomer after the other, the share of reads that hit.
+/// Reads ten blocks in rotation, with a new block after each read. Returns the hits among the 1,000 reads of the ten.
 fn hits_among_newcomers(kind: EvictionKind) -> usize {
     let mut cache = Cache::new(kind, 12);
     let mut hits = 0;
@@ -370,7 +371,7 @@ fn w_tiny_lfu_forgets_what_was_hot_once() {
 fn w_tiny_lfu_keeps_all_that_comes_while_nothing_must_leave() {
     let mut cache = Cache::new(EvictionKind::WTinyLfu, 1000);
     (0..1000).for_each(|number| cache.read(number));
-    // What comes first has no room; it is a stranger as the others are, and leaves itself.
+    // The cache is full. A new block is no more frequent than the old ones, so it is evicted itself.
     (2000..2010).for_each(|number| cache.read(number));
     let survivors = (0..1000).filter(|number| cache.holds(*number)).count();
     assert!(survivors >= 985, "{survivors} of 1000");

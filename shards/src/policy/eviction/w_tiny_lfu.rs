@@ -1,44 +1,45 @@
-//! W-TinyLFU (Einziger, Friedman and Manes, "TinyLFU: A Highly Efficient Cache Admission Policy", ACM ToS 2017), by
-//! weight. Newcomers pass a window, a hundredth of what is held. What falls out of it stands against the block that
-//! would leave the main part next, and a frequency sketch says which of the two was used more often: the other
-//! leaves. Where nobody must leave, all that comes out of the window stays. The main part is a segmented LRU: what is
-//! read there is protected, up to four fifths of it.
+//! W-TinyLFU (Einziger, Friedman and Manes, "TinyLFU: A Highly Efficient Cache Admission Policy", ACM ToS 2017), with
+//! weighted blocks.
+//!
+//! A new block enters a window of 1 % of the resident bytes. A block that leaves the window is a candidate: it competes
+//! with the main part's next victim, and the block with the lower count in a frequency sketch is evicted. While nothing
+//! has to be evicted, every candidate stays. The main part is a segmented LRU, in which a read moves a block to the
+//! protected segment, of up to four fifths of the main part.
 
 use super::queue::{Nodes, Queue};
 use super::{Eviction, Place};
 use crate::policy::sketch::{Key, Sketch};
 use crate::store::BlockId;
 
-/// The window has one part in so many of what is held, and its newest block always.
+/// The window holds 1 % of the resident bytes. It always keeps its newest block, which may still be filling.
 const WINDOW_DIVISOR: u64 = 100;
-/// The protected part of the main one: four fifths.
+/// The protected segment's fraction of the main part, as numerator and denominator.
 const PROTECTED_PARTS: (u64, u64) = (4, 5);
 
-/// Where a block is.
+/// The queue that a block is in.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Part {
     #[default]
     Window,
-    /// Out of the window since the last eviction: it may have to stand against another.
+    /// Has left the window, and may have to compete with the main part's victim.
     Candidates,
-    /// In the main part, and not read there yet, or not for long.
+    /// In the main part, and not read there yet, or not recently.
     Probation,
     Protected,
 }
 
 const PARTS: usize = 4;
 
-/// The policy's queues and its sketch; see the file's head.
+/// The W-TinyLFU policy: an LRU window, and a segmented LRU with admission by frequency.
 pub struct WTinyLfu {
     nodes: Nodes<Part>,
     parts: [Queue; PARTS],
     sketch: Sketch,
-    /// Something had to leave since the last block came.
+    /// Whether `evict` was called since the last insertion.
     has_evicted: bool,
 }
 
 impl WTinyLfu {
-    /// A policy that holds nothing.
     pub fn new() -> WTinyLfu {
         WTinyLfu {
             nodes: Nodes::new(),
@@ -56,7 +57,7 @@ impl WTinyLfu {
         self.parts.iter().map(Queue::blocks).sum()
     }
 
-    /// Puts a block at the newest end of a part, from wherever it is.
+    /// Moves a block to the newest end of `part`.
     fn move_to(&mut self, part: Part, place: Place) {
         let from = std::mem::replace(&mut self.nodes.get_mut(place).facts, part);
         self.parts[from as usize].unlink(&mut self.nodes, place);
@@ -71,14 +72,14 @@ impl WTinyLfu {
         self.sketch.count(Key::of(id, 0));
     }
 
-    /// Candidates that nobody had to leave for have their place.
+    /// Moves the candidates that did not have to compete to the main part.
     fn admit_candidates(&mut self) {
         while let Some(place) = self.part(Part::Candidates).oldest() {
             self.move_to(Part::Probation, place);
         }
     }
 
-    /// Has the window within its part.
+    /// Turns the window's oldest blocks into candidates until it is within its limit.
     fn shrink_window(&mut self) {
         loop {
             let window = self.part(Part::Window);
@@ -90,7 +91,7 @@ impl WTinyLfu {
         }
     }
 
-    /// Has the protected part within its part.
+    /// Demotes the oldest protected blocks until the segment is within its limit.
     fn shrink_protected(&mut self) {
         let (numerator, denominator) = PROTECTED_PARTS;
         loop {
@@ -102,7 +103,7 @@ impl WTinyLfu {
         }
     }
 
-    /// The oldest candidate that may leave; one that may not, for it is being filled, has its place.
+    /// Returns the oldest evictable candidate. Older ones, which are being filled, are admitted to the main part.
     fn candidate(&mut self, may_leave: &dyn Fn(BlockId) -> bool) -> Option<Place> {
         loop {
             let place = self.part(Part::Candidates).oldest()?;
@@ -117,7 +118,7 @@ impl WTinyLfu {
         self.parts[part as usize].oldest_that(&mut self.nodes, may_leave)
     }
 
-    /// The one of the two that leaves; it is the candidate where they were used equally often.
+    /// Returns the less frequently used block, or the candidate on a tie. A candidate that wins is admitted.
     fn loser(&mut self, candidate: Place, victim: Place) -> Place {
         if self.frequency(candidate) <= self.frequency(victim) {
             return candidate;

@@ -1,5 +1,5 @@
 //! One simulated cache. It treats blocks as `store` does: a miss adds sectors, only a repeated read counts as a use, a
-//! block is evicted whole, and what was loaded for later readers is protected until it has been read.
+//! block is evicted whole, and data that was loaded for later readers is protected until it has been read.
 
 use nilas_base::Monotonic;
 
@@ -53,7 +53,7 @@ pub(super) struct Miniature {
     may_protect_too_much: bool,
 }
 
-/// The policies know a block by this.
+/// The ID under which the policies track a sampled block.
 fn block_id(hash: u64) -> BlockId {
     BlockId { version: u128::from(hash).to_le_bytes(), index: 0 }
 }
@@ -63,7 +63,7 @@ fn hash_of(id: BlockId) -> u64 {
 }
 
 impl Miniature {
-    /// For a sample of all blocks.
+    /// Creates a miniature for a sample that includes all blocks.
     pub(super) fn new(shape: CacheShape, size: usize) -> Miniature {
         let capacity_bytes = (shape.capacity_bytes as f64 * SIZE_FACTORS[size]) as u64;
         Miniature {
@@ -131,7 +131,7 @@ impl Miniature {
         }
     }
 
-    /// Leaves a block to the policy.
+    /// Ends a block's protection, and hands the block to the eviction policy.
     fn release(&mut self, id: BlockId, block: &mut Presence) {
         let entry = self.protections.remove(id).expect("a protected block has an entry");
         block.is_protected = false;

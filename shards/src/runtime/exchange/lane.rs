@@ -1,4 +1,6 @@
-//! Lanes: the classes of calls between shards. Each has its own slots, so a full lane never delays another.
+//! Lanes are the classes of calls between shards. Each has its own slots, so a full lane never delays another. A single
+//! pool of slots could deadlock, whatever its size.
+//!
 //! Two rules, which `Exchange` asserts on every call, rule out a deadlock at any load and any limit:
 //! 1. The handler of an [`Lane::Immediate`] call replies before it returns, so those slots always come back.
 //! 2. A task that a handler may wait for ([`HandlerTask`]) calls on no other lane.

@@ -1,5 +1,5 @@
-//! The queues of all pairs of shards, and the marks that tell a shard which of them to look into.
-//! This is what the threads share; nothing here waits or locks.
+//! The queues between all pairs of shards, and the bitmaps that tell a shard which queues to check. This is the state
+//! that the threads share; nothing here waits or locks.
 
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::sync::{Arc, OnceLock};
@@ -13,12 +13,12 @@ use crate::io::doorbell::Doorbell;
 use crate::runtime::reactor::Reactor;
 
 const MARKS_A_WORD: usize = u64::BITS as usize;
-/// The places in the rings for one shard's calls, which spread over all shards.
+/// The ring capacity for one shard's calls, which is divided among all destinations.
 const RING_PLACES_PER_SHARD: usize = 2048;
 
 /// All mailboxes.
 pub(super) struct Mesh<C> {
-    /// `from * shards + to`.
+    /// Indexed by `from * shards + to`.
     pairs: Vec<Pair<C>>,
     shards: Vec<CachePadded<Shard>>,
 }
@@ -28,7 +28,7 @@ struct Pair<C> {
     answers: Queue<Parcel<C>>,
 }
 
-/// A box on its way, and the place of its reply.
+/// A request or response in transit, and the slot for the reply.
 pub(super) struct Parcel<C> {
     pub(super) lane: Lane,
     pub(super) slot: u32,
@@ -36,12 +36,12 @@ pub(super) struct Parcel<C> {
 }
 
 struct Shard {
-    /// A bit for each shard that has sent something since the last look.
+    /// One bit for each shard that has sent a message since the last check.
     marks: Vec<AtomicU64>,
     doorbell: OnceLock<Doorbell>,
 }
 
-/// A shard's place in the mesh, on its way to the shard's thread.
+/// A shard's end of the mailboxes, before it is attached to the reactor on the shard's thread.
 pub struct ExchangeSeat<C: Send + 'static> {
     mesh: Arc<Mesh<C>>,
     me: ShardId,
@@ -49,18 +49,18 @@ pub struct ExchangeSeat<C: Send + 'static> {
 }
 
 impl<C: Send + 'static> ExchangeSeat<C> {
-    /// Whose seat it is.
+    /// The shard that the seat is for.
     pub fn me(&self) -> ShardId {
         self.me
     }
 
-    /// The same seat with at most this many calls in flight on each lane, so that a simulation reaches the limits.
+    /// Limits the calls in flight on each lane to `calls_max`, so that a simulation reaches the limits.
     #[must_use]
     pub fn with_calls_max(self, calls_max: usize) -> ExchangeSeat<C> {
         ExchangeSeat { calls_max, ..self }
     }
 
-    /// Takes the seat on this thread's reactor.
+    /// Attaches the seat to this thread's reactor.
     pub fn sit(self, reactor: &Reactor) -> Exchange<C> {
         Exchange::sit(self.mesh, self.me, self.calls_max, reactor)
     }
@@ -70,7 +70,7 @@ pub(super) fn seats<C: Send + 'static>(shards: usize) -> Vec<ExchangeSeat<C>> {
     let count = u16::try_from(shards).expect("shards are numbered with 16 bits");
     let pair = |number| {
         let places = RING_PLACES_PER_SHARD.div_ceil(shards).min(Lane::total_calls_max());
-        // No queue to oneself: a place is kept so that pairs are found by multiplication.
+        // A shard sends nothing to itself. The minimal queue only keeps the indexing of pairs regular.
         let places = if number / shards == number % shards { 1 } else { places };
         Pair { questions: Queue::new(places), answers: Queue::new(places) }
     };
@@ -90,7 +90,7 @@ impl<C> Mesh<C> {
         self.shards.len()
     }
 
-    /// What was sent to `me` before it sat down waits in the queues, and is looked for now.
+    /// Registers the doorbell of `me`, and marks its queues, which may already hold messages.
     pub(super) fn seated(&self, me: ShardId, doorbell: Doorbell) {
         let taken = self.shards[me.index()].doorbell.set(doorbell);
         assert!(taken.is_ok(), "a seat is taken once");
@@ -103,7 +103,7 @@ impl<C> Mesh<C> {
         self.mark(from, to);
     }
 
-    /// `from` answers a question that `to` has asked.
+    /// Sends the response of `from` to a request of `to`.
     pub(super) fn send_answer(&self, from: ShardId, to: ShardId, parcel: Parcel<C>) {
         self.pair(to, from).answers.push(parcel);
         self.mark(from, to);
@@ -113,18 +113,18 @@ impl<C> Mesh<C> {
         self.pair(from, to).questions.pop()
     }
 
-    /// An answer from `from` to a question of `to`.
+    /// Takes a response of `from` to a request of `to`.
     pub(super) fn take_answer(&self, from: ShardId, to: ShardId) -> Option<Parcel<C>> {
         self.pair(to, from).answers.pop()
     }
 
-    /// Calls `look` for each shard that has sent something to `me`, and clears its mark before.
+    /// Calls `look` for each shard that has sent a message to `me`. The marks are cleared first.
     pub(super) fn for_each_marked(&self, me: ShardId, mut look: impl FnMut(ShardId)) {
         for (word, marks) in self.shards[me.index()].marks.iter().enumerate() {
             if marks.load(Ordering::Relaxed) == 0 {
                 continue;
             }
-            // Acquire pairs with the sender's release: what was sent before the mark is seen.
+            // Acquire pairs with the sender's release, so messages that were pushed before the mark are visible.
             let mut marked = marks.swap(0, Ordering::AcqRel);
             while marked != 0 {
                 let bit = marked.trailing_zeros() as usize;
@@ -134,7 +134,7 @@ impl<C> Mesh<C> {
         }
     }
 
-    /// Has `me` look into all its queues.
+    /// Makes `me` check all its queues.
     pub(super) fn mark_all(&self, me: ShardId) {
         for from in 0..self.shards() {
             if from != me.index() {
@@ -144,13 +144,14 @@ impl<C> Mesh<C> {
         }
     }
 
-    /// Marked after the push and before the bell, so that neither is seen without the other.
+    /// Sets the mark, then rings the doorbell. Call it after the push, so that a woken shard finds both mark and
+    /// message.
     fn mark(&self, from: ShardId, to: ShardId) {
         let shard = &self.shards[to.index()];
         let bit = 1 << (from.index() % MARKS_A_WORD);
         shard.marks[from.index() / MARKS_A_WORD].fetch_or(bit, Ordering::AcqRel);
-        // None yet: the fence orders the mark before the second look, so that either the seat's
-        // first look sees the mark or this one the bell.
+        // The receiver may not be attached yet. The fence orders the mark before the second load, so either the
+        // receiver's first check sees the mark, or this load sees the doorbell.
         let doorbell = shard.doorbell.get().or_else(|| {
             fence(Ordering::SeqCst);
             shard.doorbell.get()

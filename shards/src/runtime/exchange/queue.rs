@@ -26,7 +26,7 @@ impl<T> Queue<T> {
 
     #[inline]
     pub(super) fn pop(&self) -> Option<T> {
-        // Checked first: after a look at an empty ring, the sender could fill it and overflow.
+        // Check the overflow first: after the ring was seen empty, the sender could fill it and overflow.
         if self.overflow.is_empty() {
             return self.ring.pop();
         }

@@ -1,19 +1,19 @@
-//! The places of replies: of one shard, for the calls to one other. A call that finds none free waits
-//! behind those that came before it, and a place that becomes free is handed to the first of them.
+//! The reply slots for calls from one shard to another on one lane. A call that finds no free slot waits in arrival
+//! order, and a released slot goes directly to the first waiter.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
 
-/// Places in use, free ones, and who waits for one.
+/// The slots, their free list, and the calls that wait for one.
 pub(super) struct Slots<C> {
     slots: Vec<Slot<C>>,
     free: Vec<u32>,
     waiting: VecDeque<Waiting>,
     tickets: u64,
     slots_max: usize,
-    /// Boxes of notices that have come back; no more than there are places.
+    /// Returned boxes of notices, for reuse. There are at most as many as slots.
     spare: Vec<Box<C>>,
     /// Consecutive checks at which calls waited for a slot, since the last reply.
     blocked_checks: u64,
@@ -21,13 +21,13 @@ pub(super) struct Slots<C> {
 
 enum Slot<C> {
     Free,
-    /// Has an owner, and no box is on its way to it.
+    /// Owned by a call, with no request in flight.
     Reserved,
     Called(Option<Waker>),
     Answered(Box<C>),
-    /// Nobody waits for the box that will come back.
+    /// The caller was dropped, so the response will be discarded.
     Abandoned,
-    /// The same, and the box is kept for the next notice.
+    /// Used by a notice. The returned box is kept for the next notice.
     Notified,
 }
 
@@ -41,12 +41,11 @@ struct Waiting {
 pub struct LocalSemaphore(RefCell<Slots<()>>);
 
 impl LocalSemaphore {
-    /// One with so many permits.
     pub fn new(permits: usize) -> LocalSemaphore {
         LocalSemaphore(RefCell::new(Slots::new(permits)))
     }
 
-    /// Waits, in turn, for a permit, which is returned when dropped.
+    /// Waits in arrival order for a permit, which is released when it is dropped.
     pub async fn acquire(&self) -> impl Sized + use<'_> {
         reserve(&self.0).await
     }
@@ -58,13 +57,13 @@ impl LocalSemaphore {
     }
 }
 
-/// A place that one call has; given back when dropped, or when the box on its way has come.
+/// A slot that one call owns. It is released on drop, or when the response arrives if that is still outstanding.
 pub(super) struct Reserved<'a, C> {
     slots: &'a RefCell<Slots<C>>,
     number: u32,
 }
 
-/// Waits for a place, in turn.
+/// Waits for a slot, in arrival order.
 pub(super) async fn reserve<C>(slots: &RefCell<Slots<C>>) -> Reserved<'_, C> {
     if let Some(number) = slots.borrow_mut().take_free() {
         return Reserved { slots, number };
@@ -92,7 +91,7 @@ pub(super) async fn reserve<C>(slots: &RefCell<Slots<C>>) -> Reserved<'_, C> {
     .await
 }
 
-/// The answer to the call at `number` has come.
+/// Stores the response to the call in slot `number`, and wakes the caller.
 pub(super) fn fill<C>(slots: &RefCell<Slots<C>>, number: u32, content: Box<C>) {
     let mut table = slots.borrow_mut();
     table.blocked_checks = 0;
@@ -121,13 +120,13 @@ pub(super) fn fill<C>(slots: &RefCell<Slots<C>>, number: u32, content: Box<C>) {
 }
 
 impl<C> Reserved<'_, C> {
-    /// A box is about to be sent whose reply comes here.
+    /// Marks the slot as awaiting a response, and returns its number. Call it before sending the request.
     pub(super) fn call(&self) -> u32 {
         self.slots.borrow_mut().slots[self.number as usize] = Slot::Called(None);
         self.number
     }
 
-    /// Waits for the box to come back.
+    /// Waits for the response.
     pub(super) async fn answer(self) -> Box<C> {
         poll_fn(|context| {
             let mut table = self.slots.borrow_mut();
@@ -169,7 +168,7 @@ impl<C> Drop for Reserved<'_, C> {
     }
 }
 
-/// A place in the line; left when dropped.
+/// A position in the wait queue. Dropping it leaves the queue, and passes on a slot that was already granted.
 struct InLine<'a, C> {
     slots: &'a RefCell<Slots<C>>,
     ticket: Option<u64>,
@@ -201,7 +200,7 @@ impl<C> Slots<C> {
         self.blocked_checks
     }
 
-    /// A place for a notice if one is free, and a used box if there is one.
+    /// Takes a free slot for a notice, and a box to reuse if there is one.
     pub(super) fn take_for_notice(&mut self) -> Option<(u32, Option<Box<C>>)> {
         let number = self.take_free()?;
         self.slots[number as usize] = Slot::Notified;
@@ -209,7 +208,7 @@ impl<C> Slots<C> {
     }
 
     fn take_free(&mut self) -> Option<u32> {
-        // Those in line come first.
+        // Waiting calls go first.
         if self.waiting.back().is_some_and(|last| last.granted.is_none()) {
             return None;
         }
@@ -238,7 +237,7 @@ impl<C> Slots<C> {
             .expect("in line until its place was taken")
     }
 
-    /// Hands the place to the first in line, who is to be woken, or frees it.
+    /// Grants the slot to the first waiter and returns its waker, or frees the slot if no call waits.
     fn give_back(&mut self, number: u32) -> Option<Waker> {
         let first = self.waiting.partition_point(|waiting| waiting.granted.is_some());
         match self.waiting.get_mut(first) {

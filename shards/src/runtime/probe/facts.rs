@@ -1,4 +1,4 @@
-//! What the machine says: whether a ring can be made and used, and the limits around it.
+//! Inspects the machine: whether an io_uring can be created and used, and the resource limits.
 
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
@@ -13,26 +13,25 @@ use crate::runtime::pin::{cpu_quota_cores, usable_cores};
 use crate::sys::limit::{self, Limit};
 use crate::sys::uring::Stage;
 
-/// A byte that is there is received at once; this is for a machine that is very busy.
+/// The byte has already been sent, so this timeout matters only on a very busy machine.
 const RECEIVE_WAIT: Duration = Duration::from_secs(5);
 
-/// What was found.
 #[derive(Clone, Debug)]
 pub(super) struct Facts {
-    /// Not asked when epoll is wanted.
+    /// `Ok` without a test if epoll is configured.
     pub(super) io_uring: Result<(), Denial>,
     /// `kernel.io_uring_disabled`, where the kernel has it.
     pub(super) io_uring_disabled: Option<u32>,
     pub(super) kernel: String,
     pub(super) locked_memory: Option<Limit>,
-    /// After it was raised.
+    /// The limit after it was raised.
     pub(super) open_files: Option<Limit>,
     pub(super) cores: Option<usize>,
-    /// Where a CPU quota allows fewer than that.
+    /// Set if a CPU quota allows fewer than `cores`.
     pub(super) quota_cores: Option<usize>,
 }
 
-/// At which step io_uring was refused, and the kernel's answer.
+/// The step at which io_uring failed, and the error number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Denial {
     pub(super) step: Step,
@@ -42,13 +41,13 @@ pub(super) struct Denial {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Make(Stage),
-    /// A repeating receive into the ring's own buffers.
+    /// A multishot receive into the ring's provided buffers.
     Receive,
 }
 
 pub(super) fn gather(choice: RingChoice) -> Facts {
     let read = |path: &str| std::fs::read_to_string(path).ok().map(|text| text.trim().to_owned());
-    // Raised first: the limit may be what refuses the ring.
+    // Raise the limits first, because a low one can make the ring's creation fail.
     let open_files = limit::raise_open_files().or_else(|_| limit::open_files()).ok();
     let locked_memory = limit::raise_locked_memory().or_else(|_| limit::locked_memory()).ok();
     Facts {
@@ -63,8 +62,7 @@ pub(super) fn gather(choice: RingChoice) -> Facts {
     }
 }
 
-/// Makes a ring as a shard does, and receives one byte as its sockets do: an older kernel makes a ring
-/// and then refuses what a shard needs of it.
+/// Creates a ring and receives one byte, as a shard does. Old kernels create a ring and then reject multishot receives.
 fn try_io_uring() -> Result<(), Denial> {
     let make = |(stage, error): (Stage, io::Error)| denial(Step::Make(stage), &error);
     let mut ring = KernelRing::try_new(RingOptions::default()).map_err(make)?;

@@ -1,5 +1,4 @@
-//! What follows from the facts: pure, so that every machine can be judged on any machine.
-//! It asks the machine nothing itself; see `facts` for what was found out.
+//! Turns the results of `facts` into findings. The functions are pure, so tests can cover any kind of machine.
 
 use super::facts::{Denial, Facts, Step};
 use super::{Finding, ProbeError, ProbeReport, RingChoice, Severity};
@@ -8,10 +7,9 @@ use crate::sys::limit::Limit;
 use crate::sys::uring::Stage;
 use std::io;
 
-/// Open files below which a node is warned about: eight thousand clients, and room for the origin's
-/// connections and the disks.
+/// A lower open file limit causes a warning. This allows 8,000 clients, with room for origin connections and disks.
 const OPEN_FILES_MIN: u64 = 16_384;
-/// The first kernel with repeating receives into a ring of buffers.
+/// The first kernel with multishot receives into provided buffer rings.
 const KERNEL_MIN: &str = "6.0";
 
 pub(super) fn judge(
@@ -54,7 +52,7 @@ fn denied(denial: Denial, facts: &Facts, severity: Severity) -> Finding {
     Finding { cause, consequence, cure, severity }
 }
 
-/// A sentence, and the beginning of another.
+/// Returns the cause as a sentence, and the fix as the first clause of one.
 fn cause_and_cure(Denial { step, errno }: Denial, facts: &Facts) -> (String, String) {
     let error = io::Error::from_raw_os_error(errno);
     match (errno, facts.io_uring_disabled) {

@@ -9,7 +9,7 @@ use nilas_base::Monotonic;
 use super::Reactor;
 use crate::runtime::timer::TimerKey;
 
-/// A timer for one task at a time. That task may be woken once without cause after it has stopped polling.
+/// A timer for one task at a time. That task may get one spurious wake-up after it has stopped polling.
 pub struct Alarm {
     reactor: Reactor,
     /// The timer, and when it fires.
@@ -17,7 +17,7 @@ pub struct Alarm {
 }
 
 impl Alarm {
-    /// One that is not set.
+    /// Creates an alarm that is not set.
     pub fn new(reactor: &Reactor) -> Alarm {
         Alarm { reactor: reactor.clone(), timer: Cell::new(None) }
     }

@@ -1,5 +1,5 @@
-//! A budget for bulk work in each turn of the loop. A small request takes two turns, one to be received and one to be
-//! answered, so the bytes that other tasks copy or checksum in a turn bound its latency.
+//! A budget for bulk work in each turn of the loop. A small request takes two turns, one to receive it and one to send
+//! the response, so the bytes that other tasks copy or checksum in a turn bound its latency.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -8,14 +8,14 @@ use std::task::{Poll, Waker};
 
 use super::Reactor;
 
-/// Bulk bytes after which a turn begins no more such work: about 50 µs, against 1 µs for a further turn.
+/// A turn starts no more bulk work after this many bytes. They take about 50 µs, and a further turn costs 1 µs.
 const TURN_BYTES_MAX: u64 = 256 << 10;
 
 /// The budget of one shard, and the tasks that wait for a later turn's.
 #[derive(Default)]
 pub(crate) struct Pacer {
     spent_bytes: Cell<u64>,
-    /// In order of arrival; one entry for each step that a task has asked for.
+    /// One entry for each requested step, in arrival order.
     waiting: RefCell<VecDeque<(u64, Waker)>>,
     /// How many entries have left `waiting`.
     admitted: Cell<u64>,
@@ -26,7 +26,7 @@ impl Pacer {
         !self.waiting.borrow().is_empty()
     }
 
-    /// Renews the budget, and spends it on those that have waited longest.
+    /// Renews the budget, and spends it on the steps that have waited longest.
     pub(super) fn next_turn(&self) {
         self.spent_bytes.set(0);
         while self.spent_bytes.get() < TURN_BYTES_MAX {

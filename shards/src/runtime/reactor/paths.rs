@@ -10,8 +10,8 @@ use crate::io::zero_copy::LockedBudget;
 use crate::store::Store;
 use crate::sys::limit;
 
-/// Registered memory and zero-copy sends may each take one part in so many of the memory that the user may lock. The
-/// rest is for rings: those of the user's other processes, and those of this node after a restart.
+/// Registered memory and zero-copy sends may each take a quarter of the memory that the user may lock. The rest is for
+/// rings: those of the user's other processes, and those of this node after a restart.
 const LOCKED_DIVISOR: u64 = 4;
 
 impl Reactor {

@@ -1,4 +1,4 @@
-//! Futures of time: a pause, and a limit on another future. Both go by the reactor's clock.
+//! The [`Sleep`] and [`Timeout`] futures. Both use the reactor's clock.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -8,12 +8,12 @@ use nilas_base::Monotonic;
 use super::Reactor;
 use crate::runtime::timer::TimerKey;
 
-/// The time is up.
+/// The error of a [`Timeout`] that has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("timed out")]
 pub struct Elapsed;
 
-/// A pause by the reactor's clock.
+/// A future that completes at a deadline.
 pub struct Sleep {
     reactor: Reactor,
     deadline: Monotonic,
@@ -41,7 +41,7 @@ impl Future for Sleep {
             }
             None => {}
         }
-        // A fired timer stays fired, however often it is asked.
+        // Make every later poll return `Ready` too.
         self.deadline = Monotonic(0);
         Poll::Ready(())
     }
@@ -56,8 +56,8 @@ impl Drop for Sleep {
 }
 
 pin_project_lite::pin_project! {
-    /// A future that may take so long and no longer. A type of its own, since an `async fn` keeps its
-    /// arguments twice, and time-outs stand around the largest futures there are.
+    /// A future with a time limit. It is a struct because an `async fn` stores its arguments twice, and timeouts wrap
+    /// the largest futures.
     pub struct Timeout<F> {
         #[pin]
         pub(super) future: F,

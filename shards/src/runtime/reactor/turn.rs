@@ -1,6 +1,6 @@
-//! How a shard's time passes: turns of tasks, timers and completions, a short spin when there is
-//! nothing to do, and sleep in the ring. A wake that comes between the last look and the sleep rings
-//! the doorbell, so none is lost.
+//! The event loop of a shard. Each turn runs tasks, fires timers and reaps completions. An idle shard spins briefly,
+//! then sleeps in the ring. It sets the doorbell's sleeping flag before its last check for work, so a wake-up between
+//! that check and the sleep is not lost.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -16,31 +16,31 @@ use crate::ring::{Completion, Outcome, RingBody, RingWait};
 use crate::runtime::inbox::Reaction;
 use crate::runtime::operation::Delivery;
 
-/// Tasks of one turn; the rest run after the kernel was asked once more.
+/// The most tasks that one turn runs. The rest run after the ring has been polled again.
 const TASKS_A_TURN_MAX: usize = 256;
-/// How long a shard looks for work before it sleeps, when looking has paid lately. A wake from sleep
-/// costs 27–41 µs and a system call; one from a spin 0.3 µs.
+/// How long a shard spins before it sleeps, if the last spin found work. A wake-up from sleep costs 27–41 µs and a
+/// system call, and one from a spin 0.3 µs.
 const SPIN_MAX: Duration = Duration::from_micros(20);
-/// The same, when it has not paid the last time.
+/// How long it spins if the last spin found no work.
 const SPIN_MIN: Duration = Duration::from_micros(10);
-/// Spins in a row that found nothing, after which the shard sleeps at once until a sleep was short.
+/// After this many consecutive spins without work, the shard stops spinning until one of its sleeps is short.
 const SPINS_IN_VAIN_MAX: u32 = 8;
-/// Looks between two readings of the clock.
+/// Checks for work between two reads of the clock.
 const LOOKS_A_READING: u32 = 16;
-/// Turns of the ring that a closing reactor waits for cancelled operations, 20 ms each.
+/// The most turns, of up to 20 ms each, that a closing reactor waits for cancelled operations.
 const CLOSE_TURNS_MAX: usize = 500;
 const CLOSE_TURN: Duration = Duration::from_millis(20);
 
 /// Whether a turn may sleep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Takes what is there.
+    /// Never sleeps.
     No,
     /// Sleeps until something happens, if there is nothing to do.
     UntilEvent,
 }
 
-/// What a turn has done.
+/// The work that one turn did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Turn {
     /// Task runs.
@@ -60,21 +60,21 @@ impl Turn {
     }
 }
 
-/// What the last spins have found.
+/// The number of consecutive spins that found no work.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Spin {
     in_vain: u32,
 }
 
 impl Reactor {
-    /// One turn: hooks, ready tasks, timers; then the ring submits and gives completions. What
-    /// those wake runs in the next turn.
+    /// Runs one turn: hooks, ready tasks and timers, then the ring's submissions and completions. Tasks that the timers
+    /// and completions wake run in the next turn.
     pub fn turn(&self, wait: Wait) -> Turn {
         self.turn_unless(wait, &|| false)
     }
 
-    /// Turns until `stop` is set. Who sets it rings the doorbell afterwards.
-    /// Not for simulated shards, which their world turns.
+    /// Runs turns until `stop` is set. The thread that sets it must ring the doorbell afterwards. Not for simulated
+    /// shards, which their world drives.
     pub fn run(&self, stop: &AtomicBool) {
         self.assert_real();
         let stopped = || stop.load(Ordering::Acquire);
@@ -87,8 +87,8 @@ impl Reactor {
         }
     }
 
-    /// Turns until `future` has ended, and gives what it gave. Not for simulated shards: see
-    /// `SimulatedWorld::block_on`.
+    /// Runs turns until `future` completes, and returns its output. Simulated shards use `SimulatedWorld::block_on`
+    /// instead.
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
         self.assert_real();
         let woken = Arc::new(Woken { flag: AtomicBool::new(true), doorbell: self.doorbell() });
@@ -104,8 +104,8 @@ impl Reactor {
         }
     }
 
-    /// Drops all tasks, cancels what is in flight and waits for it. Call it when the shard ends:
-    /// tasks hold handles on the reactor, and would keep it, and themselves, for ever.
+    /// Drops all tasks, cancels the operations in flight and waits for them. Call it when the shard stops: tasks hold
+    /// handles to the reactor, so the reference cycle would otherwise leak both.
     pub fn close(&self) {
         self.0.closing.set(true);
         self.0.executor.close();
@@ -150,7 +150,7 @@ impl Reactor {
         turn
     }
 
-    /// Raises the sleeping flag, looks once more, and says how long to sleep.
+    /// Sets the sleeping flag, checks for work once more, and returns how long to sleep.
     fn fall_asleep(&self, interrupted: &dyn Fn() -> bool) -> RingWait {
         self.0.doorbell.fall_asleep();
         if interrupted() || self.run_hooks() > 0 || self.0.executor.has_ready() {
@@ -207,7 +207,7 @@ impl Reactor {
         }
     }
 
-    /// As many starved sockets as there are free buffers receive again.
+    /// Restarts the receives of as many starved sockets as there are free buffers.
     fn feed_starved(&self) {
         if self.0.starved.borrow().is_empty() {
             return;
@@ -235,7 +235,7 @@ impl Reactor {
         }
     }
 
-    /// Looks for work for a while; true when there is some.
+    /// Spins briefly, and returns whether there is work.
     fn spin(&self) -> bool {
         let Spin { in_vain } = self.0.spin.get();
         if in_vain >= SPINS_IN_VAIN_MAX {
@@ -268,7 +268,7 @@ impl Reactor {
             || self.run_hooks() > 0
     }
 
-    /// A sleep that was shorter than a spin would have been spun through for less.
+    /// Enables spinning again after a sleep so short that a spin would have been cheaper.
     fn learn_from_sleep(&self, asleep: Monotonic) {
         if self.0.clock.now().since(asleep) < SPIN_MAX {
             self.0.spin.set(Spin::default());

@@ -1,5 +1,5 @@
-//! The naive model: maps of bytes, no arena, no slots; and the harness that holds a store to it
-//! after every step.
+//! A reference model of the store, with maps of bytes instead of an arena, and a harness that compares the store with
+//! it after every step.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ pub(super) const SECTOR: u64 = 64;
 pub(super) const BLOCK: u64 = 32 * SECTOR;
 const BUDGET: u64 = 5 * BLOCK;
 const LEASED_MAX: u64 = 40 * SECTOR;
-/// What large reads leave of it.
+/// The lease limit for large reads.
 const LEASED_LARGE_MAX: u64 = 30 * SECTOR;
 
 /// The model's blocks: each held sector's bytes.
@@ -24,7 +24,7 @@ type Held = BTreeMap<BlockId, BTreeMap<u64, Vec<u8>>>;
 
 struct ModelFill {
     permit: FillPermit,
-    /// What was appended; a sector of it is held only after the end.
+    /// The appended bytes. Their sectors count as held only after the fill has ended.
     bytes: Vec<u8>,
     generation: u64,
     removed: bool,
@@ -36,7 +36,7 @@ pub(super) struct Harness {
     held: Held,
     fills: Vec<ModelFill>,
     leases: Vec<(Leases, Vec<u8>)>,
-    /// Removals so far: each gives later fills other bytes, so that stale ones are told apart.
+    /// The number of removals. It changes the bytes of later fills, so that stale data is detected.
     generation: u64,
 }
 
@@ -208,7 +208,7 @@ impl Harness {
         }
     }
 
-    /// Ends everything: then nothing is leased or in flight, and all that is held is still right.
+    /// Ends all fills and leases, and checks that no memory is lost and that all held bytes are correct.
     pub(super) fn finish(mut self) {
         while !self.fills.is_empty() {
             self.end_fill(0, false);

@@ -1,4 +1,4 @@
-//! A witness around a policy: what it was told and whom it let go.
+//! A wrapper around a policy that records touches and victims.
 
 use std::cell::RefCell;
 use std::rc::Rc;

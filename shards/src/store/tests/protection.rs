@@ -1,4 +1,5 @@
-//! What protection keeps in a full store and what it may not, under every policy.
+//! Tests protection in a full store, under every policy: unread blocks survive a scan, but only within their limits
+//! of time and space, and never at the cost of a fill that has to wait.
 
 use std::ops::Range;
 
@@ -48,7 +49,7 @@ impl Full {
         }
     }
 
-    /// Reads three times the store's size, each block so often.
+    /// Scans three times the store's size, and reads each block `reads` times.
     fn scan(&mut self, reads: usize) {
         for _ in 0..3 * BLOCKS {
             self.next_scanned += 1;

@@ -1,4 +1,4 @@
-//! Random operations on a store, each step held against the model.
+//! Random operations on a store, compared with the model after each step.
 
 use nilas_base::ByteRange;
 use proptest::prelude::*;

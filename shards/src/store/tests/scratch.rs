@@ -1,4 +1,4 @@
-//! Scratch slots: what they lease, that they are reused, and which reads are promoted instead.
+//! Tests the leases and the reuse of scratch slots, and which reads are promoted instead.
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! What shares keep and limit, under every policy. Random operations are compared with a model that knows only which blocks
-//! are held and which share each belongs to.
+//! Tests the guarantees and maximums of shares under every policy. Random operations are compared with a model that
+//! tracks only which blocks are held and which share each belongs to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -126,10 +126,10 @@ fn pins_outlast_reads_and_warming_and_end_with_a_demotion() {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Of the first so many sectors.
+    /// Reads this many sectors from the start of a block.
     Read(u32, u64),
     Protect(u32, Protection),
-    /// A fill that brings nothing.
+    /// A fill that ends without data.
     Abandon(u32),
     Remove(u32),
     Move(u32, usize),

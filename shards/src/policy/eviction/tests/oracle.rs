@@ -1,5 +1,5 @@
-//! Each policy once more, as plainly as it can be said: lists that are searched from end to end, nothing linked,
-//! nothing remembered in two places. Slow, and obviously right.
+//! A reference implementation of each policy, with linear searches, no linked lists and no redundant state. They are
+//! slow, but easy to verify.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use crate::store::BlockId;
 
 pub(super) type MayLeave<'a> = &'a dyn Fn(BlockId) -> bool;
 
-/// A policy by ids.
+/// A policy that addresses blocks by ID.
 pub(super) trait Oracle {
     fn insert(&mut self, id: BlockId, weight_bytes: u64);
     fn touch(&mut self, id: BlockId);
     fn evict(&mut self, may_leave: MayLeave<'_>) -> Option<BlockId>;
-    /// All its blocks, each in one of these.
+    /// All its queues. Each block is in exactly one.
     fn lines(&mut self) -> Vec<&mut Line>;
-    /// A block is about to go.
+    /// Called before a block is removed.
     fn forget(&mut self, _: BlockId) {}
 
     fn grow(&mut self, id: BlockId, weight_bytes: u64) {
@@ -59,7 +59,7 @@ fn take(line: &mut Line, id: BlockId) -> Option<Block> {
     Some(line.remove(at))
 }
 
-/// Brings the first that may leave to the front; those before it go behind the others.
+/// Rotates the queue until its first evictable block is at the front.
 fn front(line: &mut Line, may_leave: MayLeave<'_>) -> Option<BlockId> {
     let at = line.iter().position(|block| may_leave(block.id))?;
     line.rotate_left(at);
@@ -146,7 +146,7 @@ impl Oracle for Sieve {
 struct S3Fifo {
     small: Line,
     main: Line,
-    /// Ids in the order in which they left, and whether that is still of account.
+    /// IDs in eviction order, and whether each entry is still valid.
     ghosts: Vec<(BlockId, bool)>,
 }
 
@@ -220,7 +220,7 @@ struct TinyLfu {
     candidates: Line,
     probation: Line,
     protected: Line,
-    /// By row and column: a whole number each.
+    /// The sketch's counters, by row and column.
     counts: BTreeMap<(usize, usize), u32>,
     columns: usize,
     counted: usize,

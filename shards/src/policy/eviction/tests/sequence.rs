@@ -1,5 +1,5 @@
-//! Random calls to a policy and to its naive twin: the same victims in the same order, and at the end every block
-//! that was neither removed nor let go leaves once.
+//! Makes the same random calls to a policy and to its reference implementation. Both must choose the same victims in
+//! the same order, and at the end every remaining block must be evicted exactly once.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +12,13 @@ use super::oracle::oracle;
 use crate::policy::eviction::{EvictionKind, Place};
 use crate::store::BlockId;
 
-/// Blocks of a sequence: so many that a sketch grows, and so few that it is halved within a sequence.
+/// Enough blocks to make the sketch grow, and few enough for it to be halved within a sequence.
 const BLOCKS: u64 = 20;
 const CALLS_MAX: usize = 1000;
 
 #[derive(Clone, Copy, Debug)]
 enum Call {
-    /// Inserts a block, or touches it where it is held.
+    /// Inserts a block, or touches it if it is held.
     Read {
         block: u64,
         weight_bytes: u64,
@@ -33,7 +33,7 @@ enum Call {
     Remove {
         block: u64,
     },
-    /// One block in so many may not leave; which, is drawn with `salt`.
+    /// One block in `one_stays_in` is not evictable. `salt` selects which.
     Evict {
         one_stays_in: u64,
         salt: u64,
@@ -60,7 +60,7 @@ fn stays(id: BlockId, one_in: u64, salt: u64) -> bool {
     drawn.is_multiple_of(one_in)
 }
 
-/// Holds a policy to what it promises for every sequence of calls.
+/// Compares a policy with its reference implementation on random sequences of calls.
 pub(super) fn check(kind: EvictionKind) {
     let mut runner = TestRunner::new(Config { failure_persistence: None, ..Config::default() });
     let result = runner.run(&vec(call(), 0..CALLS_MAX), |calls| {
