@@ -295,7 +295,7 @@ impl Store {
         }
         let number = self.index.find(id)?;
         let mut stop = self.lease_prefix(number, (want, kind), bytes_max, leases);
-        if leases.is_empty() && stop == Stop::Ceiling {
+        if leases.is_empty() && stop == Stop::LeaseLimit {
             self.arena.take_returns_and_want_more();
             stop = self.lease_prefix(number, (want, kind), bytes_max, leases);
         }
@@ -457,7 +457,7 @@ impl Store {
                 return if sector.in_flight { Stop::InFlight } else { Stop::End };
             }
             let Some(lease) = self.arena.lease(sector.slot, start..stop, kind) else {
-                return Stop::Ceiling;
+                return Stop::LeaseLimit;
             };
             leases.push(lease);
             at += u64::from(stop - start);
@@ -518,7 +518,7 @@ enum Stop {
     /// A sector that is still to be filled.
     InFlight,
     /// A lease limit was reached.
-    Ceiling,
+    LeaseLimit,
 }
 
 impl Stop {
@@ -526,7 +526,7 @@ impl Stop {
     fn without_bytes(self) -> Read {
         match self {
             Stop::InFlight => Read::Filling,
-            Stop::Ceiling => Read::Full,
+            Stop::LeaseLimit => Read::Full,
             Stop::End => Read::Miss,
         }
     }

@@ -17,7 +17,7 @@ mod stage;
 
 use std::rc::Rc;
 
-use model::{Ceilings, Life, Medium, SEGMENT_BYTES, Story};
+use model::{Medium, MemoryLimits, SEGMENT_BYTES, Scenario, StoreRun};
 use nilas_base::ByteRange;
 use nilas_shards::admission::AdmissionKind;
 use nilas_shards::area::{AreaPolicies, NotOnDisk};
@@ -25,9 +25,9 @@ use nilas_shards::carry_over::CarryOverKind;
 use stage::Stage;
 
 /// Generates a test for each function on each of the listed backends.
-macro_rules! on_bodies {
+macro_rules! on_backends {
     ([$($body:ident),*] $claims:tt) => {
-        $(on_bodies!(@one $body $claims);)*
+        $(on_backends!(@one $body $claims);)*
     };
     (@one $body:ident { $($claim:ident),* $(,)? }) => {
         mod $body {
@@ -41,22 +41,22 @@ macro_rules! on_bodies {
     };
 }
 
-on_bodies!([io_uring, epoll, simulated] {
-    what_was_kept_is_read_back_also_after_a_restart,
-    what_is_damaged_is_a_miss,
+on_backends!([io_uring, epoll, simulated] {
+    stored_blocks_are_read_back_after_a_restart,
+    a_corrupt_record_is_a_miss,
     a_summary_that_is_damaged_loses_no_record,
-    what_comes_while_a_store_looks_at_its_device_is_kept_too,
+    blocks_offered_during_recovery_are_stored,
     old_blocks_make_room_and_those_that_are_read_stay,
-    what_is_carried_over_is_for_a_policy_to_say,
-    however_much_is_read_four_fifths_of_what_is_emptied_make_room,
-    where_there_is_no_room_a_scan_is_not_written,
-    where_the_index_is_full_the_oldest_blocks_make_room,
-    a_block_that_is_asked_for_as_anothers_stays,
-    a_segment_that_shows_a_former_life_leaves_nothing_behind,
+    the_policy_decides_what_is_carried_over,
+    reclaiming_frees_four_fifths_however_much_is_read,
+    a_full_area_does_not_admit_a_scan,
+    a_full_index_evicts_the_oldest_blocks,
+    a_read_with_a_colliding_hash_does_not_remove_the_block,
+    a_segment_with_stale_contents_leaves_no_index_entries,
 });
 
 /// Creates a device with the given number of segments.
-type Body = fn(u64) -> Rc<Medium>;
+type Backend = fn(u64) -> Rc<Medium>;
 
 fn io_uring(segments: u64) -> Rc<Medium> {
     Rc::new(Medium::real(Stage::io_uring, segments))
@@ -70,10 +70,10 @@ fn simulated(segments: u64) -> Rc<Medium> {
     Rc::new(Medium::simulated(5, segments))
 }
 
-fn what_was_kept_is_read_back_also_after_a_restart(body: Body) {
+fn stored_blocks_are_read_back_after_a_restart(body: Backend) {
     let medium = body(16);
     for close in [true, false] {
-        let mut life = Life::begin(&medium);
+        let mut life = StoreRun::begin(&medium);
         assert_eq!(life.keep_all(0..20), 20);
         assert_eq!(life.hits(0..20), 20);
         if close {
@@ -82,26 +82,26 @@ fn what_was_kept_is_read_back_also_after_a_restart(body: Body) {
             life.flush();
         }
         life.end();
-        let mut life = Life::begin(&medium);
+        let mut life = StoreRun::begin(&medium);
         assert_eq!(life.recovered.records, 20);
         assert_eq!(life.recovered.unsealed, u32::from(!close));
         assert_eq!(life.hits(0..20), 20, "after a restart");
         assert_eq!(life.hits(20..40), 0);
         life.flush();
         life.end();
-        let mut life = Life::begin(&medium);
+        let mut life = StoreRun::begin(&medium);
         assert_eq!((life.recovered.unsealed, life.hits(0..20)), (0, 20), "recovery has sealed it");
         life.end();
         medium.wipe();
     }
 }
 
-fn what_is_damaged_is_a_miss(body: Body) {
+fn a_corrupt_record_is_a_miss(body: Backend) {
     let medium = body(16);
-    let mut life = Life::begin(&medium);
+    let mut life = StoreRun::begin(&medium);
     life.keep_all(0..20);
     life.close();
-    medium.spoil_everything();
+    medium.corrupt_everything();
     assert_eq!(life.hits(0..20), 0);
     assert_eq!(life.usage().counts.damaged, 20);
     assert_eq!(life.usage().blocks, 0, "what is damaged is forgotten");
@@ -113,9 +113,9 @@ fn what_is_damaged_is_a_miss(body: Body) {
 /// The block that is read repeatedly. There is only one, because a fifth of a segment cannot hold two.
 const HOT: [u32; 1] = [0];
 
-fn old_blocks_make_room_and_those_that_are_read_stay(body: Body) {
+fn old_blocks_make_room_and_those_that_are_read_stay(body: Backend) {
     let medium = body(8);
-    let mut life = Life::begin(&medium);
+    let mut life = StoreRun::begin(&medium);
     life.keep_all(0..8);
     // Many times what the area holds.
     for block in 8..400 {
@@ -130,11 +130,11 @@ fn old_blocks_make_room_and_those_that_are_read_stay(body: Body) {
     life.end();
 }
 
-fn what_is_carried_over_is_for_a_policy_to_say(body: Body) {
+fn the_policy_decides_what_is_carried_over(body: Backend) {
     for carry_over in CarryOverKind::ALL {
         let medium = body(8);
         medium.set_policies(AreaPolicies { carry_over: *carry_over, ..AreaPolicies::default() });
-        let mut life = Life::begin(&medium);
+        let mut life = StoreRun::begin(&medium);
         life.keep_all(0..8);
         // More than twice what the area holds.
         for block in 8..100 {
@@ -150,11 +150,11 @@ fn what_is_carried_over_is_for_a_policy_to_say(body: Body) {
     }
 }
 
-fn however_much_is_read_four_fifths_of_what_is_emptied_make_room(body: Body) {
+fn reclaiming_frees_four_fifths_however_much_is_read(body: Backend) {
     for carry_over in CarryOverKind::ALL {
         let medium = body(8);
         medium.set_policies(AreaPolicies { carry_over: *carry_over, ..AreaPolicies::default() });
-        let mut life = Life::begin(&medium);
+        let mut life = StoreRun::begin(&medium);
         for block in 0..150 {
             life.keep_all(block..block + 1);
             life.hits(block.saturating_sub(20)..block + 1);
@@ -167,15 +167,15 @@ fn however_much_is_read_four_fifths_of_what_is_emptied_make_room(body: Body) {
     }
 }
 
-fn where_there_is_no_room_a_scan_is_not_written(body: Body) {
+fn a_full_area_does_not_admit_a_scan(body: Backend) {
     for admission in AdmissionKind::ALL {
         let medium = body(8);
         medium.set_policies(AreaPolicies { admission: *admission, ..AreaPolicies::default() });
-        let mut life = Life::begin(&medium);
-        assert_eq!(life.bring_all(0..8), 8, "there is room");
-        life.bring_all(8..60);
+        let mut life = StoreRun::begin(&medium);
+        assert_eq!(life.fetch_all(0..8), 8, "there is room");
+        life.fetch_all(8..60);
         let before = life.usage().counts;
-        let (scanned, again) = (life.bring_all(100..160), life.bring_all(100..160));
+        let (scanned, again) = (life.fetch_all(100..160), life.fetch_all(100..160));
         let counts = life.usage().counts;
         assert_eq!(again, 60, "{admission}: what comes again is written");
         if *admission == AdmissionKind::Always {
@@ -189,12 +189,16 @@ fn where_there_is_no_room_a_scan_is_not_written(body: Body) {
     }
 }
 
-fn where_the_index_is_full_the_oldest_blocks_make_room(body: Body) {
+fn a_full_index_evicts_the_oldest_blocks(body: Backend) {
     let medium = body(16);
     // The index can hold only some of the blocks that fit in the area.
-    medium.set_ceilings(Ceilings { index_bytes: 2 << 10, header_bytes: 2 << 10, ..Ceilings::WIDE });
+    medium.set_limits(MemoryLimits {
+        index_bytes: 2 << 10,
+        header_bytes: 2 << 10,
+        ..MemoryLimits::WIDE
+    });
     for first in [0, 200] {
-        let mut life = Life::begin(&medium);
+        let mut life = StoreRun::begin(&medium);
         for block in first..first + 100 {
             life.keep_all(block..block + 1);
             assert_eq!(life.hits(block..block + 1), 1, "block {block}");
@@ -209,16 +213,16 @@ fn a_restart_keeps_the_newest_records_where_the_index_cannot_hold_all() {
     // Before and after the log wraps around; segments hold 127 of these records, and the index about 350.
     for (blocks, is_clean) in [(1000, true), (1000, false), (2600, true)] {
         let medium = simulated(16);
-        medium.set_ceilings(Ceilings { index_bytes: 30 << 10, ..Ceilings::WIDE });
+        medium.set_limits(MemoryLimits { index_bytes: 30 << 10, ..MemoryLimits::WIDE });
         for end in [blocks, blocks + 300] {
-            let mut life = Life::begin(&medium);
+            let mut life = StoreRun::begin(&medium);
             life.keep_first_bytes(if end == blocks { 0..end } else { blocks..end }, 1024);
             let before = life.hits(end - 400..end);
             if is_clean {
                 life.close();
             }
             life.end();
-            let mut life = Life::begin(&medium);
+            let mut life = StoreRun::begin(&medium);
             assert!(before >= 200, "{before} hits before the restart");
             assert_eq!(life.hits(end - before as u32..end), before, "of {end} blocks");
             let usage = life.usage();
@@ -231,12 +235,12 @@ fn a_restart_keeps_the_newest_records_where_the_index_cannot_hold_all() {
     }
 }
 
-fn a_block_that_is_asked_for_as_anothers_stays(body: Body) {
+fn a_read_with_a_colliding_hash_does_not_remove_the_block(body: Backend) {
     let medium = body(16);
     // Whether headers are kept in memory or not.
     for header_bytes in [0, 16 << 10] {
-        medium.set_ceilings(Ceilings { header_bytes, ..Ceilings::WIDE });
-        let mut life = Life::begin(&medium);
+        medium.set_limits(MemoryLimits { header_bytes, ..MemoryLimits::WIDE });
+        let mut life = StoreRun::begin(&medium);
         life.keep_all(0..4);
         for block in 0..4 {
             let read = life.read_as_another(block, ByteRange::new(0, 1000));
@@ -249,9 +253,9 @@ fn a_block_that_is_asked_for_as_anothers_stays(body: Body) {
     }
 }
 
-fn a_segment_that_shows_a_former_life_leaves_nothing_behind(body: Body) {
+fn a_segment_with_stale_contents_leaves_no_index_entries(body: Backend) {
     let medium = body(8);
-    let mut life = Life::begin(&medium);
+    let mut life = StoreRun::begin(&medium);
     life.keep_all(0..60);
     life.close();
     let former = medium.all();
@@ -274,16 +278,16 @@ fn a_segment_that_shows_a_former_life_leaves_nothing_behind(body: Body) {
     life.end();
 }
 
-fn a_summary_that_is_damaged_loses_no_record(body: Body) {
+fn a_summary_that_is_damaged_loses_no_record(body: Backend) {
     let medium = body(16);
     let mut rng = nilas_base::Rng::from_seed(3);
     for _ in 0..20 {
-        let mut life = Life::begin(&medium);
+        let mut life = StoreRun::begin(&medium);
         life.keep_all(0..20);
         life.close();
         life.end();
-        medium.spoil_summaries(&mut rng);
-        let mut life = Life::begin(&medium);
+        medium.corrupt_summaries(&mut rng);
+        let mut life = StoreRun::begin(&medium);
         assert_eq!(life.hits(0..20), 20);
         assert_eq!(life.usage().counts.damaged, 0);
         life.end();
@@ -291,22 +295,22 @@ fn a_summary_that_is_damaged_loses_no_record(body: Body) {
     }
 }
 
-fn what_comes_while_a_store_looks_at_its_device_is_kept_too(body: Body) {
+fn blocks_offered_during_recovery_are_stored(body: Backend) {
     let medium = body(16);
-    let mut life = Life::begin(&medium);
+    let mut life = StoreRun::begin(&medium);
     life.keep_all(0..20);
     life.end();
-    let mut life = Life::begin_keeping(&medium, 20..40);
+    let mut life = StoreRun::begin_keeping(&medium, 20..40);
     assert_eq!(life.hits(0..40), 40);
     life.end();
 }
 
 #[test]
-fn on_whatever_an_area_holds_a_store_begins_and_keeps() {
+fn a_store_starts_and_works_on_arbitrary_contents() {
     for seed in 0..100 {
         let medium = simulated(8);
-        medium.write_whatever(seed);
-        let mut life = Life::begin(&medium);
+        medium.write_garbage(seed);
+        let mut life = StoreRun::begin(&medium);
         // The records that appear to be there are misses, and their space is reused.
         assert_eq!(life.hits(0..60), 0, "seed {seed}");
         life.keep_all(0..20);
@@ -317,8 +321,8 @@ fn on_whatever_an_area_holds_a_store_begins_and_keeps() {
 
 fn on_a_real_device_no_byte_is_wrong(body: fn() -> Stage) {
     let (mut hits, mut damaged) = (0, 0);
-    for seed in seeds(("NILAS_AREA_REAL_FIRST_SEED", "NILAS_AREA_REAL_SEEDS"), REAL_STORIES) {
-        let ending = Story::real(seed, body).play(REAL_STORY_STEPS);
+    for seed in seeds(("NILAS_AREA_REAL_FIRST_SEED", "NILAS_AREA_REAL_SEEDS"), REAL_SCENARIOS) {
+        let ending = Scenario::real(seed, body).play(REAL_SCENARIO_STEPS);
         hits += ending.hits;
         damaged += ending.damaged;
     }
@@ -336,13 +340,13 @@ fn on_a_real_device_no_byte_is_wrong_epoll() {
 }
 
 /// The operations for each seed, in the simulator and on real files.
-const STORY_STEPS: u32 = 400;
-const REAL_STORY_STEPS: u32 = 3000;
+const SCENARIO_STEPS: u32 = 400;
+const REAL_SCENARIO_STEPS: u32 = 3000;
 
 /// The default number of seeds.
-const STORIES: u64 = 15;
-const LONG_STORIES: u64 = 60;
-const REAL_STORIES: u64 = 3;
+const SCENARIOS: u64 = 15;
+const LONG_SCENARIOS: u64 = 60;
+const REAL_SCENARIOS: u64 = 3;
 
 fn seeds((first, count): (&str, &str), count_otherwise: u64) -> std::ops::Range<u64> {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse().ok());
@@ -351,10 +355,14 @@ fn seeds((first, count): (&str, &str), count_otherwise: u64) -> std::ops::Range<
 }
 
 #[test]
-fn a_read_is_one_operation_but_where_its_header_lies_apart_and_is_not_kept() {
+fn a_read_is_one_operation_unless_its_header_is_distant_and_uncached() {
     let medium = simulated(16);
-    medium.set_ceilings(Ceilings { index_bytes: 4 << 10, header_bytes: 2 << 10, ..Ceilings::WIDE });
-    let mut life = Life::begin(&medium);
+    medium.set_limits(MemoryLimits {
+        index_bytes: 4 << 10,
+        header_bytes: 2 << 10,
+        ..MemoryLimits::WIDE
+    });
+    let mut life = StoreRun::begin(&medium);
     life.keep_all(0..20);
     let mut operations = |number, wanted| {
         let before = medium.reads();
@@ -371,18 +379,18 @@ fn a_read_is_one_operation_but_where_its_header_lies_apart_and_is_not_kept() {
 
 #[test]
 fn with_faults_of_every_kind_no_byte_is_wrong() {
-    play_with_faults(STORIES);
+    play_with_faults(SCENARIOS);
 }
 
 fn play_with_faults(count: u64) {
     let (mut hits, mut damaged, mut failures) = (0, 0, 0);
     for seed in seeds(("NILAS_AREA_FIRST_SEED", "NILAS_AREA_SEEDS"), count) {
-        let ending = Story::simulated(seed, true).play(STORY_STEPS);
+        let ending = Scenario::simulated(seed, true).play(SCENARIO_STEPS);
         hits += ending.hits;
         damaged += ending.damaged;
         failures += ending.failures;
     }
-    let share = |whole: u64| whole * count / LONG_STORIES;
+    let share = |whole: u64| whole * count / LONG_SCENARIOS;
     assert!(
         hits > share(1000) && damaged > share(100) && failures > share(100),
         "{hits}, {damaged}, {failures}"
@@ -391,24 +399,24 @@ fn play_with_faults(count: u64) {
 
 #[test]
 fn a_device_that_only_loses_power_loses_only_what_was_not_written() {
-    play_with_power_cuts(STORIES);
+    play_with_power_cuts(SCENARIOS);
 }
 
 fn play_with_power_cuts(count: u64) {
     let mut hits = 0;
     for seed in seeds(("NILAS_AREA_FIRST_SEED", "NILAS_AREA_SEEDS"), count) {
-        let ending = Story::simulated(seed, false).play(STORY_STEPS);
+        let ending = Scenario::simulated(seed, false).play(SCENARIO_STEPS);
         hits += ending.hits;
         assert_eq!(ending.failures, 0, "seed {seed}");
     }
-    assert!(hits > 1000 * count / LONG_STORIES, "{hits}");
+    assert!(hits > 1000 * count / LONG_SCENARIOS, "{hits}");
 }
 
 #[test]
 #[ignore = "long"]
 fn faults_and_power_cuts_with_more_seeds() {
-    play_with_faults(LONG_STORIES);
-    play_with_power_cuts(LONG_STORIES);
+    play_with_faults(LONG_SCENARIOS);
+    play_with_power_cuts(LONG_SCENARIOS);
 }
 
 #[cfg(any(debug_assertions, feature = "mutations"))]
@@ -417,7 +425,7 @@ mod mutations {
 
     use nilas_shards::mutation::DiskMutation;
 
-    use super::{Story, a_summary_that_is_damaged_loses_no_record, simulated};
+    use super::{Scenario, a_summary_that_is_damaged_loses_no_record, simulated};
 
     /// An injected bug must be detected within this many seeds.
     const SEEDS_MAX: u64 = 1000;
@@ -428,14 +436,14 @@ mod mutations {
             DiskMutation::SummaryUnchecked => {
                 a_summary_that_is_damaged_loses_no_record(simulated);
             }
-            _ => drop(Story::simulated(seed, true).play(super::STORY_STEPS)),
+            _ => drop(Scenario::simulated(seed, true).play(super::SCENARIO_STEPS)),
         });
         DiskMutation::plant(None);
         played.is_err()
     }
 
     #[test]
-    fn every_planted_mistake_is_found_within_a_thousand_seeds() {
+    fn every_injected_bug_is_found_within_a_thousand_seeds() {
         for mutation in DiskMutation::ALL {
             let found = (0..SEEDS_MAX).find(|seed| is_found(mutation, *seed));
             assert!(found.is_some(), "{mutation:?} was not found");

@@ -43,7 +43,7 @@ fn a_confined_child() {
 }
 
 #[test]
-fn io_uring_runs_here_and_the_probe_says_so() {
+fn the_probe_reports_that_io_uring_is_available() {
     let report = probe(RingChoice::IoUring, 1).expect("these machines allow io_uring");
     assert_eq!(report.ring, RingBody::IoUring);
     let report = probe(RingChoice::Auto, 1).expect("auto always runs");

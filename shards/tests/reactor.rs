@@ -2,17 +2,17 @@
 //! backend. The modules `disk`, `unix`, `thread` and `simulation` list their tests and backends themselves.
 
 /// Generates a test for each function, which takes a `Stage`, on each of the listed backends.
-macro_rules! on_bodies {
+macro_rules! on_backends {
     ([$($body:ident),*] $claims:tt) => {
-        $(on_bodies!(@one $body $claims);)*
+        $(on_backends!(@one $body $claims);)*
     };
-    (@one $body:ident { $($room:ident::$claim:ident),* $(,)? }) => {
+    (@one $body:ident { $($module:ident::$claim:ident),* $(,)? }) => {
         mod $body {
             $(
                 #[test]
                 fn $claim() {
                     let stage = crate::stage::Stage::$body();
-                    crate::$room::$claim(&stage);
+                    crate::$module::$claim(&stage);
                     stage.end();
                 }
             )*
@@ -39,19 +39,19 @@ mod time;
 #[path = "reactor/unix.rs"]
 mod unix;
 
-on_bodies!([io_uring, epoll, simulated] {
+on_backends!([io_uring, epoll, simulated] {
     stream::bytes_come_back_from_an_echo,
     stream::pipelined_heads_arrive_in_order,
     stream::a_body_follows_its_head_through_a_pause,
     stream::a_big_vectored_send_arrives_whole_at_a_slow_reader,
-    stream::an_end_is_no_bytes,
+    stream::the_end_of_a_stream_is_an_empty_receive,
     stream::a_closed_port_refuses,
     stream::listeners_share_an_address,
     stream::a_reader_that_does_not_read_takes_no_more_buffers,
-    stream::a_send_that_nobody_takes_shows_no_progress_and_can_be_aborted,
+    stream::an_unread_send_shows_no_progress_and_can_be_aborted,
     stream::addresses_of_both_ends_agree,
     cancellation::a_dropped_receive_is_given_back,
-    cancellation::a_dropped_send_tears_the_socket_only,
+    cancellation::a_dropped_send_breaks_only_its_socket,
     cancellation::a_dropped_socket_is_closed_after_its_operations,
     cancellation::a_dropped_accept_loses_no_connection,
     cancellation::a_closed_reactor_has_no_tasks_and_no_operations,
@@ -59,9 +59,9 @@ on_bodies!([io_uring, epoll, simulated] {
     time::timers_fire_in_order,
     time::a_timeout_ends_what_takes_too_long,
     time::many_timers_leave_nothing_behind,
-    mailbox::calls_to_oneself_are_answered,
+    mailbox::a_shard_can_call_itself,
     mailbox::a_full_mailbox_waits_in_order,
-    mailbox::a_dropped_call_gives_its_place_back,
-    mailbox::shards_answer_each_other,
+    mailbox::a_dropped_call_releases_its_slot,
+    mailbox::shards_call_each_other,
     mailbox::a_full_lane_delays_no_other_and_is_reported,
 });

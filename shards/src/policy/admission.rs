@@ -111,12 +111,12 @@ mod tests {
 
     /// When each piece was last fetched, measured in fetched pieces.
     #[derive(Default)]
-    struct Diary {
+    struct History {
         last: BTreeMap<(BlockId, u64), u64>,
         pieces: u64,
     }
 
-    impl Diary {
+    impl History {
         /// Records a fetch, and returns whether its pieces were fetched before.
         fn note(&mut self, block: BlockId, bytes: ByteRange) -> Known {
             let mut ages = Vec::new();
@@ -127,7 +127,7 @@ mod tests {
             }
             let recent = ages.iter().flatten().filter(|age| **age <= PIECES).count();
             match (recent * 2 > ages.len(), ages.iter().flatten().count()) {
-                (true, _) => Known::Lately,
+                (true, _) => Known::Recently,
                 (false, 0) => Known::Never,
                 (false, _) => Known::Partly,
             }
@@ -136,7 +136,7 @@ mod tests {
 
     enum Known {
         /// Most of the pieces were fetched recently.
-        Lately,
+        Recently,
         /// Only some were, or they were fetched long ago.
         Partly,
         Never,
@@ -147,17 +147,17 @@ mod tests {
     const PIECES: u64 = BYTES / 16 * 2;
 
     #[test]
-    fn everything_is_admitted_or_what_the_diary_tells_of() {
+    fn admission_agrees_with_an_exact_history() {
         for kind in AdmissionKind::ALL {
-            let (mut rng, mut diary) = (Rng::from_seed(4), Diary::default());
+            let (mut rng, mut history) = (Rng::from_seed(4), History::default());
             let mut policy = kind.build(BYTES);
             let (mut strangers, mut mistaken) = (0, 0);
             for _ in 0..50_000 {
                 let (block, bytes) = draw(&mut rng);
-                let (known, admits) = (diary.note(block, bytes), policy.admits(block, bytes));
+                let (known, admits) = (history.note(block, bytes), policy.admits(block, bytes));
                 match (kind, known) {
                     (AdmissionKind::Always, _) => assert!(admits),
-                    (AdmissionKind::SecondTouch, Known::Lately) => assert!(admits),
+                    (AdmissionKind::SecondTouch, Known::Recently) => assert!(admits),
                     // The sketch may or may not remember the range.
                     (AdmissionKind::SecondTouch, Known::Partly) => {}
                     (AdmissionKind::SecondTouch, Known::Never) => {
@@ -171,9 +171,9 @@ mod tests {
     }
 
     #[test]
-    fn the_same_calls_give_the_same_answers() {
+    fn admission_is_deterministic() {
         for kind in AdmissionKind::ALL {
-            let answers = || {
+            let decisions = || {
                 let (mut rng, mut policy) = (Rng::from_seed(11), kind.build(BYTES));
                 let mut next = || {
                     let (block, bytes) = draw(&mut rng);
@@ -181,12 +181,12 @@ mod tests {
                 };
                 (0..20_000).map(|_| next()).collect::<Vec<bool>>()
             };
-            assert_eq!(answers(), answers());
+            assert_eq!(decisions(), decisions());
         }
     }
 
     #[test]
-    fn its_memory_is_what_it_was_given_whatever_comes() {
+    fn memory_stays_within_the_budget() {
         for kind in AdmissionKind::ALL {
             let (mut rng, mut policy) = (Rng::from_seed(2), kind.build(BYTES));
             for _ in 0..20_000 {
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_passes_by_and_its_second_round_does_not() {
+    fn a_scan_is_admitted_only_on_its_second_pass() {
         let whole = ByteRange::new(0, PIECE_BYTES);
         let mut policy = AdmissionKind::SecondTouch.build(16 << 10);
         let mut admitted =
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_long_ago_came_never() {
+    fn old_fetches_are_forgotten() {
         let whole = ByteRange::new(0, PIECE_BYTES);
         let mut policy = AdmissionKind::SecondTouch.build(4 << 10);
         let forgotten = (1..100).filter(|round: &u64| {
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_of_one_block_that_come_one_by_one_came_once_each() {
+    fn pieces_of_a_block_are_tracked_separately() {
         let mut policy = AdmissionKind::SecondTouch.build(BYTES);
         let mut admitted = || {
             let pieces = (0..32).map(|at| ByteRange::new(at * PIECE_BYTES, (at + 1) * PIECE_BYTES));

@@ -118,7 +118,7 @@ mod tests {
     }
 
     /// Reads hot and cold blocks. After each read, collects the scores of that block and of another one.
-    fn story(kind: CarryOverKind) -> Vec<u8> {
+    fn scores_of_random_reads(kind: CarryOverKind) -> Vec<u8> {
         let (mut rng, mut policy) = (Rng::from_seed(6), kind.build(BYTES));
         let mut worths = Vec::new();
         for _ in 0..10_000 {
@@ -134,14 +134,14 @@ mod tests {
     }
 
     #[test]
-    fn the_same_calls_give_the_same_answers_in_the_same_memory() {
+    fn scores_are_deterministic_and_memory_is_bounded() {
         for kind in CarryOverKind::ALL {
-            assert_eq!(story(*kind), story(*kind), "{kind}");
+            assert_eq!(scores_of_random_reads(*kind), scores_of_random_reads(*kind), "{kind}");
         }
     }
 
     #[test]
-    fn each_carries_over_what_it_says() {
+    fn each_policy_gives_its_documented_scores() {
         for kind in CarryOverKind::ALL {
             let mut policy = kind.build(BYTES);
             (0..5).for_each(|_| policy.touch(block(1)));
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_frequent_once_is_forgotten_when_others_are() {
+    fn reads_of_other_blocks_age_out_a_frequent_block() {
         let mut policy = CarryOverKind::Frequent.build(BYTES);
         (0..15).for_each(|_| policy.touch(block(1)));
         (0..20_000).for_each(|at| policy.touch(block(2 + at % 100)));

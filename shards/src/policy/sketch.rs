@@ -9,9 +9,9 @@ use crate::store::BlockId;
 const ROWS: usize = 4;
 /// Columns per key in a sketch that compares keys, where a single halving separates a hot key from one seen once. With
 /// eight, a scan of ten times as many keys collides so often that, after a halving, new keys look hotter than hot ones.
-const COLUMNS_TO_WEIGH: usize = 16;
+const COLUMNS_PER_KEY_COMPARING: usize = 16;
 /// Columns per key in a sketch of fixed memory, which should remember as many keys as possible.
-const COLUMNS_TO_REMEMBER: usize = 8;
+const COLUMNS_PER_KEY_FIXED_MEMORY: usize = 8;
 /// Counters saturate at this value.
 pub(crate) const COUNT_MAX: u8 = 15;
 /// All counters are halved after this many counts for each key of capacity.
@@ -31,14 +31,14 @@ pub(crate) struct Sketch {
 impl Sketch {
     /// Creates a sketch for comparing the frequencies of `keys` keys.
     pub(crate) fn for_keys(keys: usize) -> Sketch {
-        Sketch::new(keys, COLUMNS_TO_WEIGH)
+        Sketch::new(keys, COLUMNS_PER_KEY_COMPARING)
     }
 
     /// Creates the largest sketch that fits in `bytes`, or the smallest one if none fits.
     pub(crate) fn within(bytes: u64) -> Sketch {
-        let keys = bytes as usize * COUNTERS_PER_BYTE / (COLUMNS_TO_REMEMBER * ROWS);
+        let keys = bytes as usize * COUNTERS_PER_BYTE / (COLUMNS_PER_KEY_FIXED_MEMORY * ROWS);
         // Round down to a power of two, because `new` would round up.
-        Sketch::new(keys.checked_ilog2().map_or(0, |log| 1 << log), COLUMNS_TO_REMEMBER)
+        Sketch::new(keys.checked_ilog2().map_or(0, |log| 1 << log), COLUMNS_PER_KEY_FIXED_MEMORY)
     }
 
     fn new(keys: usize, columns_per_key: usize) -> Sketch {
@@ -160,7 +160,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_never_says_too_little_before_it_forgets(
+        fn it_never_underestimates_before_a_halving(
             numbers in vec(0_u64..60, 0..159),
             grown in 0_usize..200,
         ) {
@@ -178,14 +178,14 @@ mod tests {
         }
 
         #[test]
-        fn its_memory_is_within_what_it_was_given(bytes in 256_u64..10_000_000) {
+        fn its_memory_is_within_the_budget(bytes in 256_u64..10_000_000) {
             let sketch = Sketch::within(bytes);
             prop_assert!(sketch.memory_bytes() <= bytes && sketch.memory_bytes() * 2 > bytes);
         }
     }
 
     #[test]
-    fn what_was_counted_is_halved_after_so_many_counts() {
+    fn counters_are_halved_at_the_sample_size() {
         let mut sketch = Sketch::for_keys(16);
         for _ in 0..11 {
             sketch.count(key(1));
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_are_seldom_taken_for_what_was_seen() {
+    fn false_positives_are_rare() {
         let mut sketch = Sketch::for_keys(1000);
         (0..1000).for_each(|number| sketch.count(key(number)));
         let mistaken = (1000..11_000).filter(|number| sketch.frequency(key(*number)) > 0).count();

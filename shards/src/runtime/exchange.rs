@@ -22,16 +22,16 @@ use std::sync::Arc;
 use nilas_base::ShardId;
 
 use crate::runtime::reactor::Reactor;
-use mesh::{Mesh, Parcel};
+use mesh::{Mesh, Message};
 use slots::Slots;
 
 /// Calls in flight on [`Lane::Client`] from one shard to another; more wait in the order of their arrival.
 pub const CALLS_IN_FLIGHT_MAX: usize = 512;
 
 /// One shard's end of the mailboxes. Clones share the same state.
-pub struct Exchange<C: Send + 'static>(Rc<Desk<C>>);
+pub struct Exchange<C: Send + 'static>(Rc<State<C>>);
 
-struct Desk<C: Send + 'static> {
+struct State<C: Send + 'static> {
     me: ShardId,
     mesh: Arc<Mesh<C>>,
     /// Holds only the flag, because the reactor owns this state through its hook and a handle would form a cycle.
@@ -49,9 +49,9 @@ type Handler<C> = Rc<dyn Fn(Delivered<C>)>;
 
 /// The reactor's reference to the exchange. The shard serves calls until the reactor closes, even if every [`Exchange`]
 /// has been dropped.
-struct Seated<C: Send + 'static>(Rc<Desk<C>>);
+struct HookGuard<C: Send + 'static>(Rc<State<C>>);
 
-impl<C: Send + 'static> Drop for Seated<C> {
+impl<C: Send + 'static> Drop for HookGuard<C> {
     fn drop(&mut self) {
         // The handler may own a reference to the exchange. Drop it only after the borrow has ended.
         let handler = self.0.handler.take();
@@ -62,16 +62,16 @@ impl<C: Send + 'static> Drop for Seated<C> {
 impl<C: Send + 'static> Exchange<C> {
     /// Creates the mailboxes of `shards` shards, and returns a seat to send to each shard's thread.
     pub fn mesh(shards: usize) -> Vec<ExchangeSeat<C>> {
-        mesh::seats(shards)
+        mesh::create_seats(shards)
     }
 
     fn sit(mesh: Arc<Mesh<C>>, me: ShardId, calls_max: usize, reactor: &Reactor) -> Exchange<C> {
         let slots = |lane: Lane| RefCell::new(Slots::new(lane.calls_max().min(calls_max)));
         let calls = (0..mesh.shards()).map(|_| Lane::ALL.map(slots)).collect();
         let (handler, in_handler_task, immediate_calls_open) = Default::default();
-        mesh.seated(me, reactor.doorbell());
+        mesh.attach(me, reactor.doorbell());
         let closing = reactor.closing_flag();
-        let desk = Rc::new(Desk {
+        let state = Rc::new(State {
             me,
             mesh,
             closing,
@@ -80,9 +80,9 @@ impl<C: Send + 'static> Exchange<C> {
             immediate_calls_open,
             handler,
         });
-        let seated = Seated(Rc::clone(&desk));
-        reactor.add_hook(move || seated.0.collect());
-        Exchange(desk)
+        let guard = HookGuard(Rc::clone(&state));
+        reactor.add_hook(move || guard.0.collect());
+        Exchange(state)
     }
 
     /// This shard.
@@ -114,8 +114,8 @@ impl<C: Send + 'static> Exchange<C> {
             "a handler's task may only make immediate calls, or it could wait for its own slot"
         );
         let slot = slots::reserve(self.0.slots(to, lane)).await;
-        self.0.send(to, Parcel { lane, slot: slot.call(), content: request });
-        slot.answer().await
+        self.0.send(to, Message { lane, slot: slot.call(), content: request });
+        slot.response().await
     }
 
     /// Sends a hint without waiting for a response, or drops it if no slot is free. The returned box is reused for the
@@ -130,7 +130,7 @@ impl<C: Send + 'static> Exchange<C> {
             }
             None => Box::new(notice),
         };
-        self.0.send(to, Parcel { lane, slot, content });
+        self.0.send(to, Message { lane, slot, content });
     }
 
     /// Marks a task as one that a handler may wait for.
@@ -146,27 +146,27 @@ impl<C: Send + 'static> Exchange<C> {
     }
 }
 
-impl<C: Send + 'static> Desk<C> {
+impl<C: Send + 'static> State<C> {
     fn slots(&self, to: ShardId, lane: Lane) -> &RefCell<Slots<C>> {
         &self.calls[to.index()][lane as usize]
     }
 
-    fn send(self: &Rc<Self>, to: ShardId, parcel: Parcel<C>) {
+    fn send(self: &Rc<Self>, to: ShardId, message: Message<C>) {
         if to == self.me {
-            self.deliver(self.me, parcel);
+            self.deliver(self.me, message);
         } else {
-            self.mesh.send_question(self.me, to, parcel);
+            self.mesh.send_request(self.me, to, message);
         }
     }
 
-    fn deliver(self: &Rc<Self>, from: ShardId, parcel: Parcel<C>) {
+    fn deliver(self: &Rc<Self>, from: ShardId, message: Message<C>) {
         // Clone the handler, because it may make a call that re-enters this function, or be replaced.
         let handler = self.handler.borrow().clone();
         let handler = handler.expect("a shard serves before it calls itself");
-        let Parcel { lane, slot, content } = parcel;
+        let Message { lane, slot, content } = message;
         let open = &self.immediate_calls_open;
         let open_before = open.replace(open.get() + usize::from(lane == Lane::Immediate));
-        handler(Delivered { desk: Rc::clone(self), from, lane, slot, content: Some(content) });
+        handler(Delivered { state: Rc::clone(self), from, lane, slot, content: Some(content) });
         assert!(
             open.get() <= open_before,
             "the handler of an immediate call must not defer its reply"
@@ -178,14 +178,15 @@ impl<C: Send + 'static> Desk<C> {
     fn collect(self: &Rc<Self>) -> bool {
         let mut found = false;
         self.mesh.for_each_marked(self.me, |from| {
-            while let Some(Parcel { lane, slot, content }) = self.mesh.take_answer(from, self.me) {
+            while let Some(Message { lane, slot, content }) = self.mesh.take_response(from, self.me)
+            {
                 slots::fill(self.slots(from, lane), slot, content);
                 found = true;
             }
             while self.handler.borrow().is_some()
-                && let Some(question) = self.mesh.take_question(from, self.me)
+                && let Some(request) = self.mesh.take_request(from, self.me)
             {
-                self.deliver(from, question);
+                self.deliver(from, request);
                 found = true;
             }
         });
@@ -207,7 +208,7 @@ impl<C: Send + 'static> fmt::Debug for Exchange<C> {
 
 /// A request on the shard that handles it. The handler reads it, writes the response into it, and replies.
 pub struct Delivered<C: Send + 'static> {
-    desk: Rc<Desk<C>>,
+    state: Rc<State<C>>,
     from: ShardId,
     lane: Lane,
     slot: u32,
@@ -227,14 +228,14 @@ impl<C: Send + 'static> Delivered<C> {
 
     fn send_back(&mut self) {
         let Some(content) = self.content.take() else { return };
-        let Delivered { ref desk, from, lane, slot, .. } = *self;
+        let Delivered { ref state, from, lane, slot, .. } = *self;
         if lane == Lane::Immediate {
-            desk.immediate_calls_open.set(desk.immediate_calls_open.get() - 1);
+            state.immediate_calls_open.set(state.immediate_calls_open.get() - 1);
         }
-        if from == desk.me {
-            slots::fill(desk.slots(from, lane), slot, content);
+        if from == state.me {
+            slots::fill(state.slots(from, lane), slot, content);
         } else {
-            desk.mesh.send_answer(desk.me, from, Parcel { lane, slot, content });
+            state.mesh.send_response(state.me, from, Message { lane, slot, content });
         }
     }
 }
@@ -256,7 +257,7 @@ impl<C: Send + 'static> DerefMut for Delivered<C> {
 impl<C: Send + 'static> Drop for Delivered<C> {
     fn drop(&mut self) {
         // A closing shard drops its handlers' tasks; its callers are closing too.
-        if self.content.is_some() && !self.desk.closing.get() {
+        if self.content.is_some() && !self.state.closing.get() {
             debug_assert!(std::thread::panicking(), "every question is answered");
             self.send_back();
         }

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_starved_operation_begins_again_only_when_fed() {
+    fn a_starved_operation_restarts_only_when_buffers_are_available() {
         let inbox = Inbox::<u8>::new(2);
         inbox.began(TOKEN);
         assert_eq!(inbox.deliver(error(libc::ENOBUFS), false).0, Reaction::Starved);

@@ -18,9 +18,9 @@ impl Signal {
         waiting.into_iter().for_each(Waker::wake);
     }
 
-    /// Waits until `look` returns `Some`.
-    pub(crate) async fn until<T>(&self, mut look: impl FnMut() -> Option<T>) -> T {
-        poll_fn(|context| match look() {
+    /// Waits until `check` returns `Some`.
+    pub(crate) async fn until<T>(&self, mut check: impl FnMut() -> Option<T>) -> T {
+        poll_fn(|context| match check() {
             Some(found) => Poll::Ready(found),
             None => {
                 self.add(context.waker());
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiter_ends_when_it_finds_what_it_waits_for() {
+    fn a_waiter_completes_when_its_condition_holds() {
         let (signal, found) = (Signal::default(), Cell::new(None));
         let mut waits = pin!(signal.until(|| found.get()));
         // In an unoptimised build, a clone of `Waker::noop` may not compare equal to it.
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_signal_is_one_that_comes_afterwards() {
+    fn next_ignores_earlier_signals() {
         let signal = Signal::default();
         signal.raise();
         let mut waits = pin!(signal.next());

@@ -47,7 +47,7 @@ enum Direction {
     #[default]
     Idle,
     Busy,
-    Torn,
+    Broken,
 }
 
 impl Socket {
@@ -285,7 +285,7 @@ impl<'a> Claim<'a> {
                 Ok(Claim(direction))
             }
             Direction::Busy => panic!("one operation at a time in each direction of a socket"),
-            Direction::Torn => Err(io::ErrorKind::BrokenPipe.into()),
+            Direction::Broken => Err(io::ErrorKind::BrokenPipe.into()),
         }
     }
 
@@ -297,7 +297,7 @@ impl<'a> Claim<'a> {
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
         if self.0.get() == Direction::Busy {
-            self.0.set(Direction::Torn);
+            self.0.set(Direction::Broken);
         }
     }
 }

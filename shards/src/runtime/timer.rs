@@ -26,26 +26,26 @@ struct Slot {
     generation: u32,
     deadline: Monotonic,
     arrival: u64,
-    place: usize,
+    position: usize,
     waker: Option<Waker>,
 }
 
 impl Timers {
     /// Adds a timer that wakes `waker` at `deadline`.
     pub(crate) fn insert(&mut self, deadline: Monotonic, waker: Waker) -> TimerKey {
-        let place = self.heap.len();
+        let position = self.heap.len();
         let arrival = self.arrivals;
         self.arrivals += 1;
         let index = self.free.pop().unwrap_or_else(|| {
             let generation = 0;
-            self.slots.push(Slot { generation, deadline, arrival, place, waker: None });
+            self.slots.push(Slot { generation, deadline, arrival, position, waker: None });
             (self.slots.len() - 1) as u32
         });
         let slot = &mut self.slots[index as usize];
-        *slot = Slot { deadline, arrival, place, waker: Some(waker), ..*slot };
+        *slot = Slot { deadline, arrival, position, waker: Some(waker), ..*slot };
         let generation = slot.generation;
         self.heap.push(index);
-        self.sift_up(place);
+        self.sift_up(position);
         TimerKey { index, generation }
     }
 
@@ -66,7 +66,7 @@ impl Timers {
     pub(crate) fn remove(&mut self, key: TimerKey) {
         let slot = &self.slots[key.index as usize];
         if slot.generation == key.generation {
-            self.take(slot.place);
+            self.take(slot.position);
         }
     }
 
@@ -86,12 +86,12 @@ impl Timers {
         self.heap.len()
     }
 
-    fn take(&mut self, place: usize) -> Option<Waker> {
-        let index = self.heap.swap_remove(place);
-        if place < self.heap.len() {
-            self.slots[self.heap[place] as usize].place = place;
-            self.sift_down(place);
-            self.sift_up(place);
+    fn take(&mut self, position: usize) -> Option<Waker> {
+        let index = self.heap.swap_remove(position);
+        if position < self.heap.len() {
+            self.slots[self.heap[position] as usize].position = position;
+            self.sift_down(position);
+            self.sift_up(position);
         }
         let slot = &mut self.slots[index as usize];
         slot.generation = slot.generation.wrapping_add(1);
@@ -99,39 +99,39 @@ impl Timers {
         slot.waker.take()
     }
 
-    fn sift_up(&mut self, mut place: usize) {
-        while place > 0 {
-            let above = (place - 1) / 2;
-            if !self.is_before(place, above) {
+    fn sift_up(&mut self, mut position: usize) {
+        while position > 0 {
+            let parent = (position - 1) / 2;
+            if !self.is_before(position, parent) {
                 return;
             }
-            self.swap(place, above);
-            place = above;
+            self.swap(position, parent);
+            position = parent;
         }
     }
 
-    fn sift_down(&mut self, mut place: usize) {
+    fn sift_down(&mut self, mut position: usize) {
         loop {
-            let left = 2 * place + 1;
+            let left = 2 * position + 1;
             let right = left + 1;
-            let below = if right < self.heap.len() && self.is_before(right, left) {
+            let child = if right < self.heap.len() && self.is_before(right, left) {
                 right
             } else if left < self.heap.len() {
                 left
             } else {
                 return;
             };
-            if !self.is_before(below, place) {
+            if !self.is_before(child, position) {
                 return;
             }
-            self.swap(place, below);
-            place = below;
+            self.swap(position, child);
+            position = child;
         }
     }
 
     fn is_before(&self, one: usize, other: usize) -> bool {
-        let key = |place: usize| {
-            let slot = &self.slots[self.heap[place] as usize];
+        let key = |position: usize| {
+            let slot = &self.slots[self.heap[position] as usize];
             (slot.deadline, slot.arrival)
         };
         key(one) < key(other)
@@ -139,8 +139,8 @@ impl Timers {
 
     fn swap(&mut self, one: usize, other: usize) {
         self.heap.swap(one, other);
-        self.slots[self.heap[one] as usize].place = one;
-        self.slots[self.heap[other] as usize].place = other;
+        self.slots[self.heap[one] as usize].position = one;
+        self.slots[self.heap[other] as usize].position = other;
     }
 }
 
@@ -159,8 +159,8 @@ mod tests {
             let mut keys = Vec::new();
             for arrival in 0..500_u64 {
                 if rng.chance(1, 3) && !keys.is_empty() {
-                    let place = rng.below(keys.len() as u64) as usize;
-                    let (key, entry) = keys.swap_remove(place);
+                    let position = rng.below(keys.len() as u64) as usize;
+                    let (key, entry) = keys.swap_remove(position);
                     timers.remove(key);
                     model.remove(&entry);
                 }

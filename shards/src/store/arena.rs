@@ -289,9 +289,9 @@ impl Arena {
 }
 
 /// The part of a limit that this kind of read may use. It is at least one, so that every read can make progress.
-fn without_small_share(ceiling: u32, kind: ReadKind) -> u32 {
+fn without_small_share(limit: u32, kind: ReadKind) -> u32 {
     match kind {
-        ReadKind::Small => ceiling,
-        ReadKind::Large => (ceiling - ceiling / SMALL_SHARE_DIVISOR).max(1),
+        ReadKind::Small => limit,
+        ReadKind::Large => (limit - limit / SMALL_SHARE_DIVISOR).max(1),
     }
 }

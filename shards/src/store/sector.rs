@@ -76,13 +76,13 @@ impl SectorTable {
         &mut self,
         run: Range<u16>,
         kept: usize,
-        mut tell: impl FnMut(SlotNumber, bool),
+        mut on_slot: impl FnMut(SlotNumber, bool),
     ) {
         let from = self.position(run.start);
         let sectors = &mut self.0[from..from + run.len()];
         for (position, sector) in sectors.iter_mut().enumerate() {
             sector.in_flight = false;
-            tell(sector.slot, position < kept);
+            on_slot(sector.slot, position < kept);
         }
         self.0.drain(from + kept..from + run.len());
     }

@@ -15,7 +15,7 @@ use super::*;
 use crate::io::doorbell::Doorbell;
 use crate::policy::eviction::{EvictionKind, S3Fifo};
 use crate::policy::protection::Protection;
-use policy::Witness;
+use policy::Recorder;
 
 const SECTOR: u64 = 4096;
 const BLOCK: u64 = 8 * SECTOR;
@@ -181,7 +181,7 @@ fn a_slow_device_does_not_change_what_is_evicted() {
 }
 
 #[test]
-fn a_read_gives_the_prefix_that_is_there() {
+fn a_read_returns_the_cached_prefix() {
     let mut store = store(4);
     fill(&mut store, 1, range(0, 2 * SECTOR));
     fill(&mut store, 1, range(3 * SECTOR, 4 * SECTOR));
@@ -259,7 +259,7 @@ fn an_objects_short_tail_is_one_sector() {
 }
 
 #[test]
-fn a_fill_that_breaks_off_keeps_its_whole_sectors_alone() {
+fn an_incomplete_fill_keeps_only_whole_sectors() {
     let mut store = store(4);
     let run = range(0, 2 * SECTOR + 50);
     for (written, kept) in [(SECTOR - 1, 0), (SECTOR + 10, 1), (2 * SECTOR + 49, 2)] {
@@ -337,7 +337,7 @@ fn a_removed_blocks_fill_goes_on_without_effect() {
 }
 
 #[test]
-fn a_permit_that_is_dropped_ends_where_it_stood() {
+fn dropping_a_permit_ends_the_fill_at_its_position() {
     let mut store = store(4);
     let mut permit = store.begin_fill(id(1), range(0, 4 * SECTOR)).expect("there is room");
     store.append(&mut permit, &content(1, range(0, SECTOR + 9)));
@@ -367,7 +367,7 @@ fn a_removed_block_that_is_leased_lives_until_the_last_return() {
 }
 
 #[test]
-fn leases_stop_at_their_ceiling_and_a_return_rings_for_who_waits() {
+fn leases_stop_at_their_limit_and_a_return_wakes_a_waiter() {
     let doorbell = Doorbell::unattached();
     let config =
         StoreConfig { leases_bytes_max: Some(2 * SECTOR), doorbell: doorbell.clone(), ..config(4) };
@@ -410,7 +410,7 @@ fn large_reads_leave_a_share_of_the_leases_to_small_ones() {
 }
 
 #[test]
-fn the_tables_beside_the_smallest_arenas_stay_within_what_is_announced() {
+fn the_tables_of_the_smallest_arenas_stay_within_the_documented_bound() {
     for kind in EvictionKind::ALL {
         for sectors in 2..40 {
             let (budget_bytes, block_bytes) = (sectors * SECTOR, SECTOR);
@@ -427,7 +427,7 @@ fn the_tables_beside_the_smallest_arenas_stay_within_what_is_announced() {
 }
 
 #[test]
-fn the_tables_beside_the_arena_stay_within_what_is_announced() {
+fn the_tables_of_a_large_arena_stay_within_the_documented_bound() {
     for kind in EvictionKind::ALL {
         let config = StoreConfig { budget_bytes: 20_000 * SECTOR, ..config(4) };
         let mut store = Store::new(config, kind.build()).expect("it can be mapped");
@@ -475,8 +475,8 @@ fn leased_memory_does_not_stop_fills() {
 
 #[test]
 fn a_read_in_slices_is_one_use() {
-    let (witness, log) = Witness::around(S3Fifo::new());
-    let mut store = Store::new(config(4), Box::new(witness)).expect("it can be mapped");
+    let (recorder, log) = Recorder::around(S3Fifo::new());
+    let mut store = Store::new(config(4), Box::new(recorder)).expect("it can be mapped");
     let touches = || log.borrow().touches;
     let slices = |store: &mut Store| {
         for sector in 0..8 {
@@ -499,8 +499,8 @@ fn a_read_in_slices_is_one_use() {
 
 #[test]
 fn a_scan_of_several_chunks_of_a_block_is_one_use() {
-    let (witness, log) = Witness::around(S3Fifo::new());
-    let mut store = Store::new(config(4), Box::new(witness)).expect("it can be mapped");
+    let (recorder, log) = Recorder::around(S3Fifo::new());
+    let mut store = Store::new(config(4), Box::new(recorder)).expect("it can be mapped");
     fill(&mut store, 1, range(0, BLOCK));
     for touches in [0, 3] {
         for chunk in [range(0, 100), range(200, SECTOR), range(5 * SECTOR, 6 * SECTOR)] {
@@ -518,7 +518,7 @@ fn a_budget_below_two_blocks_is_refused() {
 }
 
 #[test]
-fn an_index_grows_with_what_is_held_and_not_with_what_passes() {
+fn the_index_does_not_grow_with_evicted_blocks() {
     let mut store = store(8);
     for index in 0..100 {
         fill(&mut store, index, range(0, SECTOR));

@@ -53,7 +53,7 @@ fn forged(number: u32, page: u64) -> Vec<u8> {
 }
 
 /// A random summary, whose records are either consecutive, as required, or at arbitrary positions.
-pub(crate) fn whatever_summary(rng: &mut Rng, life: SegmentHeader) -> Summary {
+pub(crate) fn random_summary(rng: &mut Rng, life: SegmentHeader) -> Summary {
     let (mut page, is_orderly) = (1, rng.chance(1, 2));
     let entries = (0..rng.below(40)).map(|_| {
         let data_bytes = 1 + rng.below(u64::from(RECORD_DATA_BYTES_MAX)) as u32 / 16;

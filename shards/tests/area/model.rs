@@ -17,7 +17,7 @@ use nilas_shards::disk::{AreaPlace, DeviceId, Generation, PAGE_BYTES, SegmentHea
 use nilas_shards::share::ShareId;
 use nilas_shards::{DiskCondition, File, Reactor, SimulatedWorld};
 
-use crate::content::{block, content, identity, whatever_summary};
+use crate::content::{block, content, identity, random_summary};
 use crate::stage::Stage;
 
 pub(crate) const SEGMENT_BYTES: u32 = 1 << 20;
@@ -30,27 +30,31 @@ const READS_MAX: u32 = 100;
 
 /// The memory limits of a store's tables.
 #[derive(Clone, Copy)]
-pub(crate) struct Ceilings {
+pub(crate) struct MemoryLimits {
     pub(crate) index_bytes: u64,
     pub(crate) header_bytes: u64,
     pub(crate) buffer_bytes: u64,
 }
 
-impl Ceilings {
+impl MemoryLimits {
     /// Limits so high that nothing is refused.
-    pub(crate) const WIDE: Ceilings =
-        Ceilings { index_bytes: 64 << 10, header_bytes: 16 << 10, buffer_bytes: 2 << 20 };
+    pub(crate) const WIDE: MemoryLimits =
+        MemoryLimits { index_bytes: 64 << 10, header_bytes: 16 << 10, buffer_bytes: 2 << 20 };
 
     /// For half of the seeds, draws limits that are low enough to be reached. Uses a separate random stream.
-    fn draw(seed: u64) -> Ceilings {
+    fn draw(seed: u64) -> MemoryLimits {
         let mut rng = Rng::from_seed(Rng::from_seed(!seed).next_u64());
         if rng.chance(1, 2) {
-            return Ceilings::WIDE;
+            return MemoryLimits::WIDE;
         }
         let mut one_of = |choices: [u64; 3]| choices[rng.below(3) as usize];
         let index_bytes = one_of([2 << 10, 4 << 10, 64 << 10]);
         let header_bytes = one_of([0, 2 << 10, 16 << 10]);
-        Ceilings { index_bytes, header_bytes, buffer_bytes: one_of([512 << 10, 2 << 20, 8 << 20]) }
+        MemoryLimits {
+            index_bytes,
+            header_bytes,
+            buffer_bytes: one_of([512 << 10, 2 << 20, 8 << 20]),
+        }
     }
 }
 
@@ -71,7 +75,7 @@ fn draw_policies(seed: u64) -> AreaPolicies {
 pub(crate) struct Medium {
     disk: Disk,
     segments: u64,
-    ceilings: Cell<Ceilings>,
+    limits: Cell<MemoryLimits>,
     policies: Cell<AreaPolicies>,
     /// The offset and earlier contents of one segment.
     old: RefCell<Option<(u64, Vec<u8>)>>,
@@ -101,9 +105,9 @@ impl Medium {
     }
 
     fn new(disk: Disk, segments: u64) -> Medium {
-        let (ceilings, has_fences) = (Cell::new(Ceilings::WIDE), Cell::new(true));
+        let (limits, has_fences) = (Cell::new(MemoryLimits::WIDE), Cell::new(true));
         let (policies, old) = (Cell::default(), RefCell::default());
-        let medium = Medium { disk, segments, ceilings, policies, old, has_fences };
+        let medium = Medium { disk, segments, limits, policies, old, has_fences };
         let fence = vec![FENCE; FENCE_BYTES as usize];
         medium.write(0, &fence);
         medium.write(FENCE_BYTES + medium.place().length, &fence);
@@ -119,8 +123,8 @@ impl Medium {
     }
 
     /// Sets the memory limits of stores that start later.
-    pub(crate) fn set_ceilings(&self, ceilings: Ceilings) {
-        self.ceilings.set(ceilings);
+    pub(crate) fn set_limits(&self, limits: MemoryLimits) {
+        self.limits.set(limits);
     }
 
     /// Sets the policies of stores that start later.
@@ -169,7 +173,7 @@ impl Medium {
     }
 
     /// Corrupts every page.
-    pub(crate) fn spoil_everything(&self) {
+    pub(crate) fn corrupt_everything(&self) {
         let mut bytes = self.all();
         bytes.iter_mut().for_each(|byte| *byte ^= 0x11);
         self.put_all(&bytes);
@@ -227,7 +231,7 @@ impl Medium {
     }
 
     /// Flips bits at the ends of the segments, where the summaries are.
-    pub(crate) fn spoil_summaries(&self, rng: &mut Rng) {
+    pub(crate) fn corrupt_summaries(&self, rng: &mut Rng) {
         for segment in 0..self.segments {
             let end = FENCE_BYTES + (segment + 1) * u64::from(SEGMENT_BYTES);
             let mut page = self.read(end - PAGE_BYTES as u64, PAGE_BYTES);
@@ -237,7 +241,7 @@ impl Medium {
     }
 
     /// Writes what a faulty program might: well-formed but meaningless headers and summaries, and random bytes.
-    pub(crate) fn write_whatever(&self, seed: u64) {
+    pub(crate) fn write_garbage(&self, seed: u64) {
         let (mut rng, place) = (Rng::from_seed(seed), self.place());
         for number in 0..self.segments as u32 {
             let begins = FENCE_BYTES + u64::from(number) * u64::from(SEGMENT_BYTES);
@@ -258,7 +262,7 @@ impl Medium {
                 self.write(begins, &life.encode());
             }
             if rng.chance(3, 4) {
-                let summary = whatever_summary(&mut rng, life).encode();
+                let summary = random_summary(&mut rng, life).encode();
                 let end = begins + u64::from(SEGMENT_BYTES);
                 self.write(end - summary.len() as u64, &summary);
             }
@@ -305,32 +309,32 @@ impl Medium {
 }
 
 /// One run of a store, from startup to shutdown.
-pub(crate) struct Life {
+pub(crate) struct StoreRun {
     stage: Stage,
     medium: Rc<Medium>,
     reactor: Reactor,
-    kept: Kept,
+    kept: CheckedStore,
     pub(crate) recovered: Recovered,
 }
 
 /// A store whose memory limits are checked after each operation.
 #[derive(Clone)]
-struct Kept {
+struct CheckedStore {
     area: AreaStore,
-    ceilings: Ceilings,
+    limits: MemoryLimits,
 }
 
-impl Life {
-    pub(crate) fn begin(medium: &Rc<Medium>) -> Life {
-        let mut life = Life::unaware(medium);
+impl StoreRun {
+    pub(crate) fn begin(medium: &Rc<Medium>) -> StoreRun {
+        let mut life = StoreRun::unrecovered(medium);
         life.recovered = life.stage.block_on(life.kept.area.recover());
-        life.kept.check_ceilings();
+        life.kept.check_limits();
         life
     }
 
     /// Starts a store, and offers it blocks during its recovery.
-    pub(crate) fn begin_keeping(medium: &Rc<Medium>, blocks: std::ops::Range<u32>) -> Life {
-        let mut life = Life::unaware(medium);
+    pub(crate) fn begin_keeping(medium: &Rc<Medium>, blocks: std::ops::Range<u32>) -> StoreRun {
+        let mut life = StoreRun::unrecovered(medium);
         let area = life.kept.area.clone();
         life.reactor.spawn(async move {
             area.recover().await;
@@ -340,23 +344,23 @@ impl Life {
     }
 
     /// Creates a store that has not recovered yet.
-    fn unaware(medium: &Rc<Medium>) -> Life {
+    fn unrecovered(medium: &Rc<Medium>) -> StoreRun {
         let stage = medium.stage();
         let reactor = stage.reactor();
-        let ceilings = medium.ceilings.get();
+        let limits = medium.limits.get();
         let config = AreaConfig {
             reactor: reactor.clone(),
             file: medium.handle(),
             place: medium.place(),
             queue: IoQueue::default(),
-            index_bytes_max: ceilings.index_bytes,
-            header_bytes_max: ceilings.header_bytes,
-            buffer_bytes_max: ceilings.buffer_bytes,
+            index_bytes_max: limits.index_bytes,
+            header_bytes_max: limits.header_bytes,
+            buffer_bytes_max: limits.buffer_bytes,
             policies: medium.policies.get(),
         };
-        let kept = Kept { area: AreaStore::new(config, None), ceilings };
+        let kept = CheckedStore { area: AreaStore::new(config, None), limits };
         let recovered = Recovered::default();
-        Life { stage, medium: Rc::clone(medium), reactor, kept, recovered }
+        StoreRun { stage, medium: Rc::clone(medium), reactor, kept, recovered }
     }
 
     /// Offers the blocks and waits until they are written. Returns how many were accepted.
@@ -387,7 +391,7 @@ impl Life {
     }
 
     /// Simulates a fetch of each block, and writes those that are admitted. Returns their number.
-    pub(crate) fn bring_all(&mut self, blocks: std::ops::Range<u32>) -> usize {
+    pub(crate) fn fetch_all(&mut self, blocks: std::ops::Range<u32>) -> usize {
         let mut admitted = 0;
         for number in blocks {
             if self.kept.area.admits(block(number), ByteRange::new(0, 200_000)) {
@@ -465,13 +469,13 @@ impl Life {
 
     /// Stops like a killed process: writes in flight may or may not reach the device.
     pub(crate) fn end(self) {
-        self.kept.check_ceilings();
+        self.kept.check_limits();
         drop(self.kept);
         self.stage.end();
     }
 }
 
-impl Kept {
+impl CheckedStore {
     fn offer(&self, number: u32, range: ByteRange) -> Offered {
         let bytes = content(number, range);
         let (first, second) = bytes.split_at(bytes.len() / 3);
@@ -484,7 +488,7 @@ impl Kept {
             Vec::new(),
             &pieces,
         );
-        self.check_ceilings();
+        self.check_limits();
         offered
     }
 
@@ -496,7 +500,7 @@ impl Kept {
                 return false;
             }
             let read = self.area.read(block(number), &identity(number), wanted).await;
-            self.check_ceilings();
+            self.check_limits();
             if let Ok(bytes) = read {
                 check(number, wanted, &bytes);
                 return true;
@@ -505,12 +509,12 @@ impl Kept {
         panic!("block {number} is found again and again, and cannot be read");
     }
 
-    fn check_ceilings(&self) {
-        let (usage, ceilings) = (self.area.usage(), self.ceilings);
-        assert!(usage.index_bytes <= ceilings.index_bytes, "{usage:?}");
-        let tables_bytes_max = ceilings.index_bytes + ceilings.header_bytes;
+    fn check_limits(&self) {
+        let (usage, limits) = (self.area.usage(), self.limits);
+        assert!(usage.index_bytes <= limits.index_bytes, "{usage:?}");
+        let tables_bytes_max = limits.index_bytes + limits.header_bytes;
         assert!(usage.index_bytes + usage.header_bytes <= tables_bytes_max, "{usage:?}");
-        assert!(usage.buffer_bytes <= ceilings.buffer_bytes, "{usage:?}");
+        assert!(usage.buffer_bytes <= limits.buffer_bytes, "{usage:?}");
         assert!(usage.used_bytes <= usage.area_bytes, "{usage:?}");
     }
 }
@@ -525,7 +529,7 @@ fn check(number: u32, wanted: ByteRange, bytes: &DiskBytes) {
 }
 
 /// A random sequence of operations and restarts on one area.
-pub(crate) struct Story {
+pub(crate) struct Scenario {
     rng: Rng,
     medium: Rc<Medium>,
     /// Whether faults other than crashes are injected.
@@ -534,7 +538,7 @@ pub(crate) struct Story {
 
 /// The totals of a scenario.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Ending {
+pub(crate) struct Totals {
     pub(crate) hits: u64,
     pub(crate) damaged: u64,
     pub(crate) failures: u64,
@@ -551,37 +555,37 @@ enum Step {
     Restart { closes: bool, crashes: bool },
 }
 
-impl Story {
+impl Scenario {
     /// Runs on a real I/O backend, with corruption between and during the operations.
-    pub(crate) fn real(seed: u64, body: fn() -> Stage) -> Story {
+    pub(crate) fn real(seed: u64, body: fn() -> Stage) -> Scenario {
         let mut rng = Rng::from_seed(seed);
         let medium = Rc::new(Medium::real(body, 8 + rng.below(8)));
-        medium.set_ceilings(Ceilings::draw(seed));
+        medium.set_limits(MemoryLimits::draw(seed));
         medium.set_policies(draw_policies(seed));
-        Story { rng, medium, has_damage: true }
+        Scenario { rng, medium, has_damage: true }
     }
 
     /// Runs on a simulated disk, with every kind of fault if `has_damage`, and otherwise with crashes only.
-    pub(crate) fn simulated(seed: u64, has_damage: bool) -> Story {
+    pub(crate) fn simulated(seed: u64, has_damage: bool) -> Scenario {
         let mut rng = Rng::from_seed(seed);
         let medium = Rc::new(Medium::simulated(rng.next_u64(), 8 + rng.below(8)));
-        medium.set_ceilings(Ceilings::draw(seed));
+        medium.set_limits(MemoryLimits::draw(seed));
         medium.set_policies(draw_policies(seed));
-        Story { rng, medium, has_damage }
+        Scenario { rng, medium, has_damage }
     }
 
-    pub(crate) fn play(mut self, steps: u32) -> Ending {
-        let mut ending = Ending::default();
+    pub(crate) fn play(mut self, steps: u32) -> Totals {
+        let mut ending = Totals::default();
         let mut left = steps;
         while left > 0 {
-            let mut life = Life::begin(&self.medium);
+            let mut life = StoreRun::begin(&self.medium);
             let crashes = loop {
                 left = left.saturating_sub(1);
                 let step = if left == 0 { self.last_step() } else { self.step() };
                 if let Some(crashes) = self.act(&mut life, step) {
                     break crashes;
                 }
-                life.kept.check_ceilings();
+                life.kept.check_limits();
             };
             let counts = life.usage().counts;
             ending.hits += counts.hits;
@@ -598,7 +602,7 @@ impl Story {
     }
 
     /// Runs one step. If the step restarts the store, returns whether the device crashes too.
-    fn act(&mut self, life: &mut Life, step: Step) -> Option<bool> {
+    fn act(&mut self, life: &mut StoreRun, step: Step) -> Option<bool> {
         match step {
             Step::Keep(number, range) => {
                 if life.kept.area.admits(block(number), range) {

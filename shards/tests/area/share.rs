@@ -11,15 +11,15 @@ use nilas_shards::protection::Protection;
 use nilas_shards::share::{ShareId, ShareLimits};
 
 use crate::content::block;
-use crate::model::{Life, Medium};
+use crate::model::{Medium, StoreRun};
 
-/// What [`Life::keep_all`] writes of a block. A segment holds five, and twenty segments are in use.
+/// What [`StoreRun::keep_all`] writes of a block. A segment holds five, and twenty segments are in use.
 const RANGE: ByteRange = ByteRange { start: 0, end: 200_000 };
 const SEGMENTS: u64 = 22;
 const TEAM: ShareId = ShareId::new(1);
 
 struct Device {
-    life: Life,
+    life: StoreRun,
     set: AreaSet,
 }
 
@@ -28,7 +28,7 @@ impl Device {
     fn new(carry_over: CarryOverKind, blocks: u32, guaranteed: f64, max: Option<f64>) -> Device {
         let medium = std::rc::Rc::new(Medium::simulated(5, SEGMENTS));
         medium.set_policies(AreaPolicies { admission: AdmissionKind::Always, carry_over });
-        let mut life = Life::begin(&medium);
+        let mut life = StoreRun::begin(&medium);
         life.keep_all(0..blocks);
         let set = AreaSet::new([(0, life.area())]).with_protection(1 << 20);
         set.set_share_limits(&ShareLimits::default().with(TEAM, guaranteed, max));
@@ -79,7 +79,7 @@ fn beside_a_full_guarantee_uploads_give_way_to_warming() {
 }
 
 #[test]
-fn a_guarantee_of_the_whole_device_leaves_room_for_the_log_to_turn() {
+fn a_guarantee_of_the_whole_device_leaves_room_to_reclaim_segments() {
     let mut device = Device::new(CarryOverKind::Touched, 100, 1.0, None);
     device.life.keep_all(100..300);
     assert!(device.held(0..100) >= 70 && device.held(290..300) == 10);

@@ -22,7 +22,7 @@ pub(crate) fn a_dropped_receive_is_given_back(stage: &Stage) {
     stage.until(&reactor, || reactor.operation_count() == 0);
 }
 
-pub(crate) fn a_dropped_send_tears_the_socket_only(stage: &Stage) {
+pub(crate) fn a_dropped_send_breaks_only_its_socket(stage: &Stage) {
     let reactor = stage.reactor();
     stage.block_on(async {
         let (client, server) = connection(&reactor).await;

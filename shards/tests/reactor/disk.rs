@@ -58,7 +58,7 @@ fn leases_are_written_in_their_places_and_returned(stage: &Stage) {
     assert_eq!(store.usage().leased_bytes, 0);
 }
 
-fn one_read_fills_several_buffers_one_behind_the_other(stage: &Stage) {
+fn one_read_fills_several_buffers_in_order(stage: &Stage) {
     let reactor = stage.reactor();
     let file = stage.file(FILE_BYTES);
     let bytes: Vec<u8> = (0..5 * 4096_u32).map(|index| (index % 251) as u8).collect();
@@ -119,7 +119,7 @@ fn a_reactor_that_closes_ends_its_disk_operations(stage: &Stage) {
     assert_eq!((reactor.task_count(), reactor.operation_count()), (0, 0));
 }
 
-fn a_file_of_another_body_is_refused(stage: &Stage) {
+fn a_file_of_another_backend_is_refused(stage: &Stage) {
     let reactor = stage.reactor();
     let file = other_kind(stage);
     stage.block_on(async {
@@ -140,12 +140,12 @@ fn other_kind(stage: &Stage) -> File {
     }
 }
 
-on_bodies!([io_uring, epoll, simulated] {
+on_backends!([io_uring, epoll, simulated] {
     disk::what_is_written_is_read_back,
     disk::leases_are_written_in_their_places_and_returned,
-    disk::one_read_fills_several_buffers_one_behind_the_other,
+    disk::one_read_fills_several_buffers_in_order,
     disk::a_read_ends_at_the_end_of_the_file,
     disk::a_dropped_read_keeps_its_file_and_buffer,
     disk::a_reactor_that_closes_ends_its_disk_operations,
-    disk::a_file_of_another_body_is_refused,
+    disk::a_file_of_another_backend_is_refused,
 });

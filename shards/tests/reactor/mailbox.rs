@@ -14,7 +14,7 @@ struct Sum {
     sum: Option<u64>,
 }
 
-fn question(one: u64, other: u64) -> Box<Sum> {
+fn request(one: u64, other: u64) -> Box<Sum> {
     Box::new(Sum { terms: [one, other], sum: None })
 }
 
@@ -32,34 +32,34 @@ fn exchanges<const N: usize>(stage: &Stage) -> [(Reactor, Exchange<Sum>); N] {
     })
 }
 
-pub(crate) fn calls_to_oneself_are_answered(stage: &Stage) {
+pub(crate) fn a_shard_can_call_itself(stage: &Stage) {
     let [(_reactor, exchange)] = exchanges(stage);
     exchange.serve(add);
     stage.block_on(async {
         for number in 0..1000 {
-            let answer = exchange.call(Lane::Client, exchange.me(), question(number, 1)).await;
-            assert_eq!(answer.sum, Some(number + 1));
+            let response = exchange.call(Lane::Client, exchange.me(), request(number, 1)).await;
+            assert_eq!(response.sum, Some(number + 1));
         }
     });
 }
 
-pub(crate) fn shards_answer_each_other(stage: &Stage) {
+pub(crate) fn shards_call_each_other(stage: &Stage) {
     let shards: [_; 3] = exchanges(stage);
     shards.iter().for_each(|(_, exchange)| exchange.serve(add));
-    let answered = Rc::new(Cell::new(0));
+    let responses = Rc::new(Cell::new(0));
     let each = 4 * CALLS_IN_FLIGHT_MAX as u64;
     for (reactor, exchange) in &shards {
         for number in 0..each {
-            let (exchange, answered) = (exchange.clone(), Rc::clone(&answered));
+            let (exchange, responses) = (exchange.clone(), Rc::clone(&responses));
             let to = ShardId((number % 3) as u16);
             reactor.spawn(async move {
-                let answer = exchange.call(Lane::Client, to, question(number, 5)).await;
-                assert_eq!(answer.sum, Some(number + 5));
-                answered.set(answered.get() + 1);
+                let response = exchange.call(Lane::Client, to, request(number, 5)).await;
+                assert_eq!(response.sum, Some(number + 5));
+                responses.set(responses.get() + 1);
             });
         }
     }
-    stage.until(&shards[0].0, || answered.get() == 3 * each);
+    stage.until(&shards[0].0, || responses.get() == 3 * each);
 }
 
 pub(crate) fn a_full_mailbox_waits_in_order(stage: &Stage) {
@@ -78,21 +78,21 @@ pub(crate) fn a_full_mailbox_waits_in_order(stage: &Stage) {
     for number in 0..calls {
         let (calling, order) = (calling.clone(), Rc::clone(&order));
         caller.spawn(async move {
-            calling.call(Lane::Client, ShardId(1), question(number, 0)).await;
+            calling.call(Lane::Client, ShardId(1), request(number, 0)).await;
             order.borrow_mut().push(number);
         });
     }
     while order.borrow().len() < calls as usize {
         stage.until(&caller, || held.borrow().len() == CALLS_IN_FLIGHT_MAX);
-        let answered = order.borrow().len();
+        let responses = order.borrow().len();
         held.borrow_mut().drain(..).for_each(add);
-        stage.until(&caller, || order.borrow().len() == answered + CALLS_IN_FLIGHT_MAX);
+        stage.until(&caller, || order.borrow().len() == responses + CALLS_IN_FLIGHT_MAX);
     }
     assert_eq!(peak.get(), CALLS_IN_FLIGHT_MAX);
     assert_eq!(*order.borrow(), (0..calls).collect::<Vec<_>>());
 }
 
-pub(crate) fn a_dropped_call_gives_its_place_back(stage: &Stage) {
+pub(crate) fn a_dropped_call_releases_its_slot(stage: &Stage) {
     let [(caller, calling), (_callee, serving)] = exchanges(stage);
     let held = Rc::new(RefCell::new(Vec::new()));
     serving.serve({
@@ -103,7 +103,7 @@ pub(crate) fn a_dropped_call_gives_its_place_back(stage: &Stage) {
         let short = Duration::from_millis(2);
         // Make twice as many calls as there are slots, so that half of them are dropped while they wait for one.
         let calls: Vec<_> = (0..2 * CALLS_IN_FLIGHT_MAX)
-            .map(|_| Box::pin(calling.call(Lane::Client, ShardId(1), question(1, 1))))
+            .map(|_| Box::pin(calling.call(Lane::Client, ShardId(1), request(1, 1))))
             .collect();
         for mut call in calls {
             let _ = caller.timeout(Duration::ZERO, call.as_mut()).await;
@@ -115,8 +115,8 @@ pub(crate) fn a_dropped_call_gives_its_place_back(stage: &Stage) {
     serving.serve(add);
     stage.block_on(async {
         for number in 0..3 * CALLS_IN_FLIGHT_MAX as u64 {
-            let answer = calling.call(Lane::Client, ShardId(1), question(number, 2)).await;
-            assert_eq!(answer.sum, Some(number + 2));
+            let response = calling.call(Lane::Client, ShardId(1), request(number, 2)).await;
+            assert_eq!(response.sum, Some(number + 2));
         }
     });
 }
@@ -132,13 +132,13 @@ pub(crate) fn a_full_lane_delays_no_other_and_is_reported(stage: &Stage) {
     for _ in 0..2 * calls_max + 1 {
         let calling = calling.clone();
         caller.spawn(async move {
-            calling.call(Lane::Background, ShardId(1), question(0, 0)).await;
+            calling.call(Lane::Background, ShardId(1), request(0, 0)).await;
         });
     }
     stage.until(&caller, || held.borrow().len() == calls_max);
     assert_eq!(calling.check_blocked(), 1);
     for lane in [Lane::Client, Lane::Journal, Lane::Immediate] {
-        assert_eq!(stage.block_on(calling.call(lane, ShardId(1), question(1, 2))).sum, Some(3));
+        assert_eq!(stage.block_on(calling.call(lane, ShardId(1), request(1, 2))).sum, Some(3));
     }
     assert_eq!(calling.check_blocked(), 2, "replies on other lanes do not count");
     held.borrow_mut().drain(..).for_each(add);
@@ -159,7 +159,7 @@ fn a_handler_task_cannot_make_a_call_that_waits() {
     stage.block_on(exchange.handler_task(exchange.call(
         Lane::Client,
         exchange.me(),
-        question(1, 2),
+        request(1, 2),
     )));
 }
 
@@ -170,5 +170,5 @@ fn the_handler_of_an_immediate_call_cannot_defer_its_reply() {
     let [(_reactor, exchange)] = exchanges(&stage);
     let held = RefCell::new(Vec::new());
     exchange.serve(move |call| held.borrow_mut().push(call));
-    stage.block_on(exchange.call(Lane::Immediate, exchange.me(), question(1, 2)));
+    stage.block_on(exchange.call(Lane::Immediate, exchange.me(), request(1, 2)));
 }

@@ -31,10 +31,10 @@ fn play(seed: u64) -> (u64, Vec<TraceEvent>) {
                         && !received.is_empty()
                     {
                         let to = ShardId(u16::from(received[0] % 2));
-                        let answer =
+                        let response =
                             exchange.call(Lane::Client, to, Box::new(received.len() as u64)).await;
                         // A client may close before it has read the response to its last request.
-                        if send(&socket, &answer.to_le_bytes()).await.is_err() {
+                        if send(&socket, &response.to_le_bytes()).await.is_err() {
                             return;
                         }
                     }
@@ -48,8 +48,8 @@ fn play(seed: u64) -> (u64, Vec<TraceEvent>) {
             let mut rng = Rng::from_seed(number);
             let client = clients.connect(address).await.expect("two listen");
             for _ in 0..20 {
-                let question = vec![number as u8; 1 + rng.below(5000) as usize];
-                send(&client, &question).await.expect("it is open");
+                let request = vec![number as u8; 1 + rng.below(5000) as usize];
+                send(&client, &request).await.expect("it is open");
                 receive(&client, 8).await;
                 clients.sleep(Duration::from_micros(rng.below(1000))).await;
             }

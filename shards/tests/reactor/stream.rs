@@ -30,9 +30,9 @@ pub(crate) fn bytes_come_back_from_an_echo(stage: &Stage) {
     stage.block_on(async {
         let client = reactor.connect(address).await.expect("the server listens");
         for length in [1, 10, 4096, 5000] {
-            let question: Vec<u8> = (0..length).map(|index| index as u8).collect();
-            assert_eq!(send(&client, &question).await.expect("it is open"), length);
-            assert_eq!(receive(&client, length).await, question);
+            let request: Vec<u8> = (0..length).map(|index| index as u8).collect();
+            assert_eq!(send(&client, &request).await.expect("it is open"), length);
+            assert_eq!(receive(&client, length).await, request);
         }
     });
 }
@@ -118,7 +118,7 @@ pub(crate) fn a_big_vectored_send_arrives_whole_at_a_slow_reader(stage: &Stage) 
     });
 }
 
-pub(crate) fn an_end_is_no_bytes(stage: &Stage) {
+pub(crate) fn the_end_of_a_stream_is_an_empty_receive(stage: &Stage) {
     let reactor = stage.reactor();
     stage.block_on(async {
         let (client, server) = connection(&reactor).await;
@@ -191,7 +191,7 @@ pub(crate) fn a_reader_that_does_not_read_takes_no_more_buffers(stage: &Stage) {
     });
 }
 
-pub(crate) fn a_send_that_nobody_takes_shows_no_progress_and_can_be_aborted(stage: &Stage) {
+pub(crate) fn an_unread_send_shows_no_progress_and_can_be_aborted(stage: &Stage) {
     let reactor = stage.reactor();
     stage.block_on(async {
         let (client, server) = connection(&reactor).await;

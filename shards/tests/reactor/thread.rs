@@ -55,12 +55,12 @@ impl Shard {
 
 fn a_foreign_thread_wakes_a_sleeper(body: RingBody) {
     let reactor = reactor(body);
-    let (ask, mut asked) = tokio::sync::mpsc::channel::<u64>(4);
-    let (answer, answered) = mpsc::channel();
-    let asker = std::thread::spawn(move || {
+    let (sender, mut receiver) = tokio::sync::mpsc::channel::<u64>(4);
+    let (response, responses) = mpsc::channel();
+    let client_thread = std::thread::spawn(move || {
         for number in 0..200 {
-            ask.blocking_send(number).expect("the shard listens");
-            assert_eq!(answered.recv().expect("the shard answers"), number);
+            sender.blocking_send(number).expect("the shard listens");
+            assert_eq!(responses.recv().expect("the shard answers"), number);
             if number % 10 == 0 {
                 // Long enough for the shard to fall asleep.
                 std::thread::park_timeout(Duration::from_millis(1));
@@ -68,29 +68,29 @@ fn a_foreign_thread_wakes_a_sleeper(body: RingBody) {
         }
     });
     reactor.block_on(async {
-        while let Some(number) = asked.recv().await {
-            answer.send(number).expect("the thread waits");
+        while let Some(number) = receiver.recv().await {
+            response.send(number).expect("the thread waits");
         }
     });
-    asker.join().expect("the thread's assertions hold");
+    client_thread.join().expect("the thread's assertions hold");
     reactor.close();
 }
 
 fn a_task_is_woken_from_another_thread(body: RingBody) {
-    let (ask, mut asked) = tokio::sync::mpsc::channel::<tokio::sync::oneshot::Sender<u64>>(1);
+    let (sender, mut receiver) = tokio::sync::mpsc::channel::<tokio::sync::oneshot::Sender<u64>>(1);
     let shard = Shard::start(body, move |reactor| {
         reactor.spawn(async move {
             let mut count = 0;
-            while let Some(answer) = asked.recv().await {
+            while let Some(response) = receiver.recv().await {
                 count += 1;
-                answer.send(count).expect("the test waits");
+                response.send(count).expect("the test waits");
             }
         });
     });
     for number in 1..=200 {
-        let (answer, answered) = tokio::sync::oneshot::channel();
-        ask.blocking_send(answer).expect("the shard listens");
-        assert_eq!(answered.blocking_recv().expect("the shard answers"), number);
+        let (response, responses) = tokio::sync::oneshot::channel();
+        sender.blocking_send(response).expect("the shard listens");
+        assert_eq!(responses.blocking_recv().expect("the shard answers"), number);
     }
     shard.end();
 }
@@ -104,7 +104,7 @@ fn a_sleeping_shard_stops_at_once(body: RingBody) {
     }
 }
 
-fn serve_and_call(seat: ExchangeSeat<u64>, reactor: &Reactor, answered: &Arc<AtomicU64>) {
+fn serve_and_call(seat: ExchangeSeat<u64>, reactor: &Reactor, responses: &Arc<AtomicU64>) {
     let exchange = seat.sit(reactor);
     exchange.serve(|mut delivered: Delivered<u64>| {
         *delivered *= 2;
@@ -112,35 +112,35 @@ fn serve_and_call(seat: ExchangeSeat<u64>, reactor: &Reactor, answered: &Arc<Ato
     });
     let to = ShardId(1 - exchange.me().0);
     for number in 0..20 * CALLS_IN_FLIGHT_MAX as u64 {
-        let (exchange, answered) = (exchange.clone(), Arc::clone(answered));
+        let (exchange, responses) = (exchange.clone(), Arc::clone(responses));
         reactor.spawn(async move {
             for round in 0..10 {
-                let answer = exchange.call(Lane::Client, to, Box::new(number + round)).await;
-                assert_eq!(*answer, 2 * (number + round));
-                answered.fetch_add(1, Ordering::Relaxed);
+                let response = exchange.call(Lane::Client, to, Box::new(number + round)).await;
+                assert_eq!(*response, 2 * (number + round));
+                responses.fetch_add(1, Ordering::Relaxed);
             }
         });
     }
 }
 
-fn shards_on_threads_answer_each_other(body: RingBody) {
-    let answered = Arc::new(AtomicU64::new(0));
+fn shards_on_threads_call_each_other(body: RingBody) {
+    let responses = Arc::new(AtomicU64::new(0));
     let shards: Vec<_> = Exchange::<u64>::mesh(2)
         .into_iter()
         .map(|seat| {
-            let answered = Arc::clone(&answered);
-            Shard::start(body, move |reactor| serve_and_call(seat, reactor, &answered))
+            let responses = Arc::clone(&responses);
+            Shard::start(body, move |reactor| serve_and_call(seat, reactor, &responses))
         })
         .collect();
     let waiting = reactor(body);
     let all = 2 * 20 * 10 * CALLS_IN_FLIGHT_MAX as u64;
     waiting.block_on(async {
-        let answers = async {
-            while answered.load(Ordering::Relaxed) < all {
+        let all_responses = async {
+            while responses.load(Ordering::Relaxed) < all {
                 waiting.sleep(Duration::from_millis(1)).await;
             }
         };
-        waiting.timeout(Duration::from_secs(60), answers).await.expect("no call is lost");
+        waiting.timeout(Duration::from_secs(60), all_responses).await.expect("no call is lost");
     });
     shards.into_iter().for_each(Shard::end);
 }
@@ -229,7 +229,7 @@ on_threads! {
     a_foreign_thread_wakes_a_sleeper,
     a_task_is_woken_from_another_thread,
     a_sleeping_shard_stops_at_once,
-    shards_on_threads_answer_each_other,
+    shards_on_threads_call_each_other,
     starved_sockets_receive_when_buffers_come_back,
     held_heads_do_not_starve_others,
     a_pinned_shard_runs_on_its_core,

@@ -51,13 +51,13 @@ fn bytes_pass_both_ways_and_the_peer_is_a_process(stage: &Stage) {
         let unsupported = server.local_address().expect_err("a Unix socket has no address");
         assert_eq!(unsupported.kind(), ErrorKind::Unsupported);
         for length in [1, 10, 5000, 60_000] {
-            let question: Vec<u8> = (0..length).map(|index| index as u8).collect();
-            client.write_all(&question).expect("it is open");
-            assert_eq!(receive(&server, length).await, question);
-            assert_eq!(send(&server, &question).await.expect("it is open"), length);
-            let mut answer = vec![0; length];
-            client.read_exact(&mut answer).expect("it was sent");
-            assert_eq!(answer, question);
+            let request: Vec<u8> = (0..length).map(|index| index as u8).collect();
+            client.write_all(&request).expect("it is open");
+            assert_eq!(receive(&server, length).await, request);
+            assert_eq!(send(&server, &request).await.expect("it is open"), length);
+            let mut response = vec![0; length];
+            client.read_exact(&mut response).expect("it was sent");
+            assert_eq!(response, request);
         }
         client.write_all(b"HEADbody").expect("it is open");
         assert_eq!(receive(&server, 8).await, b"HEADbody");
@@ -105,7 +105,7 @@ fn begin_send(reactor: &Reactor, server: &Rc<Socket>, length: usize) -> Rc<Cell<
     ended
 }
 
-fn a_send_that_nobody_takes_shows_no_progress_and_can_be_aborted(stage: &Stage) {
+fn an_unread_send_shows_no_progress_and_can_be_aborted(stage: &Stage) {
     let (reactor, place) = (stage.reactor(), Place::new());
     stage.block_on(async {
         let (mut client, server) = place.connection(&reactor).await;
@@ -132,7 +132,7 @@ fn a_send_that_nobody_takes_shows_no_progress_and_can_be_aborted(stage: &Stage) 
     });
 }
 
-fn a_client_that_is_gone_ends_what_is_sent_to_it(stage: &Stage) {
+fn a_send_ends_when_its_client_disconnects(stage: &Stage) {
     let (reactor, place) = (stage.reactor(), Place::new());
     stage.block_on(async {
         let (client, server) = place.connection(&reactor).await;
@@ -184,16 +184,16 @@ fn every_connection_of_a_shared_listener_is_accepted_once(stage: &Stage) {
     }
 }
 
-on_bodies!([io_uring, epoll] {
+on_backends!([io_uring, epoll] {
     unix::bytes_pass_both_ways_and_the_peer_is_a_process,
     unix::a_big_send_arrives_whole_at_a_slow_reader,
-    unix::a_send_that_nobody_takes_shows_no_progress_and_can_be_aborted,
-    unix::a_client_that_is_gone_ends_what_is_sent_to_it,
+    unix::an_unread_send_shows_no_progress_and_can_be_aborted,
+    unix::a_send_ends_when_its_client_disconnects,
     unix::every_connection_of_a_shared_listener_is_accepted_once,
 });
 
 #[test]
-fn the_simulated_body_refuses_unix_sockets() {
+fn the_simulated_backend_refuses_unix_sockets() {
     let (stage, place) = (Stage::simulated(), Place::new());
     let refused = stage.reactor().listen_unix(place.bound).err().expect("there are none");
     assert_eq!(refused.kind(), ErrorKind::Unsupported);

@@ -1,7 +1,7 @@
 //! Tests that a crash keeps all synced data. Unsynced writes are kept, lost or torn as the seed determines, and
 //! operations in flight fail.
 
-use crate::scene::Scene;
+use crate::scene::Fixture;
 use nilas_shards::{Buffer, DiskCondition, DiskEvents};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,7 +10,7 @@ const SECTOR: usize = 512;
 const WRITE: usize = 8 * SECTOR;
 
 /// Returns a bitmap of the first `count` sectors that hold the written data.
-fn sectors_there(scene: &Scene, count: usize) -> u64 {
+fn sectors_there(scene: &Fixture, count: usize) -> u64 {
     let bytes = scene.bytes();
     let sectors = bytes.chunks(SECTOR).take(count);
     sectors.enumerate().map(|(at, sector)| u64::from(sector == [1; SECTOR]) << at).sum()
@@ -19,7 +19,7 @@ fn sectors_there(scene: &Scene, count: usize) -> u64 {
 #[test]
 fn what_was_synced_stays() {
     for seed in 0..100 {
-        let scene = Scene::new(seed);
+        let scene = Fixture::new(seed);
         scene.write(0, &[1; WRITE]).expect("no fault");
         scene.sync().expect("no fault");
         scene.write(WRITE as u64, &[2; WRITE]).expect("no fault");
@@ -34,7 +34,7 @@ fn unsynced_writes_are_kept_lost_or_torn_in_any_subset() {
     let mut outcomes = BTreeSet::new();
     let mut total = DiskEvents::default();
     for seed in 0..400 {
-        let scene = Scene::new(seed);
+        let scene = Fixture::new(seed);
         for write in 0..3 {
             scene.write(write * WRITE as u64, &[1; WRITE]).expect("no fault");
         }
@@ -58,7 +58,7 @@ fn unsynced_writes_are_kept_lost_or_torn_in_any_subset() {
 #[test]
 fn a_tear_takes_any_sectors() {
     let torn = (0..400).map(|seed| {
-        let scene = Scene::new(seed);
+        let scene = Fixture::new(seed);
         scene.write(0, &[1; 4 * SECTOR]).expect("no fault");
         scene.crash();
         sectors_there(&scene, 4)
@@ -67,9 +67,9 @@ fn a_tear_takes_any_sectors() {
 }
 
 #[test]
-fn of_two_writes_to_one_place_any_may_be_left() {
+fn either_of_two_overlapping_writes_may_survive() {
     let left = (0..100).map(|seed| {
-        let scene = Scene::new(seed);
+        let scene = Fixture::new(seed);
         scene.write(0, &[1; SECTOR]).expect("no fault");
         scene.sync().expect("no fault");
         scene.write(0, &[2; SECTOR]).expect("no fault");
@@ -86,7 +86,7 @@ fn a_sync_covers_no_write_that_ended_after_it_began() {
     let slow_sync = DiskCondition { sync_delay_us_max: 1_000_000, ..Default::default() };
     let mut lost = 0;
     for seed in 0..100 {
-        let scene = Scene::new(seed);
+        let scene = Fixture::new(seed);
         scene.world.set_disk(&scene.file, slow_sync);
         let (reactor, file) = (scene.reactor.clone(), scene.file.clone());
         reactor.clone().spawn(async move { reactor.sync(&file).await.expect("no fault") });
@@ -101,10 +101,10 @@ fn a_sync_covers_no_write_that_ended_after_it_began() {
 }
 
 #[test]
-fn what_a_failed_sync_has_lost_no_later_sync_brings_back() {
+fn a_later_sync_does_not_recover_what_a_failed_one_lost() {
     let mut lost = 0;
     for seed in 0..100 {
-        let scene = Scene::new(seed);
+        let scene = Fixture::new(seed);
         scene.write(0, &[1; SECTOR]).expect("no fault");
         let fails = DiskCondition { sync_error_one_in: Some(1), ..Default::default() };
         scene.world.set_disk(&scene.file, fails);
@@ -124,7 +124,7 @@ fn what_a_failed_sync_has_lost_no_later_sync_brings_back() {
 fn writes_in_flight_at_a_crash_land_in_part_and_fail() {
     let mut outcomes = [0; 3];
     for seed in 0..200 {
-        let scene = Scene::new(seed);
+        let scene = Fixture::new(seed);
         scene.begin_write(0, vec![1; WRITE]);
         scene.crash();
         outcomes[match sectors_there(&scene, 8) {
@@ -141,7 +141,7 @@ fn writes_in_flight_at_a_crash_land_in_part_and_fail() {
 
 #[test]
 fn operations_in_flight_at_a_crash_fail_with_eio() {
-    let scene = Scene::new(1);
+    let scene = Fixture::new(1);
     let (reactor, file) = (&scene.reactor, &scene.file);
     let read = reactor.read_at(file, Buffer::with_capacity(512), 0);
     let write = reactor.write_at(file, Buffer::from_vec(vec![1; 512]), 0);
@@ -164,7 +164,7 @@ fn operations_in_flight_at_a_crash_fail_with_eio() {
 fn a_dropped_write_is_withdrawn_or_goes_on() {
     let mut went_on = 0;
     for seed in 0..100 {
-        let scene = Scene::new(seed);
+        let scene = Fixture::new(seed);
         let write = scene.reactor.write_at(&scene.file, Buffer::from_vec(vec![1; WRITE]), 0);
         let timed_out = scene.reactor.timeout(Duration::ZERO, write);
         assert!(scene.world.block_on(timed_out).is_err());
@@ -181,7 +181,7 @@ fn a_dropped_write_is_withdrawn_or_goes_on() {
 #[test]
 fn damage_stays_whatever_a_crash_does() {
     for seed in 0..50 {
-        let scene = Scene::new(seed);
+        let scene = Fixture::new(seed);
         scene.write(0, &[1; WRITE]).expect("no fault");
         scene.world.overwrite_disk(&scene.file, 100, &[9; 1000]);
         assert_eq!(scene.read(100, 1000).expect("no fault"), [9; 1000]);

@@ -1,7 +1,7 @@
 //! Tests that each disk fault occurs when it is enabled, has its documented effect, and is counted. The faults
 //! include errors, corruption, misdirected and short operations, and stalls.
 
-use crate::scene::{DISK_BYTES, Scene};
+use crate::scene::{DISK_BYTES, Fixture};
 use nilas_shards::{Buffer, DiskCondition, SimulatedWorld};
 use std::time::Duration;
 
@@ -23,8 +23,8 @@ fn errno(result: std::io::Result<impl std::fmt::Debug>) -> Option<i32> {
 }
 
 #[test]
-fn a_disk_in_good_health_gives_back_what_was_written() {
-    let scene = Scene::new(1);
+fn a_healthy_disk_returns_what_was_written() {
+    let scene = Fixture::new(1);
     assert_eq!(scene.read(100, 1000).expect("no fault"), vec![0; 1000]);
     assert_eq!(scene.write(4096, &pages(3)).expect("no fault"), 3 * PAGE);
     scene.sync().expect("no fault");
@@ -36,7 +36,7 @@ fn a_disk_in_good_health_gives_back_what_was_written() {
 
 #[test]
 fn a_disk_does_not_grow() {
-    let scene = Scene::new(1);
+    let scene = Fixture::new(1);
     assert_eq!(scene.write(DISK_BYTES - 512, &[1; 1024]).expect("half fits"), 512);
     assert_eq!(errno(scene.write(DISK_BYTES, &[1; 512])), Some(libc::ENOSPC));
     assert_eq!(errno(scene.write(u64::MAX, &[1; 512])), Some(libc::ENOSPC));
@@ -46,7 +46,7 @@ fn a_disk_does_not_grow() {
 
 #[test]
 fn reads_fail() {
-    let scene = Scene::under(DiskCondition { read_error_one_in: ALWAYS, ..Default::default() });
+    let scene = Fixture::under(DiskCondition { read_error_one_in: ALWAYS, ..Default::default() });
     scene.write(0, &pages(1)).expect("writes do not fail");
     assert_eq!(errno(scene.read(0, PAGE)), Some(libc::EIO));
     assert_eq!(scene.events().read_errors, 1);
@@ -54,7 +54,7 @@ fn reads_fail() {
 
 #[test]
 fn a_write_that_fails_may_have_written_a_part() {
-    let scene = Scene::under(DiskCondition { write_error_one_in: ALWAYS, ..Default::default() });
+    let scene = Fixture::under(DiskCondition { write_error_one_in: ALWAYS, ..Default::default() });
     let mut written = [0; 3];
     for number in 1..=100_u8 {
         let before = scene.bytes();
@@ -70,7 +70,7 @@ fn a_write_that_fails_may_have_written_a_part() {
 
 #[test]
 fn a_full_disk_writes_nothing() {
-    let scene = Scene::under(DiskCondition { no_space_one_in: ALWAYS, ..Default::default() });
+    let scene = Fixture::under(DiskCondition { no_space_one_in: ALWAYS, ..Default::default() });
     assert_eq!(errno(scene.write(0, &pages(1))), Some(libc::ENOSPC));
     assert_eq!(scene.bytes(), vec![0; DISK_BYTES as usize]);
     assert_eq!(scene.events().no_space, 1);
@@ -78,7 +78,7 @@ fn a_full_disk_writes_nothing() {
 
 #[test]
 fn a_flipped_bit_is_gone_at_the_next_read() {
-    let scene = Scene::new(3);
+    let scene = Fixture::new(3);
     scene.write(0, &pages(2)).expect("no fault yet");
     let flips = DiskCondition { flip_one_in: ALWAYS, ..Default::default() };
     scene.world.set_disk(&scene.file, flips);
@@ -92,7 +92,7 @@ fn a_flipped_bit_is_gone_at_the_next_read() {
 
 #[test]
 fn a_rotten_bit_stays() {
-    let scene = Scene::new(4);
+    let scene = Fixture::new(4);
     scene.write(0, &pages(2)).expect("no fault yet");
     scene.world.set_disk(&scene.file, DiskCondition { rot_one_in: ALWAYS, ..Default::default() });
     let read = scene.read(0, 2 * PAGE).expect("it is not noticed");
@@ -106,7 +106,7 @@ fn a_rotten_bit_stays() {
 
 #[test]
 fn a_misdirected_read_gives_whole_pages_of_another_place() {
-    let scene = Scene::new(5);
+    let scene = Fixture::new(5);
     scene.write(0, &pages(16)).expect("no fault yet");
     let misdirects = DiskCondition { misdirected_read_one_in: ALWAYS, ..Default::default() };
     scene.world.set_disk(&scene.file, misdirects);
@@ -126,8 +126,8 @@ fn a_misdirected_read_gives_whole_pages_of_another_place() {
 }
 
 #[test]
-fn a_misdirected_write_leaves_its_place_and_spoils_another() {
-    let scene = Scene::new(6);
+fn a_misdirected_write_misses_its_target_and_corrupts_another() {
+    let scene = Fixture::new(6);
     let misdirects = DiskCondition { misdirected_write_one_in: ALWAYS, ..Default::default() };
     scene.world.set_disk(&scene.file, misdirects);
     for number in 1..=20_u8 {
@@ -143,7 +143,7 @@ fn a_misdirected_write_leaves_its_place_and_spoils_another() {
 
 #[test]
 fn operations_may_be_short_by_sectors() {
-    let scene = Scene::under(DiskCondition {
+    let scene = Fixture::under(DiskCondition {
         short_read_one_in: ALWAYS,
         short_write_one_in: ALWAYS,
         ..Default::default()
@@ -161,7 +161,7 @@ fn operations_may_be_short_by_sectors() {
 
 #[test]
 fn a_stall_takes_seconds() {
-    let scene = Scene::under(DiskCondition { stall_one_in: ALWAYS, ..Default::default() });
+    let scene = Fixture::under(DiskCondition { stall_one_in: ALWAYS, ..Default::default() });
     let begin = scene.world.clock().now();
     for _ in 0..10 {
         scene.read(0, PAGE).expect("it ends");
@@ -174,7 +174,7 @@ fn a_stall_takes_seconds() {
 
 #[test]
 fn a_disk_may_ask_for_alignment() {
-    let scene = Scene::under(DiskCondition { alignment_bytes: 512, ..Default::default() });
+    let scene = Fixture::under(DiskCondition { alignment_bytes: 512, ..Default::default() });
     assert_eq!(errno(scene.read(100, 512)), Some(libc::EINVAL));
     assert_eq!(errno(scene.read(512, 100)), Some(libc::EINVAL));
     assert_eq!(errno(scene.write(1, &[1; 512])), Some(libc::EINVAL));
@@ -188,7 +188,7 @@ fn a_disk_may_ask_for_alignment() {
 
 #[test]
 fn each_disk_has_its_own_condition_and_bytes() {
-    let scene = Scene::new(8);
+    let scene = Fixture::new(8);
     let other = scene.world.create_file(4096);
     scene
         .world
@@ -202,7 +202,7 @@ fn each_disk_has_its_own_condition_and_bytes() {
 
 #[test]
 #[should_panic(expected = "a file is used in its own world")]
-fn a_file_of_another_world_is_a_mistake() {
+fn using_a_file_of_another_world_is_a_bug() {
     let file = SimulatedWorld::new(1).create_file(512);
     SimulatedWorld::new(2).disk_bytes(&file);
 }

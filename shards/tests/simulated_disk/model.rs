@@ -1,7 +1,7 @@
 //! A reference model of a disk, which tracks for each sector what reads return and what a crash may leave, and a
 //! harness that compares a simulated disk with it after every step.
 
-use crate::scene::{DISK_BYTES, Scene};
+use crate::scene::{DISK_BYTES, Fixture};
 use nilas_shards::DiskCondition;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +22,7 @@ struct Sector {
 }
 
 pub(crate) struct Harness {
-    scene: Scene,
+    scene: Fixture,
     sectors: Vec<Sector>,
     writes: Stamp,
 }
@@ -42,7 +42,7 @@ fn stamps(bytes: &[u8]) -> Vec<Stamp> {
     sectors.map(stamp).collect()
 }
 
-impl Scene {
+impl Fixture {
     fn stamps(&self) -> Vec<Stamp> {
         stamps(&self.bytes())
     }
@@ -51,7 +51,7 @@ impl Scene {
 impl Harness {
     pub(crate) fn new(seed: u64) -> Harness {
         let blank = Sector { possible: BTreeSet::from([0]), ..Sector::default() };
-        Harness { scene: Scene::new(seed), sectors: vec![blank; SECTORS], writes: 0 }
+        Harness { scene: Fixture::new(seed), sectors: vec![blank; SECTORS], writes: 0 }
     }
 
     pub(crate) fn read(&self, first: usize, count: usize) {

@@ -1,6 +1,6 @@
 //! Tests killing a node or cutting its power, and restarting it on the same simulated disk.
 
-use crate::scene::Scene;
+use crate::scene::Fixture;
 use nilas_shards::{Buffer, Listener, Reactor, SimulatedWorld};
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -30,7 +30,7 @@ async fn accept(reactor: &Reactor, mut listener: Listener, byte: u8) {
 
 #[test]
 fn a_killed_shard_runs_no_task_and_holds_nothing() {
-    let scene = Scene::new(1);
+    let scene = Fixture::new(1);
     let (alive, held) = (Rc::new(()), scene.reactor.clone());
     let witness = Rc::clone(&alive);
     scene.reactor.spawn(async move {
@@ -48,7 +48,7 @@ fn a_killed_shard_runs_no_task_and_holds_nothing() {
 fn writes_in_flight_of_a_killed_shard_land_in_part_and_never_later() {
     let mut landed = [0; 3];
     for seed in 0..100 {
-        let scene = Scene::new(seed);
+        let scene = Fixture::new(seed);
         scene.begin_write(0, vec![1; 4096]);
         scene.world.remove_reactor(&scene.reactor);
         let count = scene.bytes().iter().filter(|byte| **byte == 1).count();
@@ -70,7 +70,7 @@ fn writes_in_flight_of_a_killed_shard_land_in_part_and_never_later() {
 fn what_a_killed_shard_has_written_stays_unless_the_power_is_cut_too() {
     let mut lost = 0;
     for seed in 0..100 {
-        let scene = Scene::new(seed);
+        let scene = Fixture::new(seed);
         scene.write(0, &[1; 512]).expect("no fault");
         scene.sync().expect("no fault");
         scene.write(512, &[2; 512]).expect("no fault");

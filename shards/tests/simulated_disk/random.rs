@@ -51,7 +51,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn a_disk_is_the_model_under_any_operations(
+    fn a_disk_matches_the_model_under_random_operations(
         seed in any::<u64>(),
         operations in prop::collection::vec(operation(), 1..80),
     ) {

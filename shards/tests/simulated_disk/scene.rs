@@ -6,22 +6,22 @@ use std::time::Duration;
 
 pub(crate) const DISK_BYTES: u64 = 64 << 10;
 
-pub(crate) struct Scene {
+pub(crate) struct Fixture {
     pub(crate) world: SimulatedWorld,
     pub(crate) reactor: Reactor,
     pub(crate) file: File,
 }
 
-impl Scene {
-    pub(crate) fn new(seed: u64) -> Scene {
+impl Fixture {
+    pub(crate) fn new(seed: u64) -> Fixture {
         let world = SimulatedWorld::new(seed);
         let (reactor, file) = (world.reactor(), world.create_file(DISK_BYTES));
-        Scene { world, reactor, file }
+        Fixture { world, reactor, file }
     }
 
     /// Creates a fixture whose disk has this condition from the start.
-    pub(crate) fn under(condition: DiskCondition) -> Scene {
-        let scene = Scene::new(7);
+    pub(crate) fn under(condition: DiskCondition) -> Fixture {
+        let scene = Fixture::new(7);
         scene.world.set_disk(&scene.file, condition);
         scene
     }

@@ -1,6 +1,6 @@
 //! Tests that a seed determines the trace, including faults and crashes, and that disk I/O does not affect the network.
 
-use crate::scene::{DISK_BYTES, Scene};
+use crate::scene::{DISK_BYTES, Fixture};
 use nilas_base::Rng;
 use nilas_shards::{Buffer, DiskCondition, DiskEvents, SimulatedWorld, TraceEvent};
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ fn stormy() -> DiskCondition {
 
 /// Runs eight tasks that read, write and sync at random offsets, with occasional crashes.
 fn play(seed: u64) -> (Vec<TraceEvent>, Vec<u8>, DiskEvents) {
-    let scene = Scene::new(seed);
+    let scene = Fixture::new(seed);
     scene.world.keep_trace();
     scene.world.set_disk(&scene.file, stormy());
     for number in 0..8 {
@@ -79,7 +79,7 @@ fn one_seed_gives_one_trace_and_the_same_bytes() {
 }
 
 #[test]
-fn every_fault_strikes_in_a_storm() {
+fn every_fault_occurs_when_all_are_enabled() {
     let counts = play(1).2;
     let nothing_misaligned = DiskEvents { misaligned: 1, ..counts };
     let shown = format!("{nothing_misaligned:?}");
@@ -121,7 +121,7 @@ fn arrivals(with_disk: bool) -> Vec<TraceEvent> {
 }
 
 #[test]
-fn a_disk_moves_nothing_on_the_network() {
+fn disk_io_does_not_affect_the_network() {
     let arrivals_alone = arrivals(false);
     assert!(arrivals_alone.len() >= 50);
     assert_eq!(arrivals(true), arrivals_alone);

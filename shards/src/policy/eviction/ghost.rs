@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ghost_is_bounded_by_count_whatever_is_taken_back() {
+    fn the_ghost_queue_stays_bounded_with_stale_entries() {
         let mut ghost = Ghost::new();
         for index in 0..1000 {
             ghost.push(id(index), 10);

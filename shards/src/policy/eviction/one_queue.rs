@@ -60,7 +60,7 @@ impl<const READS_RENEW: bool> Eviction for OneQueue<READS_RENEW> {
     }
 
     fn evict(&mut self, may_leave: &dyn Fn(BlockId) -> bool) -> Option<BlockId> {
-        let place = self.queue.oldest_that(&mut self.nodes, may_leave)?;
+        let place = self.queue.oldest_evictable(&mut self.nodes, may_leave)?;
         let id = self.nodes.get(place).id;
         self.remove(place);
         Some(id)

@@ -7,13 +7,13 @@ use super::Place;
 use crate::store::BlockId;
 
 /// Marks the end of a list.
-const NOWHERE: u32 = u32::MAX;
+const NIL: u32 = u32::MAX;
 
 /// A block's entry. `F` is the policy's own state for the block.
 pub(super) struct Node<F> {
     pub(super) id: BlockId,
     pub(super) weight_bytes: u64,
-    pub(super) facts: F,
+    pub(super) state: F,
     newer: u32,
     older: u32,
 }
@@ -31,8 +31,8 @@ impl<F: Default> Nodes<F> {
 
     /// Adds a node that is not yet in any queue.
     pub(super) fn add(&mut self, id: BlockId, weight_bytes: u64) -> Place {
-        let facts = F::default();
-        let node = Node { id, weight_bytes, facts, newer: NOWHERE, older: NOWHERE };
+        let state = F::default();
+        let node = Node { id, weight_bytes, state, newer: NIL, older: NIL };
         if let Some(number) = self.vacant.pop() {
             self.nodes[number as usize] = node;
             return Place(number);
@@ -66,7 +66,7 @@ impl<F: Default> Nodes<F> {
 }
 
 fn place(number: u32) -> Option<Place> {
-    (number != NOWHERE).then_some(Place(number))
+    (number != NIL).then_some(Place(number))
 }
 
 /// A doubly linked list of nodes, from newest to oldest.
@@ -79,7 +79,7 @@ pub(super) struct Queue {
 
 impl Queue {
     pub(super) fn new() -> Queue {
-        Queue { newest: NOWHERE, oldest: NOWHERE, blocks: 0, weight_bytes: 0 }
+        Queue { newest: NIL, oldest: NIL, blocks: 0, weight_bytes: 0 }
     }
 
     pub(super) fn blocks(&self) -> usize {
@@ -110,17 +110,17 @@ impl Queue {
     pub(super) fn push<F: Default>(&mut self, nodes: &mut Nodes<F>, place: Place) {
         let older = std::mem::replace(&mut self.newest, place.0);
         let node = nodes.get_mut(place);
-        (node.newer, node.older) = (NOWHERE, older);
+        (node.newer, node.older) = (NIL, older);
         self.weight_bytes += node.weight_bytes;
         self.blocks += 1;
         match older {
-            NOWHERE => self.oldest = place.0,
+            NIL => self.oldest = place.0,
             older => nodes.get_mut(Place(older)).newer = place.0,
         }
     }
 
     /// Returns the oldest evictable node without removing it. Older nodes move to the newest end.
-    pub(super) fn oldest_that<F: Default>(
+    pub(super) fn oldest_evictable<F: Default>(
         &mut self,
         nodes: &mut Nodes<F>,
         may_leave: &dyn Fn(BlockId) -> bool,
@@ -150,11 +150,11 @@ impl Queue {
         self.weight_bytes -= node.weight_bytes;
         self.blocks -= 1;
         match newer {
-            NOWHERE => self.newest = older,
+            NIL => self.newest = older,
             newer => nodes.get_mut(Place(newer)).older = older,
         }
         match older {
-            NOWHERE => self.oldest = newer,
+            NIL => self.oldest = newer,
             older => nodes.get_mut(Place(older)).newer = newer,
         }
     }

@@ -27,14 +27,14 @@ const PROMOTION_FREQUENCY: u8 = 1;
 
 /// The policy's state for one block.
 #[derive(Default)]
-struct Facts {
+struct BlockState {
     frequency: u8,
     in_main: bool,
 }
 
 /// The S3-FIFO policy, whose small queue keeps scans out of its main queue.
 pub struct S3Fifo {
-    nodes: Nodes<Facts>,
+    nodes: Nodes<BlockState>,
     small: Queue,
     main: Queue,
     ghost: Ghost,
@@ -60,9 +60,9 @@ impl S3Fifo {
             let id = node.id;
             if !may_leave(id) {
                 self.small.push(&mut self.nodes, place);
-            } else if node.facts.frequency >= PROMOTION_FREQUENCY {
+            } else if node.state.frequency >= PROMOTION_FREQUENCY {
                 // The paper resets the count to zero. Then the scan that promotes a hot block would also evict it.
-                node.facts = Facts { frequency: node.facts.frequency - 1, in_main: true };
+                node.state = BlockState { frequency: node.state.frequency - 1, in_main: true };
                 self.main.push(&mut self.nodes, place);
             } else {
                 self.nodes.forget(place);
@@ -80,18 +80,18 @@ impl S3Fifo {
             let place = self.main.pop(&mut self.nodes)?;
             let node = self.nodes.get_mut(place);
             let id = node.id;
-            if may_leave(id) && node.facts.frequency == 0 {
+            if may_leave(id) && node.state.frequency == 0 {
                 self.nodes.forget(place);
                 return Some(id);
             }
-            node.facts.frequency = node.facts.frequency.saturating_sub(1);
+            node.state.frequency = node.state.frequency.saturating_sub(1);
             self.main.push(&mut self.nodes, place);
         }
         None
     }
 
-    fn queue_of(&mut self, place: Place) -> (&mut Queue, &mut Nodes<Facts>) {
-        let in_main = self.nodes.get(place).facts.in_main;
+    fn queue_of(&mut self, place: Place) -> (&mut Queue, &mut Nodes<BlockState>) {
+        let in_main = self.nodes.get(place).state.in_main;
         let queue = if in_main { &mut self.main } else { &mut self.small };
         (queue, &mut self.nodes)
     }
@@ -106,15 +106,15 @@ impl Default for S3Fifo {
 impl Eviction for S3Fifo {
     fn insert(&mut self, id: BlockId, weight_bytes: u64) -> Place {
         let place = self.nodes.add(id, weight_bytes);
-        self.nodes.get_mut(place).facts.in_main = self.ghost.take(id);
+        self.nodes.get_mut(place).state.in_main = self.ghost.take(id);
         let (queue, nodes) = self.queue_of(place);
         queue.push(nodes, place);
         place
     }
 
     fn touch(&mut self, place: Place) {
-        let facts = &mut self.nodes.get_mut(place).facts;
-        facts.frequency = (facts.frequency + 1).min(FREQUENCY_MAX);
+        let state = &mut self.nodes.get_mut(place).state;
+        state.frequency = (state.frequency + 1).min(FREQUENCY_MAX);
     }
 
     fn grow(&mut self, place: Place, weight_bytes: u64) {

@@ -9,13 +9,13 @@ use crate::store::BlockId;
 
 /// The policy's state for one block.
 #[derive(Default)]
-struct Facts {
+struct BlockState {
     is_visited: bool,
 }
 
 /// The SIEVE policy: one queue, and a hand that skips blocks that were read.
 pub struct Sieve {
-    nodes: Nodes<Facts>,
+    nodes: Nodes<BlockState>,
     queue: Queue,
     /// The next block to examine. `None` means the oldest.
     hand: Option<Place>,
@@ -41,7 +41,7 @@ impl Eviction for Sieve {
     }
 
     fn touch(&mut self, place: Place) {
-        self.nodes.get_mut(place).facts.is_visited = true;
+        self.nodes.get_mut(place).state.is_visited = true;
     }
 
     fn grow(&mut self, place: Place, weight_bytes: u64) {
@@ -62,7 +62,7 @@ impl Eviction for Sieve {
             let place = self.hand.or_else(|| self.queue.oldest())?;
             let node = self.nodes.get_mut(place);
             let id = node.id;
-            if !may_leave(id) || std::mem::take(&mut node.facts.is_visited) {
+            if !may_leave(id) || std::mem::take(&mut node.state.is_visited) {
                 self.hand = self.nodes.newer(place);
             } else {
                 self.hand = Some(place);

@@ -101,17 +101,17 @@ impl Cache {
 
 macro_rules! eviction_suite {
     ($($suite:ident: $kind:expr,)*) => {
-        const STAMPED: &[EvictionKind] = &[$($kind),*];
+        const TESTED_KINDS: &[EvictionKind] = &[$($kind),*];
         $(mod $suite {
             use super::*;
 
             #[test]
-            fn it_does_what_its_naive_twin_does() {
+            fn it_matches_its_reference_implementation() {
                 sequence::check($kind);
             }
 
             #[test]
-            fn the_weight_is_what_is_held_and_never_over_the_ceiling() {
+            fn the_weight_matches_the_held_blocks_and_stays_within_the_budget() {
                 for seed in 0..20 {
                     Cache::new($kind, 64).churn(seed, 2000);
                 }
@@ -130,7 +130,7 @@ macro_rules! eviction_suite {
             }
 
             #[test]
-            fn every_block_leaves_once_and_then_none() {
+            fn every_block_is_evicted_exactly_once() {
                 let mut cache = Cache::new($kind, 64);
                 cache.churn(3, 2000);
                 let held = cache.held.len();
@@ -143,7 +143,7 @@ macro_rules! eviction_suite {
             }
 
             #[test]
-            fn what_may_not_leave_stays_and_is_no_obstacle() {
+            fn an_unevictable_block_is_skipped() {
                 let mut policy = $kind.build();
                 let places: Vec<Place> =
                     (0..10).map(|number| policy.insert(id(number), 1)).collect();
@@ -186,8 +186,8 @@ eviction_suite! {
 }
 
 #[test]
-fn the_suite_is_stamped_on_every_policy() {
-    assert_eq!(STAMPED, EvictionKind::ALL);
+fn the_suite_covers_every_policy() {
+    assert_eq!(TESTED_KINDS, EvictionKind::ALL);
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn hot_percent_after_scan(kind: EvictionKind, reads: usize, blocks: u64, first: 
 }
 
 #[test]
-fn a_hot_set_survives_a_scan_but_under_the_two_that_a_scan_flushes() {
+fn a_hot_set_survives_a_scan_except_under_fifo_and_lru() {
     for kind in EvictionKind::ALL {
         // Sizes at and near powers of two, where the sketch of W-TinyLFU is smallest for the number of blocks.
         for blocks in [20, 32, 64, 126, 128, 130, 256, 512] {
@@ -319,7 +319,7 @@ fn s3_fifo_finds_a_victim_among_what_it_has_just_promoted() {
 }
 
 #[test]
-fn sieve_spares_what_was_read_once_and_goes_on_from_there() {
+fn sieve_skips_read_blocks_and_resumes_at_its_hand() {
     let mut policy = EvictionKind::Sieve.build();
     let places: Vec<Place> = (0..4).map(|number| policy.insert(id(number), 1)).collect();
     policy.touch(places[0]);
@@ -345,7 +345,7 @@ fn hits_among_newcomers(kind: EvictionKind) -> usize {
 }
 
 #[test]
-fn w_tiny_lfu_lets_the_newcomer_go_where_the_others_are_used_more() {
+fn w_tiny_lfu_evicts_a_new_block_before_more_frequent_ones() {
     let hits = hits_among_newcomers(EvictionKind::WTinyLfu);
     assert!(hits > 900, "{hits} of 1000");
     assert!(hits_among_newcomers(EvictionKind::Lru) < 100);
@@ -368,7 +368,7 @@ fn w_tiny_lfu_forgets_what_was_hot_once() {
 }
 
 #[test]
-fn w_tiny_lfu_keeps_all_that_comes_while_nothing_must_leave() {
+fn w_tiny_lfu_admits_every_block_until_the_cache_is_full() {
     let mut cache = Cache::new(EvictionKind::WTinyLfu, 1000);
     (0..1000).for_each(|number| cache.read(number));
     // The cache is full. A new block is no more frequent than the old ones, so it is evicted itself.

@@ -59,7 +59,7 @@ impl WTinyLfu {
 
     /// Moves a block to the newest end of `part`.
     fn move_to(&mut self, part: Part, place: Place) {
-        let from = std::mem::replace(&mut self.nodes.get_mut(place).facts, part);
+        let from = std::mem::replace(&mut self.nodes.get_mut(place).state, part);
         self.parts[from as usize].unlink(&mut self.nodes, place);
         self.parts[part as usize].push(&mut self.nodes, place);
     }
@@ -114,8 +114,12 @@ impl WTinyLfu {
         }
     }
 
-    fn oldest_that(&mut self, part: Part, may_leave: &dyn Fn(BlockId) -> bool) -> Option<Place> {
-        self.parts[part as usize].oldest_that(&mut self.nodes, may_leave)
+    fn oldest_evictable(
+        &mut self,
+        part: Part,
+        may_leave: &dyn Fn(BlockId) -> bool,
+    ) -> Option<Place> {
+        self.parts[part as usize].oldest_evictable(&mut self.nodes, may_leave)
     }
 
     /// Returns the less frequently used block, or the candidate on a tie. A candidate that wins is admitted.
@@ -149,7 +153,7 @@ impl Eviction for WTinyLfu {
 
     fn touch(&mut self, place: Place) {
         let node = self.nodes.get(place);
-        let (id, part) = (node.id, node.facts);
+        let (id, part) = (node.id, node.state);
         self.count(id);
         match part {
             Part::Window => self.move_to(Part::Window, place),
@@ -161,13 +165,13 @@ impl Eviction for WTinyLfu {
     }
 
     fn grow(&mut self, place: Place, weight_bytes: u64) {
-        let part = self.nodes.get(place).facts;
+        let part = self.nodes.get(place).state;
         self.parts[part as usize].grow(&mut self.nodes, place, weight_bytes);
         self.shrink_window();
     }
 
     fn remove(&mut self, place: Place) {
-        let part = self.nodes.get(place).facts;
+        let part = self.nodes.get(place).state;
         self.parts[part as usize].unlink(&mut self.nodes, place);
         self.nodes.forget(place);
     }
@@ -176,12 +180,12 @@ impl Eviction for WTinyLfu {
         self.has_evicted = true;
         let candidate = self.candidate(may_leave);
         let victim = self
-            .oldest_that(Part::Probation, may_leave)
-            .or_else(|| self.oldest_that(Part::Protected, may_leave));
+            .oldest_evictable(Part::Probation, may_leave)
+            .or_else(|| self.oldest_evictable(Part::Protected, may_leave));
         let place = match (candidate, victim) {
             (Some(candidate), Some(victim)) => self.loser(candidate, victim),
             (Some(only), None) | (None, Some(only)) => only,
-            (None, None) => self.oldest_that(Part::Window, may_leave)?,
+            (None, None) => self.oldest_evictable(Part::Window, may_leave)?,
         };
         let id = self.nodes.get(place).id;
         self.remove(place);

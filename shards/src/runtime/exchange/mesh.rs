@@ -12,9 +12,9 @@ use super::{Exchange, Lane};
 use crate::io::doorbell::Doorbell;
 use crate::runtime::reactor::Reactor;
 
-const MARKS_A_WORD: usize = u64::BITS as usize;
+const MARKS_PER_WORD: usize = u64::BITS as usize;
 /// The ring capacity for one shard's calls, which is divided among all destinations.
-const RING_PLACES_PER_SHARD: usize = 2048;
+const RING_ENTRIES_PER_SHARD: usize = 2048;
 
 /// All mailboxes.
 pub(super) struct Mesh<C> {
@@ -24,12 +24,12 @@ pub(super) struct Mesh<C> {
 }
 
 struct Pair<C> {
-    questions: Queue<Parcel<C>>,
-    answers: Queue<Parcel<C>>,
+    requests: Queue<Message<C>>,
+    responses: Queue<Message<C>>,
 }
 
 /// A request or response in transit, and the slot for the reply.
-pub(super) struct Parcel<C> {
+pub(super) struct Message<C> {
     pub(super) lane: Lane,
     pub(super) slot: u32,
     pub(super) content: Box<C>,
@@ -66,16 +66,16 @@ impl<C: Send + 'static> ExchangeSeat<C> {
     }
 }
 
-pub(super) fn seats<C: Send + 'static>(shards: usize) -> Vec<ExchangeSeat<C>> {
+pub(super) fn create_seats<C: Send + 'static>(shards: usize) -> Vec<ExchangeSeat<C>> {
     let count = u16::try_from(shards).expect("shards are numbered with 16 bits");
     let pair = |number| {
-        let places = RING_PLACES_PER_SHARD.div_ceil(shards).min(Lane::total_calls_max());
+        let capacity = RING_ENTRIES_PER_SHARD.div_ceil(shards).min(Lane::total_calls_max());
         // A shard sends nothing to itself. The minimal queue only keeps the indexing of pairs regular.
-        let places = if number / shards == number % shards { 1 } else { places };
-        Pair { questions: Queue::new(places), answers: Queue::new(places) }
+        let capacity = if number / shards == number % shards { 1 } else { capacity };
+        Pair { requests: Queue::new(capacity), responses: Queue::new(capacity) }
     };
     let shard = |_| {
-        let marks = (0..shards.div_ceil(MARKS_A_WORD)).map(|_| AtomicU64::new(0)).collect();
+        let marks = (0..shards.div_ceil(MARKS_PER_WORD)).map(|_| AtomicU64::new(0)).collect();
         CachePadded::new(Shard { marks, doorbell: OnceLock::new() })
     };
     let pairs = (0..shards * shards).map(pair).collect();
@@ -91,35 +91,35 @@ impl<C> Mesh<C> {
     }
 
     /// Registers the doorbell of `me`, and marks its queues, which may already hold messages.
-    pub(super) fn seated(&self, me: ShardId, doorbell: Doorbell) {
+    pub(super) fn attach(&self, me: ShardId, doorbell: Doorbell) {
         let taken = self.shards[me.index()].doorbell.set(doorbell);
         assert!(taken.is_ok(), "a seat is taken once");
         fence(Ordering::SeqCst);
         self.mark_all(me);
     }
 
-    pub(super) fn send_question(&self, from: ShardId, to: ShardId, parcel: Parcel<C>) {
-        self.pair(from, to).questions.push(parcel);
+    pub(super) fn send_request(&self, from: ShardId, to: ShardId, message: Message<C>) {
+        self.pair(from, to).requests.push(message);
         self.mark(from, to);
     }
 
     /// Sends the response of `from` to a request of `to`.
-    pub(super) fn send_answer(&self, from: ShardId, to: ShardId, parcel: Parcel<C>) {
-        self.pair(to, from).answers.push(parcel);
+    pub(super) fn send_response(&self, from: ShardId, to: ShardId, message: Message<C>) {
+        self.pair(to, from).responses.push(message);
         self.mark(from, to);
     }
 
-    pub(super) fn take_question(&self, from: ShardId, to: ShardId) -> Option<Parcel<C>> {
-        self.pair(from, to).questions.pop()
+    pub(super) fn take_request(&self, from: ShardId, to: ShardId) -> Option<Message<C>> {
+        self.pair(from, to).requests.pop()
     }
 
     /// Takes a response of `from` to a request of `to`.
-    pub(super) fn take_answer(&self, from: ShardId, to: ShardId) -> Option<Parcel<C>> {
-        self.pair(to, from).answers.pop()
+    pub(super) fn take_response(&self, from: ShardId, to: ShardId) -> Option<Message<C>> {
+        self.pair(to, from).responses.pop()
     }
 
-    /// Calls `look` for each shard that has sent a message to `me`. The marks are cleared first.
-    pub(super) fn for_each_marked(&self, me: ShardId, mut look: impl FnMut(ShardId)) {
+    /// Calls `visit` for each shard that has sent a message to `me`. The marks are cleared first.
+    pub(super) fn for_each_marked(&self, me: ShardId, mut visit: impl FnMut(ShardId)) {
         for (word, marks) in self.shards[me.index()].marks.iter().enumerate() {
             if marks.load(Ordering::Relaxed) == 0 {
                 continue;
@@ -128,7 +128,7 @@ impl<C> Mesh<C> {
             let mut marked = marks.swap(0, Ordering::AcqRel);
             while marked != 0 {
                 let bit = marked.trailing_zeros() as usize;
-                look(ShardId((word * MARKS_A_WORD + bit) as u16));
+                visit(ShardId((word * MARKS_PER_WORD + bit) as u16));
                 marked &= marked - 1;
             }
         }
@@ -138,8 +138,8 @@ impl<C> Mesh<C> {
     pub(super) fn mark_all(&self, me: ShardId) {
         for from in 0..self.shards() {
             if from != me.index() {
-                let marks = &self.shards[me.index()].marks[from / MARKS_A_WORD];
-                marks.fetch_or(1 << (from % MARKS_A_WORD), Ordering::AcqRel);
+                let marks = &self.shards[me.index()].marks[from / MARKS_PER_WORD];
+                marks.fetch_or(1 << (from % MARKS_PER_WORD), Ordering::AcqRel);
             }
         }
     }
@@ -148,8 +148,8 @@ impl<C> Mesh<C> {
     /// message.
     fn mark(&self, from: ShardId, to: ShardId) {
         let shard = &self.shards[to.index()];
-        let bit = 1 << (from.index() % MARKS_A_WORD);
-        shard.marks[from.index() / MARKS_A_WORD].fetch_or(bit, Ordering::AcqRel);
+        let bit = 1 << (from.index() % MARKS_PER_WORD);
+        shard.marks[from.index() / MARKS_PER_WORD].fetch_or(bit, Ordering::AcqRel);
         // The receiver may not be attached yet. The fence orders the mark before the second load, so either the
         // receiver's first check sees the mark, or this load sees the doorbell.
         let doorbell = shard.doorbell.get().or_else(|| {

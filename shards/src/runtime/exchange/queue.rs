@@ -12,8 +12,8 @@ pub(super) struct Queue<T> {
 }
 
 impl<T> Queue<T> {
-    pub(super) fn new(ring_places: usize) -> Queue<T> {
-        Queue { ring: ArrayQueue::new(ring_places), overflow: SegQueue::new() }
+    pub(super) fn new(ring_capacity: usize) -> Queue<T> {
+        Queue { ring: ArrayQueue::new(ring_capacity), overflow: SegQueue::new() }
     }
 
     #[inline]

@@ -24,7 +24,7 @@ enum Slot<C> {
     /// Owned by a call, with no request in flight.
     Reserved,
     Called(Option<Waker>),
-    Answered(Box<C>),
+    Replied(Box<C>),
     /// The caller was dropped, so the response will be discarded.
     Abandoned,
     /// Used by a notice. The returned box is kept for the next notice.
@@ -68,22 +68,22 @@ pub(super) async fn reserve<C>(slots: &RefCell<Slots<C>>) -> Reserved<'_, C> {
     if let Some(number) = slots.borrow_mut().take_free() {
         return Reserved { slots, number };
     }
-    let mut place = InLine { slots, ticket: None };
+    let mut position = QueuePosition { slots, ticket: None };
     poll_fn(|context| {
-        let mut line = slots.borrow_mut();
-        let Some(ticket) = place.ticket else {
-            place.ticket = Some(line.join(context.waker()));
+        let mut table = slots.borrow_mut();
+        let Some(ticket) = position.ticket else {
+            position.ticket = Some(table.join(context.waker()));
             return Poll::Pending;
         };
-        let index = line.find(ticket);
-        match line.waiting[index].granted {
+        let index = table.find(ticket);
+        match table.waiting[index].granted {
             Some(number) => {
-                line.waiting.remove(index);
-                place.ticket = None;
+                table.waiting.remove(index);
+                position.ticket = None;
                 Poll::Ready(Reserved { slots, number })
             }
             None => {
-                line.waiting[index].waker.clone_from(context.waker());
+                table.waiting[index].waker.clone_from(context.waker());
                 Poll::Pending
             }
         }
@@ -98,14 +98,14 @@ pub(super) fn fill<C>(slots: &RefCell<Slots<C>>, number: u32, content: Box<C>) {
     let slot = &mut table.slots[number as usize];
     match std::mem::replace(slot, Slot::Free) {
         Slot::Called(waker) => {
-            *slot = Slot::Answered(content);
+            *slot = Slot::Replied(content);
             drop(table);
             if let Some(waker) = waker {
                 waker.wake();
             }
         }
         unawaited @ (Slot::Abandoned | Slot::Notified) => {
-            let next = table.give_back(number);
+            let next = table.release(number);
             drop(table);
             match unawaited {
                 Slot::Notified => slots.borrow_mut().spare.push(content),
@@ -115,7 +115,7 @@ pub(super) fn fill<C>(slots: &RefCell<Slots<C>>, number: u32, content: Box<C>) {
                 waker.wake();
             }
         }
-        Slot::Free | Slot::Reserved | Slot::Answered(_) => unreachable!("a call is answered once"),
+        Slot::Free | Slot::Reserved | Slot::Replied(_) => unreachable!("a call is answered once"),
     }
 }
 
@@ -127,15 +127,15 @@ impl<C> Reserved<'_, C> {
     }
 
     /// Waits for the response.
-    pub(super) async fn answer(self) -> Box<C> {
+    pub(super) async fn response(self) -> Box<C> {
         poll_fn(|context| {
             let mut table = self.slots.borrow_mut();
             let slot = &mut table.slots[self.number as usize];
             match slot {
                 Slot::Called(Some(known)) => known.clone_from(context.waker()),
                 Slot::Called(none) => *none = Some(context.waker().clone()),
-                Slot::Answered(_) => {
-                    let Slot::Answered(content) = std::mem::replace(slot, Slot::Reserved) else {
+                Slot::Replied(_) => {
+                    let Slot::Replied(content) = std::mem::replace(slot, Slot::Reserved) else {
                         unreachable!("just seen");
                     };
                     return Poll::Ready(content);
@@ -159,7 +159,7 @@ impl<C> Drop for Reserved<'_, C> {
             return;
         }
         let unread = std::mem::replace(slot, Slot::Reserved);
-        let next = table.give_back(self.number);
+        let next = table.release(self.number);
         drop(table);
         drop(unread);
         if let Some(waker) = next {
@@ -169,19 +169,19 @@ impl<C> Drop for Reserved<'_, C> {
 }
 
 /// A position in the wait queue. Dropping it leaves the queue, and passes on a slot that was already granted.
-struct InLine<'a, C> {
+struct QueuePosition<'a, C> {
     slots: &'a RefCell<Slots<C>>,
     ticket: Option<u64>,
 }
 
-impl<C> Drop for InLine<'_, C> {
+impl<C> Drop for QueuePosition<'_, C> {
     fn drop(&mut self) {
         let Some(ticket) = self.ticket else { return };
-        let mut line = self.slots.borrow_mut();
-        let index = line.find(ticket);
-        let granted = line.waiting.remove(index).and_then(|waiting| waiting.granted);
-        let next = granted.and_then(|number| line.give_back(number));
-        drop(line);
+        let mut table = self.slots.borrow_mut();
+        let index = table.find(ticket);
+        let granted = table.waiting.remove(index).and_then(|waiting| waiting.granted);
+        let next = granted.and_then(|number| table.release(number));
+        drop(table);
         if let Some(waker) = next {
             waker.wake();
         }
@@ -238,7 +238,7 @@ impl<C> Slots<C> {
     }
 
     /// Grants the slot to the first waiter and returns its waker, or frees the slot if no call waits.
-    fn give_back(&mut self, number: u32) -> Option<Waker> {
+    fn release(&mut self, number: u32) -> Option<Waker> {
         let first = self.waiting.partition_point(|waiting| waiting.granted.is_some());
         match self.waiting.get_mut(first) {
             Some(first) => {

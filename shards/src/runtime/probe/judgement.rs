@@ -92,17 +92,21 @@ fn cause_and_cure(Denial { step, errno }: Denial, facts: &Facts) -> (String, Str
             "Raise the limit of open files (`ulimit -n`, LimitNOFILE= in systemd)".to_owned(),
         ),
         (libc::EINVAL | libc::EOPNOTSUPP, _) => (
-            format!("The io_uring of this kernel ({}) lacks {}.", facts.kernel, what_lacks(step)),
+            format!(
+                "The io_uring of this kernel ({}) lacks {}.",
+                facts.kernel,
+                missing_feature(step)
+            ),
             format!("Run on Linux {KERNEL_MIN} or newer"),
         ),
         _ => (
-            format!("io_uring does not work here: {error} while {}.", doing(step)),
+            format!("io_uring does not work here: {error} while {}.", describe_step(step)),
             format!("Check the kernel log, run on Linux {KERNEL_MIN} or newer"),
         ),
     }
 }
 
-fn what_lacks(step: Step) -> &'static str {
+fn missing_feature(step: Step) -> &'static str {
     match step {
         Step::Make(Stage::Setup | Stage::Doorbell) => "the required setup features",
         Step::Make(Stage::Buffers) => "provided buffer rings",
@@ -110,7 +114,7 @@ fn what_lacks(step: Step) -> &'static str {
     }
 }
 
-fn doing(step: Step) -> &'static str {
+fn describe_step(step: Step) -> &'static str {
     match step {
         Step::Make(Stage::Setup) => "setting up a ring",
         Step::Make(Stage::Buffers) => "registering its buffers",
@@ -197,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn epoll_runs_where_it_is_wanted_and_nothing_is_said_about_io_uring() {
+    fn choosing_epoll_suppresses_findings_about_io_uring() {
         let facts = refused(Step::Make(Stage::Setup), libc::EPERM, Some(2));
         let report = judge(RingChoice::Epoll, 4, &facts).expect("epoll is not denied");
         assert_eq!(report, ProbeReport { ring: RingBody::Epoll, findings: Vec::new() });

@@ -17,16 +17,16 @@ use crate::runtime::inbox::Reaction;
 use crate::runtime::operation::Delivery;
 
 /// The most tasks that one turn runs. The rest run after the ring has been polled again.
-const TASKS_A_TURN_MAX: usize = 256;
+const TASKS_PER_TURN_MAX: usize = 256;
 /// How long a shard spins before it sleeps, if the last spin found work. A wake-up from sleep costs 27–41 µs and a
 /// system call, and one from a spin 0.3 µs.
 const SPIN_MAX: Duration = Duration::from_micros(20);
 /// How long it spins if the last spin found no work.
 const SPIN_MIN: Duration = Duration::from_micros(10);
 /// After this many consecutive spins without work, the shard stops spinning until one of its sleeps is short.
-const SPINS_IN_VAIN_MAX: u32 = 8;
+const FRUITLESS_SPINS_MAX: u32 = 8;
 /// Checks for work between two reads of the clock.
-const LOOKS_A_READING: u32 = 16;
+const CHECKS_PER_CLOCK_READ: u32 = 16;
 /// The most turns, of up to 20 ms each, that a closing reactor waits for cancelled operations.
 const CLOSE_TURNS_MAX: usize = 500;
 const CLOSE_TURN: Duration = Duration::from_millis(20);
@@ -63,7 +63,7 @@ impl Turn {
 /// The number of consecutive spins that found no work.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Spin {
-    in_vain: u32,
+    fruitless: u32,
 }
 
 impl Reactor {
@@ -132,7 +132,7 @@ impl Reactor {
         self.0.turn_time.set(self.0.clock.now());
         let mut turn = Turn {
             hooks: self.run_hooks(),
-            tasks: self.0.executor.run(TASKS_A_TURN_MAX),
+            tasks: self.0.executor.run(TASKS_PER_TURN_MAX),
             timers: self.fire_timers(),
             completions: 0,
         };
@@ -237,16 +237,16 @@ impl Reactor {
 
     /// Spins briefly, and returns whether there is work.
     fn spin(&self) -> bool {
-        let Spin { in_vain } = self.0.spin.get();
-        if in_vain >= SPINS_IN_VAIN_MAX {
+        let Spin { fruitless } = self.0.spin.get();
+        if fruitless >= FRUITLESS_SPINS_MAX {
             return false;
         }
-        let longest = if in_vain == 0 { SPIN_MAX } else { SPIN_MIN };
+        let longest = if fruitless == 0 { SPIN_MAX } else { SPIN_MIN };
         let begin = self.0.clock.now();
         let end = begin.after(longest);
         let deadline = self.0.timers.borrow().next_deadline();
         let found = loop {
-            if (0..LOOKS_A_READING).any(|_| self.look()) {
+            if (0..CHECKS_PER_CLOCK_READ).any(|_| self.check_for_work()) {
                 break true;
             }
             let now = self.0.clock.now();
@@ -257,11 +257,11 @@ impl Reactor {
                 break false;
             }
         };
-        self.0.spin.set(Spin { in_vain: if found { 0 } else { in_vain + 1 } });
+        self.0.spin.set(Spin { fruitless: if found { 0 } else { fruitless + 1 } });
         found
     }
 
-    fn look(&self) -> bool {
+    fn check_for_work(&self) -> bool {
         std::hint::spin_loop();
         self.0.executor.has_ready()
             || self.0.ring.borrow_mut().has_completions()

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use nilas_base::ByteRange;
 
-use super::policy::{Log, Witness};
+use super::policy::{Log, Recorder};
 use crate::io::doorbell::Doorbell;
 use crate::policy::eviction::EvictionKind;
 use crate::store::*;
@@ -57,7 +57,7 @@ fn content_byte(id: BlockId, generation: u64, at: u64) -> u8 {
 
 impl Harness {
     pub(super) fn new(eviction: EvictionKind) -> Harness {
-        let (witness, log) = Witness::around(eviction.build());
+        let (recorder, log) = Recorder::around(eviction.build());
         let config = StoreConfig {
             budget_bytes: BUDGET,
             sector_bytes: SECTOR,
@@ -65,7 +65,7 @@ impl Harness {
             leases_bytes_max: Some(LEASED_MAX),
             doorbell: Doorbell::unattached(),
         };
-        let store = Store::new(config, Box::new(witness)).expect("it can be mapped");
+        let store = Store::new(config, Box::new(recorder)).expect("it can be mapped");
         Harness {
             store,
             log,

@@ -12,19 +12,19 @@ pub(super) struct Log {
     pub(super) victims: Vec<BlockId>,
 }
 
-pub(super) struct Witness<P> {
+pub(super) struct Recorder<P> {
     policy: P,
     log: Rc<RefCell<Log>>,
 }
 
-impl<P: Eviction> Witness<P> {
-    pub(super) fn around(policy: P) -> (Witness<P>, Rc<RefCell<Log>>) {
+impl<P: Eviction> Recorder<P> {
+    pub(super) fn around(policy: P) -> (Recorder<P>, Rc<RefCell<Log>>) {
         let log = Rc::<RefCell<Log>>::default();
-        (Witness { policy, log: Rc::clone(&log) }, log)
+        (Recorder { policy, log: Rc::clone(&log) }, log)
     }
 }
 
-impl<P: Eviction> Eviction for Witness<P> {
+impl<P: Eviction> Eviction for Recorder<P> {
     fn insert(&mut self, id: BlockId, weight_bytes: u64) -> Place {
         self.policy.insert(id, weight_bytes)
     }

@@ -141,8 +141,8 @@ fn endless_warming_and_writing_leave_the_hot_set_under_the_default_policy() {
 
 #[test]
 fn only_a_block_that_was_read_gets_its_credit() {
-    let (witness, log) = Witness::around(S3Fifo::new());
-    let mut store = Store::new(config(8), Box::new(witness)).unwrap();
+    let (recorder, log) = Recorder::around(S3Fifo::new());
+    let mut store = Store::new(config(8), Box::new(recorder)).unwrap();
     for index in 0..2 {
         fill(&mut store, index, WHOLE);
         store.protect(id(index), WHOLE, Protection::Warmed, 5);

@@ -67,7 +67,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn a_store_is_the_model_under_any_operations(
+    fn a_store_matches_the_model_under_random_operations(
         eviction in prop::sample::select(EvictionKind::ALL),
         operations in prop::collection::vec(operation(), 1..300),
     ) {

@@ -15,26 +15,26 @@ pub(super) trait Oracle {
     fn touch(&mut self, id: BlockId);
     fn evict(&mut self, may_leave: MayLeave<'_>) -> Option<BlockId>;
     /// All its queues. Each block is in exactly one.
-    fn lines(&mut self) -> Vec<&mut Line>;
+    fn queues(&mut self) -> Vec<&mut Queue>;
     /// Called before a block is removed.
     fn forget(&mut self, _: BlockId) {}
 
     fn grow(&mut self, id: BlockId, weight_bytes: u64) {
-        let lines = self.lines();
-        let block = lines.into_iter().flatten().find(|block| block.id == id);
+        let queues = self.queues();
+        let block = queues.into_iter().flatten().find(|block| block.id == id);
         block.expect("it is held").weight_bytes += weight_bytes;
     }
 
     fn remove(&mut self, id: BlockId) {
         self.forget(id);
-        self.lines().into_iter().for_each(|line| line.retain(|block| block.id != id));
+        self.queues().into_iter().for_each(|queue| queue.retain(|block| block.id != id));
     }
 }
 
 pub(super) fn oracle(kind: EvictionKind) -> Box<dyn Oracle> {
     match kind {
-        EvictionKind::Fifo => Box::new(OneLine { line: Line::new(), is_lru: false }),
-        EvictionKind::Lru => Box::new(OneLine { line: Line::new(), is_lru: true }),
+        EvictionKind::Fifo => Box::new(OneQueue { queue: Queue::new(), is_lru: false }),
+        EvictionKind::Lru => Box::new(OneQueue { queue: Queue::new(), is_lru: true }),
         EvictionKind::Sieve => Box::<Sieve>::default(),
         EvictionKind::S3Fifo => Box::<S3Fifo>::default(),
         EvictionKind::WTinyLfu => Box::new(TinyLfu::new()),
@@ -48,71 +48,71 @@ pub(super) struct Block {
 }
 
 /// Blocks, the oldest first.
-type Line = Vec<Block>;
+type Queue = Vec<Block>;
 
-fn weight_bytes(line: &Line) -> u64 {
-    line.iter().map(|block| block.weight_bytes).sum()
+fn weight_bytes(queue: &Queue) -> u64 {
+    queue.iter().map(|block| block.weight_bytes).sum()
 }
 
-fn take(line: &mut Line, id: BlockId) -> Option<Block> {
-    let at = line.iter().position(|block| block.id == id)?;
-    Some(line.remove(at))
+fn take(queue: &mut Queue, id: BlockId) -> Option<Block> {
+    let at = queue.iter().position(|block| block.id == id)?;
+    Some(queue.remove(at))
 }
 
 /// Rotates the queue until its first evictable block is at the front.
-fn front(line: &mut Line, may_leave: MayLeave<'_>) -> Option<BlockId> {
-    let at = line.iter().position(|block| may_leave(block.id))?;
-    line.rotate_left(at);
-    Some(line[0].id)
+fn front(queue: &mut Queue, may_leave: MayLeave<'_>) -> Option<BlockId> {
+    let at = queue.iter().position(|block| may_leave(block.id))?;
+    queue.rotate_left(at);
+    Some(queue[0].id)
 }
 
-struct OneLine {
-    line: Line,
+struct OneQueue {
+    queue: Queue,
     is_lru: bool,
 }
 
-impl Oracle for OneLine {
+impl Oracle for OneQueue {
     fn insert(&mut self, id: BlockId, weight_bytes: u64) {
-        self.line.push(Block { id, weight_bytes, reads: 0 });
+        self.queue.push(Block { id, weight_bytes, reads: 0 });
     }
 
     fn touch(&mut self, id: BlockId) {
         if self.is_lru {
-            let block = take(&mut self.line, id).expect("it is held");
-            self.line.push(block);
+            let block = take(&mut self.queue, id).expect("it is held");
+            self.queue.push(block);
         }
     }
 
     fn evict(&mut self, may_leave: MayLeave<'_>) -> Option<BlockId> {
-        front(&mut self.line, may_leave)?;
-        Some(self.line.remove(0).id)
+        front(&mut self.queue, may_leave)?;
+        Some(self.queue.remove(0).id)
     }
 
-    fn lines(&mut self) -> Vec<&mut Line> {
-        vec![&mut self.line]
+    fn queues(&mut self) -> Vec<&mut Queue> {
+        vec![&mut self.queue]
     }
 }
 
 #[derive(Default)]
 struct Sieve {
-    line: Line,
+    queue: Queue,
     hand: Option<BlockId>,
 }
 
 impl Sieve {
     fn next_of(&self, id: BlockId) -> Option<BlockId> {
-        let at = self.line.iter().position(|block| block.id == id)?;
-        self.line.get(at + 1).map(|block| block.id)
+        let at = self.queue.iter().position(|block| block.id == id)?;
+        self.queue.get(at + 1).map(|block| block.id)
     }
 }
 
 impl Oracle for Sieve {
     fn insert(&mut self, id: BlockId, weight_bytes: u64) {
-        self.line.push(Block { id, weight_bytes, reads: 0 });
+        self.queue.push(Block { id, weight_bytes, reads: 0 });
     }
 
     fn touch(&mut self, id: BlockId) {
-        self.line.iter_mut().filter(|block| block.id == id).for_each(|block| block.reads = 1);
+        self.queue.iter_mut().filter(|block| block.id == id).for_each(|block| block.reads = 1);
     }
 
     fn forget(&mut self, id: BlockId) {
@@ -122,30 +122,30 @@ impl Oracle for Sieve {
     }
 
     fn evict(&mut self, may_leave: MayLeave<'_>) -> Option<BlockId> {
-        if !self.line.iter().any(|block| may_leave(block.id)) {
+        if !self.queue.iter().any(|block| may_leave(block.id)) {
             return None;
         }
         loop {
-            let id = self.hand.unwrap_or(self.line[0].id);
+            let id = self.hand.unwrap_or(self.queue[0].id);
             self.hand = self.next_of(id);
-            let block = self.line.iter_mut().find(|block| block.id == id)?;
+            let block = self.queue.iter_mut().find(|block| block.id == id)?;
             match (may_leave(id), block.reads) {
-                (true, 0) => return take(&mut self.line, id).map(|block| block.id),
+                (true, 0) => return take(&mut self.queue, id).map(|block| block.id),
                 (true, _) => block.reads = 0,
                 (false, _) => {}
             }
         }
     }
 
-    fn lines(&mut self) -> Vec<&mut Line> {
-        vec![&mut self.line]
+    fn queues(&mut self) -> Vec<&mut Queue> {
+        vec![&mut self.queue]
     }
 }
 
 #[derive(Default)]
 struct S3Fifo {
-    small: Line,
-    main: Line,
+    small: Queue,
+    main: Queue,
     /// IDs in eviction order, and whether each entry is still valid.
     ghosts: Vec<(BlockId, bool)>,
 }
@@ -210,16 +210,16 @@ impl Oracle for S3Fifo {
             .or_else(|| self.evict_main(may_leave))
     }
 
-    fn lines(&mut self) -> Vec<&mut Line> {
+    fn queues(&mut self) -> Vec<&mut Queue> {
         vec![&mut self.small, &mut self.main]
     }
 }
 
 struct TinyLfu {
-    window: Line,
-    candidates: Line,
-    probation: Line,
-    protected: Line,
+    window: Queue,
+    candidates: Queue,
+    probation: Queue,
+    protected: Queue,
     /// The sketch's counters, by row and column.
     counts: BTreeMap<(usize, usize), u32>,
     columns: usize,
@@ -230,10 +230,10 @@ struct TinyLfu {
 impl TinyLfu {
     fn new() -> TinyLfu {
         TinyLfu {
-            window: Line::new(),
-            candidates: Line::new(),
-            probation: Line::new(),
-            protected: Line::new(),
+            window: Queue::new(),
+            candidates: Queue::new(),
+            probation: Queue::new(),
+            protected: Queue::new(),
             counts: BTreeMap::new(),
             columns: 128,
             counted: 0,
@@ -297,7 +297,7 @@ impl Oracle for TinyLfu {
             self.has_evicted = false;
         }
         self.window.push(Block { id, weight_bytes, reads: 0 });
-        let blocks: usize = self.lines().iter().map(|line| line.len()).sum();
+        let blocks: usize = self.queues().iter().map(|queue| queue.len()).sum();
         self.widen(blocks);
         self.count(id);
         self.settle_window();
@@ -309,8 +309,8 @@ impl Oracle for TinyLfu {
             self.window.push(block);
             return;
         }
-        let mut lines = [&mut self.candidates, &mut self.probation, &mut self.protected];
-        let block = lines.iter_mut().find_map(|line| take(line, id)).expect("it is held");
+        let mut queues = [&mut self.candidates, &mut self.probation, &mut self.protected];
+        let block = queues.iter_mut().find_map(|queue| take(queue, id)).expect("it is held");
         self.protected.push(block);
         while weight_bytes(&self.protected) * 5 > self.main_bytes() * 4 {
             let block = self.protected.remove(0);
@@ -319,8 +319,8 @@ impl Oracle for TinyLfu {
     }
 
     fn grow(&mut self, id: BlockId, weight_bytes: u64) {
-        let lines = self.lines();
-        let block = lines.into_iter().flatten().find(|block| block.id == id);
+        let queues = self.queues();
+        let block = queues.into_iter().flatten().find(|block| block.id == id);
         block.expect("it is held").weight_bytes += weight_bytes;
         self.settle_window();
     }
@@ -350,7 +350,7 @@ impl Oracle for TinyLfu {
         Some(leaves)
     }
 
-    fn lines(&mut self) -> Vec<&mut Line> {
+    fn queues(&mut self) -> Vec<&mut Queue> {
         vec![&mut self.window, &mut self.candidates, &mut self.probation, &mut self.protected]
     }
 }

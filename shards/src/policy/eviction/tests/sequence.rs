@@ -73,35 +73,35 @@ pub(super) fn check(kind: EvictionKind) {
 }
 
 fn run(kind: EvictionKind, calls: &[Call]) {
-    let (mut policy, mut twin) = (kind.build(), oracle(kind));
+    let (mut policy, mut reference) = (kind.build(), oracle(kind));
     let mut held: BTreeMap<BlockId, (Place, u64)> = BTreeMap::new();
     for call in calls {
         match *call {
             Call::Read { block, weight_bytes } if !held.contains_key(&id(block)) => {
                 let place = policy.insert(id(block), weight_bytes);
-                twin.insert(id(block), weight_bytes);
+                reference.insert(id(block), weight_bytes);
                 held.insert(id(block), (place, weight_bytes));
             }
             Call::Read { block, .. } | Call::Touch { block } => {
                 let Some((place, _)) = held.get(&id(block)) else { continue };
                 policy.touch(*place);
-                twin.touch(id(block));
+                reference.touch(id(block));
             }
             Call::Grow { block, weight_bytes } => {
                 let Some((place, weight)) = held.get_mut(&id(block)) else { continue };
                 policy.grow(*place, weight_bytes);
-                twin.grow(id(block), weight_bytes);
+                reference.grow(id(block), weight_bytes);
                 *weight += weight_bytes;
             }
             Call::Remove { block } => {
                 let Some((place, _)) = held.remove(&id(block)) else { continue };
                 policy.remove(place);
-                twin.remove(id(block));
+                reference.remove(id(block));
             }
             Call::Evict { one_stays_in, salt } => {
                 let may_leave = |id| !stays(id, one_stays_in, salt);
                 let victim = policy.evict(&may_leave);
-                assert_eq!(victim, twin.evict(&may_leave));
+                assert_eq!(victim, reference.evict(&may_leave));
                 assert_eq!(victim.is_some(), held.keys().any(|id| may_leave(*id)));
                 if let Some(victim) = victim {
                     assert!(may_leave(victim) && held.remove(&victim).is_some());
@@ -112,7 +112,7 @@ fn run(kind: EvictionKind, calls: &[Call]) {
         assert_eq!(policy.weight_bytes(), weight_bytes);
     }
     while let Some(victim) = policy.evict(&|_| true) {
-        assert_eq!(Some(victim), twin.evict(&|_| true));
+        assert_eq!(Some(victim), reference.evict(&|_| true));
         assert!(held.remove(&victim).is_some(), "it was let go once already");
     }
     assert!(held.is_empty(), "{} stayed", held.len());
