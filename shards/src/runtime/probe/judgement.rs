@@ -1,4 +1,5 @@
-//! Turns the results of `facts` into findings. The functions are pure, so tests can cover any kind of machine.
+//! Turns the results of `facts` into the choice of an I/O backend, and into findings with a cause, a consequence and a
+//! fix. The functions are pure, so tests can cover any kind of machine.
 
 use super::facts::{Denial, Facts, Step};
 use super::{Finding, ProbeError, ProbeReport, RingChoice, Severity};
