@@ -1,21 +1,22 @@
-//! Whether a write may have taken effect, or may yet, although its response does not say so.
-//! The cache holds such a key and write-back delays its other versions, so both must judge alike.
+//! Decides whether a write is ambiguous: it may have taken effect, or may still, although no
+//! response confirms it. The cache holds such a key, and write-back delays the key's other
+//! versions, so both must use the same rule.
 
 use crate::{OriginError, OriginResult};
 
-/// Codes by which the origin, within a 200, says that it does not know either.
+/// Error codes in the body of a 200 that leave the outcome of a write unknown.
 const UNCERTAIN_CODES: [&[u8]; 3] =
     [b"<Code>InternalError<", b"<Code>ServiceUnavailable<", b"<Code>SlowDown<"];
-/// One byte less than the longest of them.
+/// One byte less than the longest of [`UNCERTAIN_CODES`], to find a code that spans two pieces.
 const TAIL_BYTES: usize = 24;
 
-/// Judges a write by the head of its response, or the lack of one.
+/// Whether the response head, or the lack of a response, leaves a write ambiguous.
 pub fn is_ambiguous(result: &OriginResult) -> bool {
     match result {
-        // A throttling code is the origin's own refusal. Any other 5xx may come from a proxy that gave up waiting,
-        // while the write goes on behind it.
+        // A throttling code means that the origin itself rejected the write. Any other 5xx but 501
+        // may come from a proxy that timed out while the write continues behind it.
         Ok(answer) => answer.status >= 500 && answer.status != 501 && !answer.is_throttled(),
-        // Nothing was sent, or the body's last bytes were not.
+        // The request was not sent, or the last bytes of its body were not.
         Err(
             OriginError::Unreachable { .. }
             | OriginError::Credentials { .. }
@@ -32,7 +33,7 @@ pub fn is_ambiguous(result: &OriginResult) -> bool {
     }
 }
 
-/// Judges a write by the body of a 200, which can start before the write is done.
+/// Scans the body of a 200 for an error, since S3 can send that status before the write is done.
 #[derive(Debug, Default)]
 pub struct AmbiguityScan {
     tail: Vec<u8>,

@@ -1,5 +1,5 @@
-//! What an origin answers: a head, then a body that arrives in bounded pieces. A body that breaks
-//! off is told apart from one that ends, whatever its length; dropping it cancels its source.
+//! An origin's response: a head, then a body that streams in bounded parts. A truncated body always
+//! ends in an error, whatever its length. Dropping a body cancels its source.
 
 mod error_code;
 mod pulled;
@@ -20,36 +20,34 @@ use super::OriginError;
 use super::meter::BodyMeter;
 use super::scheduler::Place;
 
-/// Parts of an answer's body that wait for their reader.
+/// The most parts of a response body that are queued for its reader.
 pub const BODY_PARTS_MAX: usize = 4;
-/// The largest part.
+/// The maximum size of one part.
 pub const BODY_PART_BYTES_MAX: usize = 256 * 1024;
 
-/// An origin's answer.
+/// A response from an origin.
 #[derive(Debug)]
 pub struct OriginAnswer {
-    /// The status as given.
     pub status: u16,
-    /// End-to-end headers as given, `content-length` among them.
+    /// The end-to-end headers as received, including `content-length`.
     pub headers: HeaderMap,
-    /// The body.
     pub body: AnswerBody,
-    /// The body's length in bytes as announced; of a HEAD, what a GET would have.
+    /// The announced length of the body in bytes. For a HEAD, the length that a GET would return.
     pub length: Option<u64>,
 }
 
 impl OriginAnswer {
-    /// An answer without a body.
     pub fn empty(status: u16, headers: HeaderMap) -> OriginAnswer {
         OriginAnswer { status, headers, body: AnswerBody::empty(), length: Some(0) }
     }
 }
 
-/// A body on its way from the origin.
+/// A streaming response body.
 #[derive(Debug)]
 pub struct AnswerBody {
     source: Source,
-    /// Parts that were received to find `error_code`, or put back; they come before the rest of the source.
+    /// Parts that were read ahead to find `error_code`, or put back. They precede the rest of
+    /// `source`.
     peeked: VecDeque<AnswerPart>,
     error_code: Option<Box<str>>,
     place: Option<Place>,
@@ -65,7 +63,7 @@ enum Source {
 }
 
 impl Source {
-    /// A dropped call loses nothing.
+    /// Cancel safe.
     async fn next(&mut self) -> AnswerPart {
         match self {
             Source::Ended => AnswerPart::End,
@@ -81,7 +79,7 @@ impl Source {
 #[derive(Debug)]
 enum AnswerPart {
     Data(Bytes),
-    /// Counted already: see [`AnswerBody::put_back`].
+    /// Bytes that the meter has already counted: see [`AnswerBody::put_back`].
     PutBack(Bytes),
     Failed(OriginError),
     End,
@@ -94,17 +92,16 @@ impl AnswerPart {
 }
 
 impl AnswerBody {
-    /// A body of no bytes.
     pub fn empty() -> AnswerBody {
         AnswerBody::of(Source::Ended)
     }
 
-    /// A body that is already here.
+    /// A body that is already in memory.
     pub fn whole(bytes: Bytes) -> AnswerBody {
         AnswerBody::of(if bytes.is_empty() { Source::Ended } else { Source::Whole(bytes) })
     }
 
-    /// A body that arrives, and what feeds it.
+    /// A streaming body and its sender.
     pub fn channel() -> (AnswerSender, AnswerBody) {
         let (parts, receiver) = mpsc::channel(BODY_PARTS_MAX);
         (AnswerSender { parts }, AnswerBody::of(Source::Parts(receiver)))
@@ -114,8 +111,8 @@ impl AnswerBody {
         AnswerBody { source, peeked: VecDeque::new(), error_code: None, place: None, meter: None }
     }
 
-    /// The next bytes, never none of them; `None` at the end, which is not reached after an error.
-    /// Works on any executor; a dropped call loses nothing.
+    /// The next bytes, which are never empty, or `None` at the end. An error also ends the body.
+    /// This method works on any executor and is cancel safe.
     pub async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
         let part = match self.peeked.pop_front() {
             Some(part) => part,
@@ -124,7 +121,8 @@ impl AnswerBody {
         self.step(part)
     }
 
-    /// Gives back the end of what [`AnswerBody::next`] has just returned, to be returned again.
+    /// Puts back a suffix of the bytes that [`AnswerBody::next`] has just returned, so that the
+    /// next call returns it again.
     pub fn put_back(&mut self, bytes: Bytes) {
         if !bytes.is_empty() {
             self.peeked.push_front(AnswerPart::PutBack(bytes));
@@ -154,7 +152,7 @@ impl AnswerBody {
         *self = AnswerBody::empty();
     }
 
-    /// The whole body, where it is no longer than `bytes_max`.
+    /// Reads the whole body into memory. Fails if it is longer than `bytes_max`.
     pub async fn collect(mut self, bytes_max: usize) -> Result<Vec<u8>, OriginError> {
         let mut all = Vec::new();
         while let Some(part) = self.next().await {
@@ -169,14 +167,14 @@ impl AnswerBody {
         Ok(all)
     }
 
-    /// Holds a place among the requests in flight until the body ends.
+    /// Holds the request's place in the scheduler until the body ends.
     pub(super) fn hold(&mut self, place: Place) {
         if !matches!(self.source, Source::Ended) {
             self.place = Some(place);
         }
     }
 
-    /// Counts the bytes that are read; dropped when the body ends.
+    /// Counts the bytes that are read. The meter is dropped when the body ends.
     pub(super) fn meter(&mut self, meter: Box<dyn BodyMeter>) {
         if !matches!(self.source, Source::Ended) {
             self.meter = Some(meter);
@@ -184,27 +182,28 @@ impl AnswerBody {
     }
 }
 
-/// The origin's side of an [`AnswerBody`]. Dropped before [`AnswerSender::end`], the body breaks off.
+/// The sending half of an [`AnswerBody`]. If it is dropped before [`AnswerSender::end`], the reader
+/// gets an error.
 #[derive(Debug)]
 pub struct AnswerSender {
     parts: mpsc::Sender<AnswerPart>,
 }
 
-/// Nobody reads the body any more.
+/// The reader has dropped the body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReceiverGone;
 
-/// Room for some parts in the queue of an [`AnswerSender`], its own until it is filled.
+/// Reserved capacity in the queue of an [`AnswerSender`].
 #[derive(Debug)]
 pub struct AnswerRoom<'a>(mpsc::PermitIterator<'a, AnswerPart>);
 
 impl AnswerRoom<'_> {
-    /// How many parts.
+    /// The number of parts that are reserved.
     pub fn parts(&self) -> u64 {
         self.0.len() as u64
     }
 
-    /// Sends these parts, of which there is room for each.
+    /// Sends `parts`, which must fit the reserved capacity.
     pub fn fill(self, parts: Vec<Bytes>) {
         assert!(parts.len() <= self.0.len(), "no more than there is room for");
         for (permit, part) in self.0.zip(parts) {
@@ -215,17 +214,17 @@ impl AnswerRoom<'_> {
 }
 
 impl AnswerSender {
-    /// Waits until there is room for so many parts.
+    /// Waits until the queue has capacity for `parts` parts, and reserves it.
     ///
     /// # Panics
-    /// Where they are more than [`BODY_PARTS_MAX`].
+    /// If `parts` exceeds [`BODY_PARTS_MAX`].
     pub async fn room(&self, parts: usize) -> Result<AnswerRoom<'_>, ReceiverGone> {
         assert!(parts <= BODY_PARTS_MAX, "{parts} parts would never have room");
         let room = self.parts.reserve_many(parts).await;
         room.map(AnswerRoom).map_err(|_| ReceiverGone)
     }
 
-    /// Sends bytes, in parts of at most [`BODY_PART_BYTES_MAX`], waiting for room.
+    /// Sends bytes in parts of at most [`BODY_PART_BYTES_MAX`], and waits while the queue is full.
     pub async fn send(&self, mut bytes: Bytes) -> Result<(), ReceiverGone> {
         while !bytes.is_empty() {
             let part = bytes.split_to(bytes.len().min(BODY_PART_BYTES_MAX));
@@ -234,19 +233,19 @@ impl AnswerSender {
         Ok(())
     }
 
-    /// Says that the body is whole.
+    /// Marks the body as complete.
     pub async fn end(self) {
-        // Nobody to tell is as good as told.
+        // The send fails only if the reader has dropped the body.
         let _ = self.parts.send(AnswerPart::End).await;
     }
 
-    /// Says why the body breaks off.
+    /// Ends the body with an error.
     pub async fn fail(self, error: OriginError) {
-        // Nobody to tell is as good as told.
+        // The send fails only if the reader has dropped the body.
         let _ = self.parts.send(AnswerPart::Failed(error)).await;
     }
 
-    /// Completes when nobody reads any more.
+    /// Completes when the reader has dropped the body.
     pub async fn closed(&self) {
         self.parts.closed().await;
     }

@@ -1,4 +1,4 @@
-//! From settings to an origin, wrapped as it is used: counted, and slowed where that is asked for.
+//! Builds an origin from its settings, and wraps it with counters and any simulated latency.
 
 use std::sync::Arc;
 
@@ -12,14 +12,15 @@ use super::{
 use crate::BucketGroup;
 use crate::rules::Encryption;
 
-/// Why there is no origin: the cause and the cure, in one sentence.
+/// Why an origin could not be built, and how to fix it, in one sentence.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct OriginSetupError(String);
 
-/// Makes the configured origins, as one. A directory must be there and writable; an S3 endpoint
-/// is not asked yet, see [`Origin::probe`]. The node's own reads may use the keys in `vended`.
-/// `encryption` has that of each origin, in the order in which [`Routes`] numbers them.
+/// Builds the configured origins and combines them into one. A local directory must exist and be
+/// writable. An S3 endpoint is not contacted yet: see [`Origin::probe`]. The node's own reads may
+/// use the keys in `vended`. `encryption` has one entry for each origin, in the order in which
+/// [`Routes`] numbers them.
 pub fn build(
     default: &OriginSettings,
     groups: &[BucketGroup],
@@ -44,7 +45,7 @@ pub fn build(
     Ok(Arc::new(Observed::new(origin, clock.clone())))
 }
 
-/// Makes one origin, without counters.
+/// Builds one origin, without counters.
 pub fn build_one(
     settings: &OriginSettings,
     clock: &Clock,

@@ -33,7 +33,7 @@ use super::{
     RequestBody,
 };
 
-/// Asked for by a probe that is given no bucket; it need not exist.
+/// The bucket that a probe lists if it is given none. It need not exist.
 const PROBE_BUCKET: &str = "nilas-reachability-probe";
 
 /// An Azure storage account, or Google Cloud Storage.
@@ -44,7 +44,7 @@ pub(super) struct CloudOrigin {
 }
 
 impl CloudOrigin {
-    /// Nothing is connected yet; the error says what is wrong with the settings.
+    /// Opens no connection. The error says what is wrong with the settings.
     pub(super) fn new(settings: &CloudSettings, clock: Clock) -> Result<CloudOrigin, String> {
         let connector = Connector::new(settings.ca_bundle.as_deref())?;
         let provider = Provider::new(settings, connector.clone())?;

@@ -1,5 +1,5 @@
-//! What is counted of the requests to an origin. Plain atomics, written by `observed` and read by
-//! the metrics page; a snapshot is not a cut through time.
+//! Metrics of the requests to an origin. `observed` writes these atomics and the metrics page reads
+//! them. A snapshot reads them one by one, so it is not consistent across counters.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,14 +8,14 @@ use http::Method;
 
 use super::OriginRequest;
 
-/// Upper bounds of the latency histogram, in microseconds; what is slower falls in one more bucket.
+/// Upper bounds of the latency histogram, in microseconds. One more bucket counts slower responses.
 pub const LATENCY_BOUNDS_MICROS: [u64; 14] = [
     500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
     2_500_000, 5_000_000, 10_000_000,
 ];
 const BUCKETS: usize = LATENCY_BOUNDS_MICROS.len() + 1;
 
-/// The kinds of request that are counted apart.
+/// The kinds of request that are counted separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OriginOperation {
     /// A GET of an object's bytes.
@@ -24,17 +24,16 @@ pub enum OriginOperation {
     HeadObject,
     /// A GET of a bucket or of the service.
     List,
-    /// A PUT of an object, copies among them.
+    /// A PUT of an object, including copies.
     PutObject,
     /// Any step of a multipart upload.
     Multipart,
-    /// A DELETE of an object, or of many.
+    /// DeleteObject or DeleteObjects.
     Delete,
-    /// All else.
     Other,
 }
 
-/// Every operation, in the order of its number.
+/// Every operation, in the order of its discriminant.
 pub const OPERATIONS: [OriginOperation; 7] = [
     OriginOperation::GetObject,
     OriginOperation::HeadObject,
@@ -46,7 +45,7 @@ pub const OPERATIONS: [OriginOperation; 7] = [
 ];
 
 impl OriginOperation {
-    /// What this request is counted as.
+    /// Classifies a request.
     pub fn of(request: &OriginRequest) -> OriginOperation {
         let names = |name: &str| {
             request.query_raw.split('&').any(|pair| pair.split('=').next() == Some(name))
@@ -65,7 +64,7 @@ impl OriginOperation {
         }
     }
 
-    /// Its label in the metrics.
+    /// The operation's label in the metrics.
     pub fn label(self) -> &'static str {
         match self {
             OriginOperation::GetObject => "get_object",
@@ -98,36 +97,35 @@ pub struct OriginCounters {
     in_flight: AtomicU64,
 }
 
-/// One operation's counters at some moment.
+/// A snapshot of one operation's counters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OperationSnapshot {
-    /// Which.
     pub operation: OriginOperation,
-    /// Requests begun.
+    /// Requests started.
     pub requests: u64,
-    /// Requests that got no answer, and bodies that broke off.
+    /// Requests that got no response, and response bodies that failed.
     pub failures: u64,
-    /// Answers of 400 to 499.
+    /// Responses with a status of 400 to 499.
     pub answers_4xx: u64,
-    /// Answers of 500 and above.
+    /// Responses with a status of 500 or above.
     pub answers_5xx: u64,
-    /// Bytes of answers' bodies.
+    /// Bytes of response bodies.
     pub bytes_received: u64,
-    /// Bytes of requests' bodies, decoded.
+    /// Bytes of request bodies, after decoding.
     pub bytes_sent: u64,
-    /// Answers by time to their head: a count for each of [`LATENCY_BOUNDS_MICROS`] (not
-    /// cumulative) and one for the slower ones.
+    /// A histogram of the time to the response head: one count for each of
+    /// [`LATENCY_BOUNDS_MICROS`] (not cumulative), and one for slower responses.
     pub first_byte: [u64; BUCKETS],
     /// The sum of those times, in microseconds.
     pub first_byte_micros_total: u64,
 }
 
-/// All counters at some moment.
+/// A snapshot of all counters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OriginSnapshot {
     /// One for each of [`OPERATIONS`].
     pub operations: Vec<OperationSnapshot>,
-    /// Requests whose answer's body has not ended yet.
+    /// Requests whose response body has not ended yet.
     pub in_flight: u64,
 }
 
@@ -137,7 +135,7 @@ impl OriginSnapshot {
         self.operations.iter().map(|operation| operation.requests).sum()
     }
 
-    /// Bytes of answers' bodies, of every kind.
+    /// Bytes of response bodies, over all operations.
     pub fn bytes_received(&self) -> u64 {
         self.operations.iter().map(|operation| operation.bytes_received).sum()
     }
@@ -149,7 +147,6 @@ impl OriginSnapshot {
 }
 
 impl OriginCounters {
-    /// Everything as it stands.
     pub fn snapshot(&self) -> OriginSnapshot {
         let read = |operation: OriginOperation| self.of(operation).snapshot(operation);
         OriginSnapshot {

@@ -72,7 +72,8 @@ impl Credentials {
         }
     }
 
-    /// The key to sign with now; none where requests go unsigned. The error names the source that failed.
+    /// The current signing key, or `None` if requests are unsigned. The error names the source that
+    /// failed.
     pub async fn key(&self) -> Result<Option<Arc<SigningKey>>, String> {
         match self {
             Credentials::Fixed(key) => Ok(Some(key.read().expect("no holder panics").clone())),

@@ -1,69 +1,59 @@
-//! Why an origin gave no answer. An answer with an error status is an answer, not one of these.
-//! Variants say what the caller can do; the text names the origin, the cause and the cure.
+//! The reasons why an origin returned no response. A response with an error status is not an
+//! `OriginError`. The variant says what the caller can do, and the message names the origin, the
+//! cause and the fix.
 
 use std::borrow::Cow;
 use std::time::Duration;
 
-/// No answer, or half of one.
+/// A missing or incomplete response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OriginError {
-    /// No connection was made; nothing was asked. Another try may help.
+    /// No connection was made, so nothing was sent. A retry may succeed.
     #[error("origin {origin} cannot be reached: {cause}; check the endpoint and the network")]
-    Unreachable {
-        /// Who.
-        origin: String,
-        /// Why.
-        cause: String,
-    },
-    /// The origin was silent for too long.
+    Unreachable { origin: String, cause: String },
+    /// The origin sent nothing within a time limit.
     #[error("origin {origin} timed out after {} while {step}", timeout_text(*waited))]
     TimedOut {
-        /// Who.
         origin: String,
-        /// What was waited for.
+        /// The step that timed out.
         step: &'static str,
-        /// For how long.
         waited: Duration,
     },
-    /// The exchange broke half-way: a reset, a short body, an answer that makes no sense.
+    /// The exchange failed partway: a reset, a truncated body or an invalid response.
     #[error("the origin request failed: {cause}")]
-    Broken {
-        /// Why.
-        cause: Cow<'static, str>,
-    },
+    Broken { cause: Cow<'static, str> },
     /// A request cannot be encoded, or a response's headers cannot be read. The fault lies in this one message, and so
     /// says nothing about the origin's health.
     #[error("the origin request failed: malformed message: {cause}")]
     Malformed { cause: String },
-    /// The client's body broke off or failed a check: the upload was aborted.
+    /// The client's body was truncated or failed a check, so the upload was aborted.
     #[error("the request body was incomplete or invalid; nothing was written")]
     BodyAborted,
-    /// Too many requests wait already. Later is better.
+    /// Too many requests are queued. The caller should retry later.
     #[error("too many requests are waiting for the origin; reduce the request rate")]
     Busy,
-    /// It has failed for a while and is left alone; nothing was asked.
+    /// The circuit breaker is open after repeated failures, so nothing was sent.
     #[error(
         "the origin circuit breaker is open after repeated failures; retry in {retry_after_s}s"
     )]
     Resting {
-        /// When to come back.
+        /// Seconds until a retry may succeed.
         retry_after_s: u64,
     },
     /// There are no credentials to sign with.
     #[error("no credentials for origin {origin}: {cause}")]
     Credentials {
-        /// Who.
         origin: String,
-        /// What was tried and what to do.
+        /// The source that was tried, and how to fix it.
         cause: String,
     },
-    /// The port was shut.
+    /// The port is closed.
     #[error("the node is stopping and sends no more origin requests")]
     Closed,
 }
 
 impl OriginError {
-    /// Whether the origin is the one who gave no answer.
+    /// Whether the failure is attributed to the origin, rather than to this node or its client.
     pub fn is_the_origins(&self) -> bool {
         match self {
             OriginError::Unreachable { .. }
@@ -76,12 +66,12 @@ impl OriginError {
         }
     }
 
-    /// Whether the node itself gave up this one request. It had no effect, and says nothing about later ones.
+    /// Whether the node itself abandoned this request. The request had no effect, and its failure
+    /// says nothing about later requests.
     pub fn is_declined(&self) -> bool {
         matches!(self, OriginError::BodyAborted | OriginError::Busy)
     }
 
-    /// A [`OriginError::Broken`] for this cause.
     pub fn broken(cause: impl Into<Cow<'static, str>>) -> OriginError {
         OriginError::Broken { cause: cause.into() }
     }

@@ -1,12 +1,12 @@
-//! A stated, simulated wait before each answer's first byte, so that a directory on this machine
-//! behaves like a store that is far away. It adds nothing between bytes.
+//! Adds a fixed, simulated latency before each response, so that a local directory behaves like a
+//! remote store. The body is not slowed.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::{BoxFuture, Origin, OriginCounters, OriginRequest, OriginResult};
 
-/// An origin that answers later.
+/// An origin whose responses are delayed.
 #[derive(Debug)]
 pub struct Latency<O> {
     origin: Arc<O>,
@@ -14,7 +14,7 @@ pub struct Latency<O> {
 }
 
 impl<O: Origin> Latency<O> {
-    /// `origin`, each of whose answers waits for `first_byte` first.
+    /// Delays each request to `origin` by `first_byte`.
     pub fn new(origin: Arc<O>, first_byte: Duration) -> Latency<O> {
         Latency { origin, first_byte }
     }

@@ -76,20 +76,21 @@ use std::sync::Arc;
 /// A boxed future that may move between threads.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// What a request to an origin comes to.
+/// The result of a request to an origin.
 pub type OriginResult = Result<OriginAnswer, OriginError>;
 
-/// A place that holds the objects. Its answers, errors included, are the reference for ours.
+/// The store that holds the objects. The node's responses, including errors, must match the
+/// origin's.
 pub trait Origin: Send + Sync + 'static {
-    /// Answers one request. The future ends with the answer's head; the body follows through it.
-    /// Dropping the future or the body cancels the work.
+    /// Handles one request. The future completes with the response head, and the body streams
+    /// afterwards. Dropping the future or the body cancels the request.
     fn handle(self: Arc<Self>, request: OriginRequest) -> BoxFuture<'static, OriginResult>;
 
     /// The first 16 bytes of the SHA-256 of what identifies the origin: kind, endpoint or path,
     /// never credentials.
     fn id(&self) -> [u8; 16];
 
-    /// One phrase for logs and error messages; holds no secret.
+    /// A short description for logs and error messages. It contains no secret.
     fn describe(&self) -> String;
 
     /// Whether requests for this bucket are authorised by their signer's key. If not, a [`Signer::Vended`] would act
@@ -104,16 +105,17 @@ pub trait Origin: Send + Sync + 'static {
         None
     }
 
-    /// Takes the static S3 keys of reloaded settings: one item for each origin that this one stands for.
+    /// Applies the static S3 keys of reloaded settings. `settings` has one item for each origin
+    /// that this one wraps.
     fn rotate_keys(&self, _settings: &[&OriginSettings]) {}
 
-    /// Requests, bytes and latency, where they are counted.
+    /// The request, byte and latency counters, if this origin has them.
     fn counters(&self) -> Option<Arc<OriginCounters>> {
         None
     }
 
-    /// Whether it can be reached with these credentials; `bucket`, where given, is what is asked
-    /// for. The sentence says what was found, or what to do about it.
+    /// Checks that the origin is reachable with these credentials, using `bucket` if one is given.
+    /// The message says what was found, or how to fix the failure.
     fn probe(self: Arc<Self>, bucket: Option<String>)
     -> BoxFuture<'static, Result<String, String>>;
 }

@@ -1,7 +1,12 @@
-//! Our own small origin: a directory whose sub-directories are buckets and whose files are objects.
-//! It does what engines and Iceberg clients use, with S3's answers; all else is `NotImplemented`, never
-//! a silent success. One request, one pass through `route`; a key changes in `commit` alone.
-//! Blocking file work runs on the runtime's blocking pool, in bounded pieces.
+//! An origin backed by a local directory, whose subdirectories are buckets and whose files are
+//! objects. It implements the operations that engines and Iceberg clients use, with S3's responses.
+//! Any other operation returns `NotImplemented`, and never succeeds silently.
+//!
+//! `route` dispatches each request, and only `commit` changes a key. File I/O runs on the runtime's
+//! blocking pool, in bounded pieces.
+//!
+//! Symbolic links below the root are never followed, because checking a link's target would race
+//! with changes to it.
 
 mod bucket;
 mod buckets;
@@ -56,7 +61,7 @@ use super::s3_api::copy::COPY_SOURCE;
 use super::s3_api::failure::{Failure, Outcome, settle};
 use super::{BoxFuture, Origin, OriginAnswer, OriginRequest, OriginResult, RequestBody};
 
-/// Bytes of a small body that is read and not needed: a bucket's location.
+/// The maximum size of a CreateBucket body, which is read and ignored.
 const SMALL_BODY_BYTES_MAX: usize = 64 * 1024;
 
 /// A directory as an origin.
@@ -67,15 +72,15 @@ pub struct LocalDirectory {
 }
 
 impl LocalDirectory {
-    /// The origin in `path`, which must be a directory that can be written to. The error says what
-    /// is wrong and what to do.
+    /// Opens `path`, which must be a writable directory. The error says what is wrong and how to
+    /// fix it.
     pub fn open(path: &Path, clock: Clock) -> Result<LocalDirectory, String> {
         let root = root::check(path)?;
         root::remove_leftovers(&root, &clock);
         Ok(LocalDirectory { root: root.into(), clock })
     }
 
-    /// The origin in `path` for a caller that only reads, so the directory need not be writable.
+    /// Opens `path` for a caller that only reads, so the directory need not be writable.
     pub fn open_for_reading(path: &Path, clock: Clock) -> Result<LocalDirectory, String> {
         Ok(LocalDirectory { root: root::find(path)?.into(), clock })
     }

@@ -1,11 +1,12 @@
-//! Counting a body where it is read.
+//! A hook that counts the bytes of a body as they are read.
 
 use std::fmt;
 
-/// Told of a body's bytes as they are read, and of its breaking off. Dropped when the body ends.
+/// Observes the bytes of a body as they are read, and its failure. It is dropped when the body
+/// ends.
 pub(super) trait BodyMeter: fmt::Debug + Send {
-    /// So many bytes were read.
+    /// Records that `bytes` bytes were read.
     fn passed(&mut self, bytes: usize);
-    /// The body broke off.
+    /// Records that the body failed before its end.
     fn failed(&mut self);
 }

@@ -1,5 +1,5 @@
-//! Counts what passes to and from an origin: requests, answers, failures, bytes, time to the first
-//! byte. Bodies are counted where they are read; nothing is buffered here.
+//! Counts the traffic of an origin: requests, responses, failures, bytes and time to first byte.
+//! Bodies are counted as they are read, without buffering.
 
 use std::sync::Arc;
 
@@ -19,13 +19,13 @@ pub struct Observed {
 }
 
 impl Observed {
-    /// `origin`, counted from zero.
+    /// Wraps `origin` with new counters.
     pub fn new(origin: Arc<dyn Origin>, clock: Clock) -> Observed {
         Observed { origin, counters: Arc::default(), clock }
     }
 }
 
-/// One request under way; its end, however it comes, is counted when this is dropped.
+/// Counts one request in flight. Dropping it records the end of the request, whatever the outcome.
 #[derive(Debug)]
 struct AnswerMeter {
     counters: Arc<OriginCounters>,
@@ -66,7 +66,7 @@ impl BodyMeter for RequestMeter {
         self.counters.sent(self.operation, bytes);
     }
 
-    // What the client broke off is counted with the answer.
+    // A failed request body is counted through the request's result.
     fn failed(&mut self) {}
 }
 

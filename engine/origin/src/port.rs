@@ -1,7 +1,7 @@
-//! The door between shards and origins: a bounded queue of questions, each with its reply place.
-//! [`OriginPort::ask`] works on any executor. Who serves the queue is free: tokio tasks
-//! ([`OriginPort::start`]), or whoever holds the [`OriginQueue`] (the simulator). Reads from S3
-//! share the port's scheduler but not its queue: see `shard`.
+//! The interface between shards and an origin: a bounded queue of requests, each with a reply
+//! channel. [`OriginPort::ask`] works on any executor. The queue is served by Tokio tasks
+//! ([`OriginPort::start`]), or by any holder of the [`OriginQueue`], such as the simulator. Reads
+//! from S3 share the port's scheduler but not its queue: see `shard`.
 
 mod shard;
 
@@ -14,22 +14,23 @@ pub use self::shard::ShardPort;
 use super::scheduler::{Cost, QUEUE_TIME_MAX, Scheduler, Transport};
 use super::{Origin, OriginAnswer, OriginError, OriginRequest, OriginResult};
 
-/// Requests that wait in one lane of the scheduler; one more is answered [`OriginError::Busy`].
+/// The most requests that wait in one lane of the scheduler. Further ones fail with
+/// [`OriginError::Busy`].
 pub const ORIGIN_QUEUE_MAX: usize = 4096;
-/// Requests in flight at the origin, their answers' bodies included.
+/// The most requests in flight at the origin. A request counts until its response body ends.
 pub const ORIGIN_IN_FLIGHT_MAX: usize = 512;
 
-/// Memory for the bodies of answers in flight, where nothing else is said.
+/// The default memory limit for response bodies in flight.
 pub const ORIGIN_BYTES_MAX: u64 = 64 << 20;
 
-/// The numbers of a port.
+/// The limits of a port.
 #[derive(Clone, Copy, Debug)]
 pub struct PortLimits {
-    /// Requests that wait.
+    /// The most requests that wait in the port's queue, and in each lane of the scheduler.
     pub queue_max: usize,
-    /// Requests in flight.
+    /// The most requests in flight.
     pub in_flight_max: usize,
-    /// Memory for the bodies of their answers.
+    /// The memory limit for response bodies in flight.
     pub bytes_max: u64,
 }
 
@@ -43,7 +44,7 @@ impl Default for PortLimits {
     }
 }
 
-/// Asks an origin; clones ask the same one.
+/// Sends requests to an origin. Clones share the queue and the scheduler.
 #[derive(Clone, Debug)]
 pub struct OriginPort {
     queue: mpsc::Sender<(OriginRequest, Replier)>,
@@ -53,34 +54,35 @@ pub struct OriginPort {
 }
 
 impl OriginPort {
-    /// A port that `origin` answers, on `runtime`. It ends when its last clone is dropped.
+    /// Starts a port that `origin` serves on `runtime`. It stops when its last clone is dropped.
     pub fn start(runtime: &Handle, origin: Arc<dyn Origin>, limits: PortLimits) -> OriginPort {
         let (port, queue) = OriginPort::pair(limits);
         runtime.spawn(serve(queue, Arc::clone(&origin), port.scheduler.clone()));
         port.with_shard_reads(origin)
     }
 
-    /// The same port, whose [`ShardPort`]s send reads from S3 to `origin` over their own connections. That needs no
-    /// runtime if the endpoint is an IP address and the credentials are static.
+    /// Makes the [`ShardPort`]s send S3 reads to `origin` over their own connections. Such reads
+    /// need no runtime if the endpoint is an IP address and the credentials are static.
     #[must_use]
     pub fn with_shard_reads(self, origin: Arc<dyn Origin>) -> OriginPort {
         OriginPort { origin: Some(origin), ..self }
     }
 
-    /// A port and the queue behind it, for whoever serves it. The limits also apply to its [`ShardPort`]s.
+    /// A port and its queue, which the caller serves. The limits also apply to the port's
+    /// [`ShardPort`]s.
     pub fn pair(limits: PortLimits) -> (OriginPort, OriginQueue) {
         let (queue, questions) = mpsc::channel(limits.queue_max);
         let scheduler = Scheduler::new(limits);
         (OriginPort { queue, scheduler, origin: None }, OriginQueue { questions })
     }
 
-    /// Memory reserved for the bodies of answers in flight, and the most that may be.
+    /// The memory that is reserved for response bodies in flight, and its limit.
     pub fn reserved_bytes(&self) -> (u64, u64) {
         self.scheduler.reserved_bytes()
     }
 
-    /// Asks, and waits for the answer's head. Dropping the call cancels the request, as a closed
-    /// connection would: a write may or may not have happened.
+    /// Sends a request and waits for the response head. Dropping the future cancels the request, as
+    /// closing a connection would: a write may or may not have taken effect.
     pub async fn ask(&self, request: OriginRequest) -> OriginResult {
         self.send(request, false).await
     }
@@ -97,20 +99,20 @@ impl OriginPort {
     }
 }
 
-/// The questions asked of a port.
+/// The receiving end of a port's requests.
 #[derive(Debug)]
 pub struct OriginQueue {
     questions: mpsc::Receiver<(OriginRequest, Replier)>,
 }
 
 impl OriginQueue {
-    /// The next question; `None` when nobody can ask any more. Works on any executor.
+    /// The next request, or `None` once every clone of the port is dropped. Works on any executor.
     pub async fn next(&mut self) -> Option<(OriginRequest, Replier)> {
         self.questions.recv().await
     }
 }
 
-/// Where one answer goes.
+/// The reply channel of one request.
 #[derive(Debug)]
 pub struct Replier {
     reply: oneshot::Sender<OriginResult>,
@@ -119,17 +121,17 @@ pub struct Replier {
 }
 
 impl Replier {
-    /// Answers. An answer that nobody waits for is dropped, and its body with it.
+    /// Sends the response. If the caller has cancelled, the response and its body are dropped.
     pub fn reply(self, answer: OriginResult) {
         let _ = self.reply.send(answer);
     }
 
-    /// Whether the asker has gone.
+    /// Whether the caller has cancelled the request.
     pub fn is_gone(&self) -> bool {
         self.reply.is_closed()
     }
 
-    /// Completes when the asker has gone.
+    /// Completes when the caller cancels the request.
     pub async fn gone(&mut self) {
         self.reply.closed().await;
     }
@@ -188,7 +190,7 @@ mod tests {
     use super::super::{AnswerBody, BoxFuture, Latency, Observed, OriginOperation};
     use super::*;
 
-    /// Answers each request with a body that ends when told to.
+    /// Responds to each request with a body that the test ends.
     #[derive(Debug)]
     struct Slow {
         bodies: mpsc::UnboundedSender<super::super::AnswerSender>,

@@ -1,5 +1,5 @@
-//! For tests: requests written as a client would write them, and answers read to their end.
-//! Any origin can be asked; nothing here knows which.
+//! Test helpers that build requests as a client would, and read responses to their end. They work
+//! with any origin.
 
 use std::sync::Arc;
 
@@ -12,13 +12,13 @@ use super::{
     RequestBody,
 };
 
-/// A request in the making.
+/// A request builder.
 pub(super) struct Question {
     request: OriginRequest,
     parts: Option<(BodySender, Vec<BodyPart>)>,
 }
 
-/// An answer, read to its end.
+/// A response with its whole body.
 #[derive(Debug)]
 pub(super) struct Told {
     pub(super) status: u16,
@@ -27,7 +27,7 @@ pub(super) struct Told {
     pub(super) body: Vec<u8>,
 }
 
-/// Starts a question: a method and a target, `/bucket/key?query`, percent-encoded.
+/// Starts a request from a method and a percent-encoded target, `/bucket/key?query`.
 pub(super) fn ask(method: &str, target: &str) -> Question {
     let (path_raw, query_raw) = target.split_once('?').unwrap_or((target, ""));
     let (bucket, key_raw) = path_raw[1..].split_once('/').unwrap_or((&path_raw[1..], ""));
@@ -47,7 +47,6 @@ pub(super) fn ask(method: &str, target: &str) -> Question {
     Question { request, parts: None }
 }
 
-/// A GET.
 pub(super) fn get(target: &str) -> Question {
     ask("GET", target)
 }
@@ -73,7 +72,7 @@ impl Question {
         self.parts(length, framing, vec![BodyPart::Data(Bytes::from(body)), BodyPart::End])
     }
 
-    /// A body step by step.
+    /// A body that consists of these parts.
     pub(super) fn parts(
         mut self,
         length: Option<u64>,
@@ -86,7 +85,6 @@ impl Question {
         self
     }
 
-    /// The request itself.
     pub(super) fn into_request(self) -> OriginRequest {
         self.request
     }
@@ -96,12 +94,12 @@ impl Question {
         self.request.body = RequestBody::Stream(stream);
     }
 
-    /// Asks and reads the head; the body is left.
+    /// Sends the request and returns the response, without reading its body.
     pub(super) async fn begin(self, origin: &Arc<dyn Origin>) -> super::OriginResult {
         if let Some((sender, parts)) = self.parts {
             tokio::spawn(async move {
                 for part in parts {
-                    // The origin may have answered already.
+                    // The origin may have responded already.
                     let _ = sender.send(part).await;
                 }
             });
@@ -109,7 +107,7 @@ impl Question {
         Arc::clone(origin).handle(self.request).await
     }
 
-    /// Asks and reads all.
+    /// Sends the request and reads the whole response.
     pub(super) async fn tell(self, origin: &Arc<dyn Origin>) -> Result<Told, OriginError> {
         let answer = self.begin(origin).await?;
         let body = answer.body.collect(usize::MAX).await?;
@@ -117,7 +115,7 @@ impl Question {
         Ok(Told { status, headers, length, body })
     }
 
-    /// Asks, and expects this status.
+    /// Sends the request and asserts the response's status.
     #[track_caller]
     pub(super) fn expect(
         self,
@@ -155,7 +153,7 @@ impl Told {
             .collect()
     }
 
-    /// The text of the one element of this name.
+    /// The text of the first element of this name.
     pub(super) fn element(&self, name: &str) -> String {
         self.elements(name).into_iter().next().unwrap_or_default()
     }

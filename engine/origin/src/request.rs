@@ -1,5 +1,5 @@
-//! What is asked of an origin. The path, the query and the headers are kept as the client sent
-//! them, so that a relay can pass on what it does not understand.
+//! A request to an origin. The path, the query and the headers stay as the client sent them, so
+//! that a relay can forward features that it does not understand.
 
 mod builders;
 
@@ -16,13 +16,12 @@ use tokio::sync::{Notify, mpsc};
 use super::meter::BodyMeter;
 use super::signer::Signer;
 
-/// Parts of a request body that wait between the connection and the origin.
+/// The most parts of a request body that are queued between the client's connection and the origin.
 pub const REQUEST_PARTS_MAX: usize = 4;
 
-/// One request, free of the client's credentials unless they are to be kept.
+/// One request. It carries the client's credentials only if the signer is [`Signer::AsSent`].
 #[derive(Debug)]
 pub struct OriginRequest {
-    /// The method as sent.
     pub method: Method,
     /// The bucket; empty for a request on the service itself (`ListBuckets`).
     pub bucket: String,
@@ -32,11 +31,10 @@ pub struct OriginRequest {
     pub path_raw: String,
     /// The query as sent, without the question mark. Presigning parameters are dropped by the relay.
     pub query_raw: String,
-    /// As whom the origin is asked.
+    /// The identity that the request is sent with.
     pub signer: Signer,
     /// End-to-end headers, without host, authorisation and hop-by-hop ones.
     pub headers: HeaderMap,
-    /// The body.
     pub body: RequestBody,
 }
 
@@ -82,14 +80,14 @@ impl OriginRequest {
 /// A request's body.
 #[derive(Debug)]
 pub enum RequestBody {
-    /// None, or one of zero bytes.
+    /// No body, or one of zero bytes.
     Empty,
-    /// Bytes that arrive while the request is under way.
+    /// A body that streams while the request is in flight.
     Stream(BodyStream),
 }
 
 impl RequestBody {
-    /// An unsigned body of this length, and what feeds it.
+    /// An unsigned body of this length, and its sender.
     pub fn channel(length: u64) -> (BodySender, RequestBody) {
         let framing = BodyFraming::Plain { payload_sha256: PayloadHash::Unsigned };
         let (sender, stream) = BodyStream::channel(Some(length), framing);
@@ -109,45 +107,45 @@ impl RequestBody {
     }
 }
 
-/// A body on its way from a client, decoded.
+/// A decoded request body that streams from a client.
 #[derive(Debug)]
 pub struct BodyStream {
     parts: mpsc::Receiver<BodyPart>,
     meter: Option<Box<dyn BodyMeter>>,
-    /// Decoded length in bytes, where it is known beforehand.
+    /// The decoded length in bytes, if it is known in advance.
     pub length: Option<u64>,
-    /// How the client framed it, which is how it is framed for the origin.
+    /// The client's framing, which is also used towards the origin.
     pub framing: BodyFraming,
-    /// Where the client waits for a word of the origin's before it sends: told when that has come.
+    /// Set if the client sent `Expect: 100-continue`. Notified when the origin responds with 100
+    /// Continue.
     pub awaited: Option<Arc<Notify>>,
 }
 
 /// How the client framed a body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BodyFraming {
-    /// As it is.
+    /// The bytes without any framing.
     Plain {
-        /// What the signature says of the content.
+        /// The content hash that the signature covers.
         payload_sha256: PayloadHash,
     },
-    /// In `aws-chunked` pieces.
+    /// In `aws-chunked` encoding.
     AwsChunked {
-        /// Whether each piece was signed.
+        /// Whether each chunk was signed.
         signed: bool,
         /// The names announced by `x-amz-trailer`, in lower case.
         trailer_names: Vec<String>,
     },
-    /// As the file of a form, which is made anew around it.
+    /// As the file of a POST form, which is rebuilt around the body.
     Form(Box<OriginForm>),
 }
 
-/// A form around a body: whoever is asked as signs its policy, not the request.
+/// The POST form that wraps a body. The signer signs the form's policy instead of the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OriginForm {
-    /// Its fields.
     pub form: FormRewrite,
-    /// Bytes of the client's form from its file on, where they are known beforehand: those of this
-    /// one are as many, so that its length is known, too.
+    /// The length of the client's form from the start of its file, if it is known in advance. The
+    /// rebuilt form matches that length, so its own length is known too.
     pub rest_bytes: Option<u64>,
 }
 
@@ -160,15 +158,15 @@ pub enum PayloadHash {
     Sha256([u8; 32]),
 }
 
-/// One step of a body. A sender dropped before `End` means that the client failed or a check did:
-/// whatever was uploaded is to be thrown away.
+/// One part of a body. If the sender is dropped before `End`, the client or a check has failed, and
+/// the origin must discard the upload.
 #[derive(Debug)]
 pub enum BodyPart {
     /// The next bytes, decoded.
     Data(Bytes),
     /// The trailer, at most once, just before `End`.
     Trailer(Vec<(String, String)>),
-    /// The body is whole and every check has passed.
+    /// The body is complete and every check has passed.
     End,
 }
 
@@ -176,14 +174,14 @@ pub enum BodyPart {
 pub type BodySender = mpsc::Sender<BodyPart>;
 
 impl BodyStream {
-    /// A body of `length` decoded bytes, and what feeds it. A failing send means that the origin
-    /// has already answered, or given up: its answer says which.
+    /// A body of `length` decoded bytes, and its sender. A send fails if the origin has already
+    /// responded or the request has failed. The request's result says which.
     pub fn channel(length: Option<u64>, framing: BodyFraming) -> (BodySender, BodyStream) {
         let (sender, parts) = mpsc::channel(REQUEST_PARTS_MAX);
         (sender, BodyStream { parts, meter: None, length, framing, awaited: None })
     }
 
-    /// The form that is made around it, if one is.
+    /// The form that wraps the body, if any.
     pub fn form(&self) -> Option<&OriginForm> {
         match &self.framing {
             BodyFraming::Form(form) => Some(form),
@@ -191,12 +189,11 @@ impl BodyStream {
         }
     }
 
-    /// The next part; `None` before [`BodyPart::End`] means that the body broke off.
+    /// The next part. `None` before [`BodyPart::End`] means that the body was aborted.
     pub async fn next(&mut self) -> Option<BodyPart> {
         std::future::poll_fn(|context| self.poll_next(context)).await
     }
 
-    /// The next part, polled.
     pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<BodyPart>> {
         let part = ready!(self.parts.poll_recv(context));
         if let (Some(BodyPart::Data(bytes)), Some(meter)) = (&part, &mut self.meter) {

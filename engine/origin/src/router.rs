@@ -1,5 +1,6 @@
-//! Several origins as one: a request goes to the origin of its bucket. Only ListBuckets asks them all.
-//! Their queues and circuit breakers are kept apart by `source::origins`.
+//! Combines several origins into one, and routes each request to the origin of its bucket. Only
+//! ListBuckets goes to all of them. `source::origins` keeps their queues and circuit breakers
+//! separate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +34,7 @@ const LIST_BYTES_MAX: usize = 4 << 20;
 #[derive(Clone)]
 pub(super) struct Member {
     pub(super) origin: Arc<dyn Origin>,
-    /// Whether it authorises S3 identities itself.
+    /// Whether the origin authorises S3 identities itself.
     pub(super) is_s3: bool,
 }
 
@@ -72,7 +73,7 @@ impl Member {
         Ok(Arc::clone(&self.origin).handle(request).await?)
     }
 
-    /// Names and creation times; `None` where it cannot or will not tell.
+    /// The names and creation times of the buckets, or `None` if the origin does not return them.
     async fn buckets(&self) -> Option<Vec<(String, UnixMillis)>> {
         let request = OriginRequest::for_bucket(Method::GET, "");
         read_buckets(self.ask(request).await.ok()?).await
@@ -164,8 +165,8 @@ impl Origin for Router {
         member.origin.s3_relay(request)
     }
 
-    /// Covers every origin and pattern, so that this id and a bucket's name together name one origin.
-    /// A key that was vended for one store is not shown to another.
+    /// Only the default origin checks vended keys, so that a key that was vended for one store is
+    /// never sent to another.
     fn checks_keys(&self, bucket: &str) -> bool {
         self.routes.origin_of(bucket) == 0 && self.members[0].origin.checks_keys(bucket)
     }

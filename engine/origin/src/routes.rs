@@ -11,7 +11,6 @@ use super::BucketGroup;
 pub struct Routes(Arc<[(Glob, usize)]>);
 
 impl Routes {
-    /// The routes of these groups.
     pub fn new(groups: &[BucketGroup]) -> Routes {
         let numbered = groups.iter().zip(1..);
         Routes(

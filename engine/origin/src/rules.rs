@@ -20,7 +20,7 @@ pub use self::encryption::Encryption;
 use crate::answer::is_throttling_code;
 use crate::s3_api::failure::error_code;
 
-/// The pause before each repeat of a request that a user waits for.
+/// The pause before each retry of a request that a user waits for.
 pub const RETRY_PAUSES: [Duration; 4] = [
     Duration::from_millis(100),
     Duration::from_millis(300),

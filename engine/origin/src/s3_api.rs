@@ -1,5 +1,6 @@
-//! The server side of the S3 API, for origins that do not speak it: request decoding, conditions, and
-//! response rendering. Shared by `local_directory` and `cloud`; nothing here touches storage.
+//! The server side of the S3 API, for origins that do not implement it: request decoding,
+//! conditions and response rendering. `local_directory` and `cloud` share it. Nothing here accesses
+//! storage.
 
 pub mod body;
 pub mod bucket;

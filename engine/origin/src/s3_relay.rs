@@ -1,7 +1,9 @@
-//! An origin that speaks S3. A request is re-signed under the origin's credentials and sent on as it
-//! came; the answer is passed back as it comes. Nothing is parsed that need not be. Bodies stream
-//! both ways, bounded; one that breaks off takes its connection with it, so that neither side can
-//! mistake it for a whole one. The same code runs on the control runtime and, for reads, on a `shard`.
+//! The client for S3 origins. It signs each request with the origin's credentials and otherwise
+//! forwards it unchanged, and it passes the response back with as little parsing as possible.
+//!
+//! Bodies stream in both directions through bounded buffers. If a body fails, its connection is
+//! closed, so that neither side can mistake it for a complete one. The same code runs on the
+//! control runtime and, for reads, on a shard (see `shard`).
 
 mod aws_host;
 mod client;
@@ -63,7 +65,7 @@ pub struct S3Relay {
     regions: Regions,
     addressing: Addressing,
     encryption: Encryption,
-    /// Counts bytes.
+    /// The memory budget for replayable request bodies. One permit is one byte.
     replay_memory: Arc<Semaphore>,
     credentials: Credentials,
     /// The monotonic time before which a rejected key is not logged again.
@@ -76,8 +78,7 @@ pub struct S3Relay {
 }
 
 impl S3Relay {
-    /// The origin that `settings` describe. Nothing is connected yet; the error says what is wrong
-    /// with them.
+    /// Builds the client without connecting. The error says what is wrong with the settings.
     pub fn new(settings: &S3Settings, clock: Clock) -> Result<S3Relay, String> {
         let endpoint = Endpoint::parse(&settings.endpoint)?;
         let connector = Connector::new(settings.ca_bundle.as_deref())?;
@@ -105,17 +106,17 @@ impl S3Relay {
         })
     }
 
-    /// The same, reading in the node's own name with what is lent, where something is.
+    /// Signs the node's own object reads with a vended key, if one covers the object.
     pub fn with_lent(self, lent: VendedKeys) -> S3Relay {
         S3Relay { lent, ..self }
     }
 
-    /// The same, asking for this encryption of new objects.
+    /// Requests this server-side encryption for new objects.
     pub fn with_encryption(self, encryption: Encryption) -> S3Relay {
         S3Relay { encryption, ..self }
     }
 
-    /// The same, with other time-outs.
+    /// Replaces the timeouts.
     #[cfg(test)]
     pub(super) fn with_patience(self, patience: Patience) -> S3Relay {
         S3Relay { patience, ..self }
@@ -146,15 +147,16 @@ impl S3Relay {
         self.credentials.key().await.map_err(failed)
     }
 
-    /// The key that is lent for a read of an object in the node's own name.
+    /// The vended key for a request, if the request is the node's own read of an object that a key
+    /// covers.
     fn lent_for(&self, request: &OriginRequest) -> Option<Arc<SigningKey>> {
         let is_read = request.is_read();
         let key = request.key.as_deref().filter(|_| is_read && request.signer == Signer::Node)?;
         self.lent.of(&request.bucket, key, self.clock.wall())
     }
 
-    /// Reads with a key that is lent, and once more with the node's own where that one is refused: a catalog that
-    /// lends what is good for nothing costs a request, not the answer.
+    /// Reads with a vended key, and retries with the node's own key if the origin denies access. An
+    /// unusable key from a catalog therefore costs one request, but does not fail the read.
     async fn relay_lent(
         &self,
         via: &impl Transport,
@@ -166,7 +168,7 @@ impl S3Relay {
         if !answer.is_denied() {
             return Ok(answer);
         }
-        // Nothing but what is lent may be known here.
+        // The node may have no credentials other than the vended ones.
         let Ok(own) = self.own_key().await else { return Ok(answer) };
         drop(answer);
         let mut answer = self.send_as_node(via, &mut request, own).await?;

@@ -1,8 +1,17 @@
-//! Decides which request goes to an origin next. All shards share one scheduler for each origin.
-//! A request holds a [`Place`] from before it is sent until its response body has ended.
+//! Decides which request goes to an origin next. All shards share one scheduler for each origin. A
+//! request holds a [`Place`] from before it is sent until its response body has ended.
 //!
-//! Writes, and reads of heavily throttled folders, can hold a place for long and so have only a share of the places.
-//! Each share is a queue of its own, which a request passes first. A request that waits there delays no other kind.
+//! Writes, and reads of heavily throttled folders, can hold a place for a long time, so each of
+//! these two kinds is limited to a share of the places. Each share is a separate queue, which a
+//! request passes first. A request that waits there delays no other kind.
+//!
+//! A heavily throttled read is rejected, not queued, when its share is full. A queued read would
+//! hold memory that other tables need, only to be throttled later. Backoff and retry budgets are
+//! not enough, because they bound the node's retries but not the clients'.
+//!
+//! No adaptive window limits reads. With one window for the node, throttled tables would starve the
+//! others. Any window also mistakes a steady share of throttled requests, which S3 returns while it
+//! splits a prefix, for overload, and then admits far fewer reads than a direct client gets.
 
 mod cost;
 mod mutation;
@@ -33,7 +42,8 @@ pub(crate) const QUEUE_TIME_MAX: Duration = Duration::from_secs(5);
 const BACKGROUND_QUEUE_TIME_MAX: Duration = Duration::from_secs(60);
 /// The sixteenths of both limits that writes may hold. The copy of a large object takes minutes.
 const WRITE_SIXTEENTHS: usize = 12;
-/// The same for reads of heavily throttled folders. With the writes, that leaves an eighth for other reads.
+/// The sixteenths that reads of heavily throttled folders may hold. With the writes, that leaves an
+/// eighth for other reads.
 const THROTTLED_SIXTEENTHS: usize = 2;
 
 /// Clones are the same scheduler.
@@ -58,7 +68,7 @@ enum Stage {
     All,
 }
 
-/// The right to have one request in flight, until it is dropped.
+/// A permit for one request in flight. Dropping it releases the permit.
 #[derive(Debug)]
 pub struct Place {
     _slot: Slot,
@@ -88,7 +98,7 @@ impl Scheduler {
         Scheduler(Arc::new(Mutex::new(State { queues, throttled: ThrottledFolders::default() })))
     }
 
-    /// Sizes speculation for so many shards.
+    /// Scales the limit on speculative bytes to the number of shards.
     pub(crate) fn set_shards(&self, shards: u16) {
         self.change(|state| state.queues.iter_mut().for_each(|queue| queue.set_shards(shards)));
     }
@@ -107,10 +117,10 @@ impl Scheduler {
                 admitted.push(waiter);
             }
         }
-        // Waking another shard is a system call.
+        // Release the lock first, because waking another shard is a system call.
         drop(state);
         for waiter in admitted {
-            // A waiter that has gone drops its slot.
+            // A cancelled waiter releases its slot by dropping it.
             let _ = waiter.send(());
         }
         result
@@ -152,7 +162,8 @@ impl Scheduler {
             false => share_if_throttled()?,
         };
         let slot = self.pass(reactor, Stage::All, class, cost).await?;
-        // The throttling may have begun during the wait. Otherwise a burst would pass place by place, ahead of all others.
+        // The throttling may have begun during the wait. Without this check, a queued burst would
+        // bypass the share and delay all other reads.
         if share.is_none() {
             share = share_if_throttled()?;
         }
@@ -238,7 +249,7 @@ impl Scheduler {
         self.state().queues.iter().any(Queue::has_speculation)
     }
 
-    /// Memory reserved, and the most that may be.
+    /// The reserved memory and its limit, in bytes.
     pub(crate) fn reserved_bytes(&self) -> (u64, u64) {
         let queue = &self.state().queues[Stage::All as usize];
         (queue.in_flight().bytes, queue.limit().bytes)

@@ -1,5 +1,5 @@
-//! Which origin, and how it is reached; what configuration is turned into. Secrets are in it, so
-//! its `Debug` says which source is used, never what is in it.
+//! The settings of an origin, as built from the configuration. They contain secrets, so `Debug`
+//! shows the source of the credentials but never a secret.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -7,19 +7,18 @@ use std::time::Duration;
 
 use nilas_base::{Glob, Secret};
 
-/// Which origin.
 #[derive(Clone, Debug)]
 pub enum OriginSettings {
-    /// Something that speaks S3.
+    /// An S3-compatible service.
     S3(S3Settings),
-    /// A directory of this machine.
+    /// A local directory.
     LocalDirectory(LocalDirectorySettings),
     /// Azure Blob Storage or Google Cloud Storage.
     Cloud(CloudSettings),
 }
 
 impl OriginSettings {
-    /// The host and port that name it in its own answers; `None` unless it speaks S3.
+    /// The host and port that appear in the origin's own responses. `None` unless the origin is S3.
     pub fn authority(&self) -> Option<String> {
         match self {
             OriginSettings::S3(s3) => {
@@ -29,7 +28,7 @@ impl OriginSettings {
         }
     }
 
-    /// The access key and the secret of the node itself, where they are given outright.
+    /// The node's own access key and secret key, if they are configured as static keys.
     pub fn own_key(&self) -> Option<(String, String)> {
         match self {
             OriginSettings::S3(S3Settings {
@@ -44,9 +43,8 @@ impl OriginSettings {
 /// Buckets that have an origin of their own.
 #[derive(Clone, Debug)]
 pub struct BucketGroup {
-    /// Patterns of their names.
+    /// Patterns of the buckets' names.
     pub buckets: Vec<Glob>,
-    /// Where they are.
     pub origin: OriginSettings,
 }
 
@@ -57,13 +55,12 @@ pub struct S3Settings {
     pub endpoint: String,
     /// The region that signatures name, unless the origin redirects a bucket to another.
     pub region: String,
-    /// Where the bucket's name goes.
     pub addressing: Addressing,
-    /// What requests are signed with.
+    /// The credentials that sign requests.
     pub credentials: CredentialSource,
     /// A PEM file of certificates to trust instead of the usual public ones.
     pub ca_bundle: Option<PathBuf>,
-    /// How long a write may wait for its answer, from the last byte that was sent.
+    /// How long a write may wait for its response, from the last byte that was sent.
     pub write_timeout: Duration,
 }
 
@@ -80,22 +77,20 @@ pub enum Addressing {
 /// Where an origin's credentials come from.
 #[derive(Clone)]
 pub enum CredentialSource {
-    /// Given outright.
+    /// Static keys from the configuration.
     Keys {
-        /// The access key.
         access_key: String,
-        /// The secret key.
         secret_key: String,
-        /// The token of temporary ones.
+        /// The session token of temporary credentials.
         session_token: Option<String>,
     },
-    /// Looked for, in this order: environment, profile file, web identity, container and instance
-    /// metadata.
+    /// AWS's default chain, in this order: environment, profile file, web identity, container and
+    /// instance metadata.
     Default {
-        /// The profile, where it is not the default one or `AWS_PROFILE`'s.
+        /// The profile, which overrides `AWS_PROFILE` and the default profile.
         profile: Option<String>,
     },
-    /// None: requests go unsigned.
+    /// Requests are not signed.
     Anonymous,
 }
 
@@ -118,7 +113,7 @@ impl fmt::Debug for CredentialSource {
 pub struct LocalDirectorySettings {
     /// The directory; it must exist and be writable.
     pub path: PathBuf,
-    /// A simulated wait before each answer; zero for none.
+    /// A simulated latency before each response, or zero for none.
     pub first_byte_latency: Duration,
 }
 

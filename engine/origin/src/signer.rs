@@ -1,5 +1,6 @@
-//! As whom an origin is asked. Each client's credential names one; what an origin shows to one
-//! identity says nothing of what it shows to another. Never printed: `Debug` hides every secret.
+//! The identity with which a request is sent to an origin. Each client's credential maps to one
+//! identity, and access that the origin grants to one identity implies nothing about another.
+//! `Debug` hides every secret.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,9 +13,7 @@ use super::SignerWithTerms;
 /// A key to sign with.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SigningKey {
-    /// The access key.
     pub access_key: String,
-    /// The secret key.
     pub secret_key: String,
     /// The token of temporary credentials.
     pub session_token: Option<String>,
@@ -26,26 +25,27 @@ impl fmt::Debug for SigningKey {
     }
 }
 
-/// As whom the origin is asked.
+/// The identity with which a request is sent to the origin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Signer {
-    /// As the node itself, with the credentials of its configuration.
+    /// The node itself, with its configured credentials.
     #[default]
     Node,
-    /// With a key of its own.
+    /// A specific key instead of the node's.
     Key(Arc<SigningKey>),
-    /// With a key that a catalog vended to the client. Only an origin that checks this key may answer.
-    Vended(Arc<SigningKey>, IdentityId),
-    /// As nobody: the request goes unsigned.
-    Nobody,
-    /// As whoever signed the request: the client's proof goes along as it came.
-    AsSent,
-    /// As another signer, with a client's terms. The node turns it into that signer and headers when it builds a
+    /// A key that a catalog vended to the client. Only an origin that checks this key may serve the
     /// request.
+    Vended(Arc<SigningKey>, IdentityId),
+    /// Anonymous: the request is not signed.
+    Nobody,
+    /// The client's own signature, which is forwarded unchanged.
+    AsSent,
+    /// Another signer, with a client's terms. The node converts it to that signer and headers when
+    /// it builds a request.
     WithTerms(Arc<SignerWithTerms>),
 }
 
-/// One identity at the origin, as far as two must be told apart.
+/// Distinguishes one identity at the origin from another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct IdentityId(u64);
 
@@ -116,12 +116,12 @@ impl Signer {
         matches!(self, Signer::Vended(..) | Signer::WithTerms(_))
     }
 
-    /// Whose it is; `None` where only the origin can tell.
+    /// The signer's identity, or `None` if only the origin can determine it.
     pub fn identity(&self) -> Option<IdentityId> {
         match self {
             Signer::Node => Some(IdentityId(0)),
             Signer::Nobody => Some(IdentityId(1)),
-            // The lowest two are taken. A secret is not part of it: a rotated one is the same person's.
+            // 0 and 1 are taken. The secret is not hashed, so rotating it keeps the identity.
             Signer::Key(key) => Some(IdentityId((xxh3_64(key.access_key.as_bytes()) >> 2).max(2))),
             Signer::Vended(_, identity) => Some(*identity),
             Signer::WithTerms(terms) => Some(terms.identity),
@@ -129,7 +129,7 @@ impl Signer {
         }
     }
 
-    /// Whether the client's own proof is kept in what is sent.
+    /// Whether the client's own signature is forwarded.
     pub fn keeps_proof(&self) -> bool {
         matches!(self, Signer::AsSent)
     }

@@ -12,8 +12,8 @@ use nilas_shards::{Buffer, Parts, Reactor, Socket};
 /// The most that is encrypted for one send.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// A socket under no, one or two layers of TLS; two are an HTTPS origin behind an HTTPS proxy.
-/// One send and one receive may run at the same time.
+/// A socket under zero, one or two layers of TLS. Two layers occur for an HTTPS origin behind an
+/// HTTPS proxy. One send and one receive may run at the same time.
 pub struct TlsSocket {
     socket: Socket,
     /// The one next to the socket comes first. No borrow lasts across an `await`.
@@ -41,7 +41,6 @@ impl TlsSocket {
         &self.socket
     }
 
-    /// The socket's reactor.
     pub fn reactor(&self) -> &Reactor {
         self.socket.reactor()
     }

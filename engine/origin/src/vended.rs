@@ -1,6 +1,6 @@
-//! Keys that catalogs lend for the objects of their tables: each for the keys that begin with a prefix, and for a time.
-//! What the node reads in its own name is signed with the one for it, if there is one. None is ever shown, and none
-//! signs a write.
+//! Credentials that catalogs vend for the objects of their tables. Each key covers one prefix and
+//! may expire. The node signs its own reads of an object with the key that covers it, if there is
+//! one. A vended key is never printed, and never signs a write.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,33 +11,31 @@ use nilas_base::{HashMap, UnixMillis};
 
 use super::signer::SigningKey;
 
-/// A key that is lent.
+/// A vended key and its scope.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VendedKey {
-    /// The bucket that it is for.
     pub bucket: Box<str>,
-    /// What the keys of the objects that it is for begin with, decoded.
+    /// The decoded prefix of the object keys that it covers.
     pub prefix: Box<str>,
-    /// What to sign with.
     pub key: Arc<SigningKey>,
-    /// When it ends, if that is known.
+    /// The expiry time, if it is known.
     pub expires_at: Option<UnixMillis>,
 }
 
-/// All keys that are lent now; clones are the same.
+/// The current vended keys. Clones share their state.
 #[derive(Clone, Default)]
 pub struct VendedKeys(Arc<Mutex<Lent>>);
 
-/// Who lends.
+/// Identifies the source of a set of keys.
 type VendedKeyUpdater = Box<str>;
-/// A bucket and what keys begin with.
+/// A bucket and a key prefix.
 type Prefix = (Box<str>, Box<str>);
 
 #[derive(Default)]
 struct Lent {
     /// By bucket and prefix.
     offers: HashMap<Box<str>, BTreeMap<Box<str>, Vec<Offer>>>,
-    /// Of each lender.
+    /// The prefixes of each source.
     prefixes: HashMap<VendedKeyUpdater, Vec<Prefix>>,
 }
 
@@ -49,7 +47,7 @@ struct Offer {
 }
 
 impl VendedKeys {
-    /// Takes all that somebody lends from now on, in place of what it lent before.
+    /// Replaces all keys from the source `lender` with `keys`.
     pub fn lend(&self, lender: &str, keys: Vec<VendedKey>) {
         let mut lent = self.lock();
         lent.take_back(lender);
@@ -65,7 +63,7 @@ impl VendedKeys {
         }
     }
 
-    /// The key for an object: of the longest prefix for which there is one that is good now.
+    /// The usable key with the longest prefix that covers an object.
     pub fn of(&self, bucket: &str, key: &str, now: UnixMillis) -> Option<Arc<SigningKey>> {
         let lent = self.lock();
         let of_bucket = lent.offers.get(bucket)?;
@@ -79,7 +77,7 @@ impl VendedKeys {
                 if let Some(offer) = good {
                     return Some(Arc::clone(&offer.key));
                 }
-                // The next shorter one.
+                // Try the next shorter prefix.
                 let (at, _) = prefix.char_indices().next_back()?;
                 within = &within[..at];
             } else {
@@ -88,7 +86,8 @@ impl VendedKeys {
         }
     }
 
-    /// The origin takes a key no more: it is not used again before its lender lends anew.
+    /// Marks a key that the origin has rejected. It is not used again until its source supplies it
+    /// again.
     pub fn refused(&self, key: &Arc<SigningKey>) {
         let mut lent = self.lock();
         let offers = lent.offers.values_mut().flat_map(BTreeMap::values_mut).flatten();
@@ -129,7 +128,7 @@ impl Offer {
     }
 }
 
-/// How far two texts are the same, up to whole characters.
+/// The length in bytes of the common prefix of two strings, in whole characters.
 fn shared_bytes(one: &str, other: &str) -> usize {
     let same = one.char_indices().zip(other.chars()).take_while(|((_, a), b)| a == b);
     same.last().map_or(0, |((at, it), _)| at + it.len_utf8())

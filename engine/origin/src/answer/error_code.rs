@@ -37,7 +37,8 @@ impl OriginAnswer {
         }
     }
 
-    /// The same for an error of any status, such as a 404 that may mean a missing key or a missing bucket.
+    /// Reads the error code for any error status, such as a 404 that may mean a missing key or a
+    /// missing bucket.
     pub async fn read_any_error_code(&mut self) {
         if self.status < 400 {
             return;
@@ -93,7 +94,7 @@ mod tests {
     use super::*;
     use crate::{AnswerBody, OriginError};
 
-    /// A response whose body arrives in pieces of this size, and then ends or breaks off.
+    /// A response whose body arrives in pieces of `piece_bytes`, and then ends or fails.
     async fn inspected(status: u16, body: &[u8], piece_bytes: usize, ends: bool) -> OriginAnswer {
         let (sender, stream) = AnswerBody::channel();
         let pieces: Vec<_> = body.chunks(piece_bytes).map(Bytes::copy_from_slice).collect();

@@ -1,5 +1,6 @@
-//! A body that stays in its socket until it is read. The reader sends a demand to the task that owns the connection,
-//! which may be on another shard, and can lend that task the memory to receive into.
+//! A body that stays in its socket until it is read. The reader sends a demand to the task that
+//! owns the connection, which may be on another shard, and can pass that task the buffers to
+//! receive into.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use crate::OriginError;
 /// A request for the next bytes.
 #[derive(Debug)]
 pub(crate) struct Demand {
-    /// Where they go, and how long the origin may be silent. Without it, they are returned in [`Supply::bytes`].
+    /// The destination buffers, and the idle timeout. If `None`, the bytes are returned in
+    /// [`Supply::bytes`].
     pub(crate) into: Option<(Vec<Buffer>, Duration)>,
     pub(crate) reply: oneshot::Sender<Supply>,
 }
@@ -30,7 +32,7 @@ pub(crate) struct Supply {
 #[derive(Debug)]
 pub(super) struct Pulled {
     demands: mpsc::Sender<Demand>,
-    /// The reply to a call of `next` that was dropped.
+    /// The pending reply to a cancelled call of `next`.
     pending: Option<oneshot::Receiver<Supply>>,
     /// The end, if it came together with bytes.
     end: Option<AnswerPart>,
@@ -70,18 +72,19 @@ impl AnswerBody {
         (queue, AnswerBody::of(Source::Pulled(pulled)))
     }
 
-    /// Whether the next bytes can be had from [`AnswerBody::receive_into`].
+    /// Whether [`AnswerBody::receive_into`] can return the next bytes.
     pub fn can_receive_into(&self) -> bool {
         let Source::Pulled(pulled) = &self.source else { return false };
         self.peeked.is_empty() && pulled.pending.is_none() && pulled.end.is_none()
     }
 
-    /// Receives the next bytes into `rooms`, which are empty, and fails if the origin is silent for `idle_time_max`.
-    /// The rooms come back, with bytes unless the body has ended or failed; `None` means that the connection's shard
-    /// has stopped. After a dropped call the body can only be dropped.
+    /// Receives the next bytes into the empty buffers `rooms`, and fails if the origin sends
+    /// nothing for `idle_time_max`. Returns the buffers, which hold bytes unless the body has ended
+    /// or failed. `None` means that the connection's shard has stopped. After a cancelled call, the
+    /// body must be dropped.
     ///
     /// # Panics
-    /// Unless [`AnswerBody::can_receive_into`].
+    /// If [`AnswerBody::can_receive_into`] is false.
     pub async fn receive_into(
         &mut self,
         rooms: Vec<Buffer>,

@@ -28,8 +28,8 @@ pub(super) async fn copy_object(
     Ok(copied(call, &ObjectMetadata { etag, ..object }))
 }
 
-/// A source that breaks off never ends the upload, so nothing is committed. Where the upload is the one
-/// that stops, its own result says why.
+/// If the source fails, the upload never gets its end marker, so nothing is committed. If the
+/// upload stops first, its own result reports the cause.
 async fn pump(mut source: AnswerBody, sender: BodySender) -> Outcome<()> {
     while let Some(bytes) = source.next().await {
         if sender.send(BodyPart::Data(bytes?)).await.is_err() {

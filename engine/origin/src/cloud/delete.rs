@@ -1,4 +1,5 @@
-//! DeleteObject and DeleteObjects: one request a key. A missing key counts as deleted, as on S3.
+//! DeleteObject and DeleteObjects, with one request per key. A missing key counts as deleted, as on
+//! S3.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +48,8 @@ pub(super) async fn delete_objects(
         }
         for (index, outcome) in tasks.join_all().await {
             match outcome {
-                // The outcome is unknown, which the cache has to hear of.
+                // The outcome is unknown, so the whole request must fail for the cache to treat it
+                // as ambiguous.
                 Err(failure @ Failure::Broken(_)) => return Err(failure),
                 Err(Failure::Refused(error)) if error.code == Code::NoSuchBucket => {
                     return Err(error.into());

@@ -1,5 +1,5 @@
-//! The services' errors as S3's. Only status and code are passed on: a service's message may quote the
-//! request's signature.
+//! Translates the services' errors to S3 errors. Only the status and the code are passed on,
+//! because a service's message may quote the request's signature.
 
 use nilas_net::{Code, S3Error};
 
@@ -40,7 +40,7 @@ fn s3_code(status: u16, code: &str) -> Code {
         (413, _) => Code::EntityTooLarge,
         (416, _) => Code::InvalidRange,
         (429, _) => Code::SlowDown,
-        // SlowDown promises that a write did not happen, which another 503 does not.
+        // SlowDown guarantees that a write had no effect. Other 503s do not.
         (503, code) if is_throttling_code(code) => Code::SlowDown,
         (503, _) => Code::ServiceUnavailable,
         (501, _) => Code::NotImplemented,

@@ -13,11 +13,11 @@ use crate::s3_api::failure::{Outcome, refused, refused_because};
 use crate::s3_api::list::{Ask, Listed, Page};
 use crate::{OriginAnswer, OriginError};
 
-/// Requests to fill one page: the services may return short or empty ones.
+/// The most requests that fill one page. The services may return short or empty pages.
 const PAGE_REQUESTS_MAX: usize = 16;
 /// Bytes of prefix, delimiter and marker together; the library panics on a URL over 64 KiB.
 const QUERY_BYTES_MAX: usize = 8 << 10;
-/// Begins an encoded name; a private-use character.
+/// A private-use character that marks the start of an encoded name.
 const ENCODED_MARK: char = '\u{e000}';
 
 pub(super) async fn list_objects(store: &Store, call: &Call) -> Outcome<OriginAnswer> {

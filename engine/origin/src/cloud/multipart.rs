@@ -27,13 +27,13 @@ use crate::s3_api::multipart::{
 use crate::s3_api::read::quoted;
 use crate::{OriginAnswer, RequestBody};
 
-/// The id of a part without bytes, which Azure never hears of.
+/// The ID of an empty part, which is never sent to Azure.
 const EMPTY_PART: &str = "empty";
 
-/// Bytes of an upload id of GCS's; a longer one would not fit a URL.
+/// The maximum length of a GCS upload ID. A longer one would not fit in a URL.
 const UPLOAD_ID_BYTES_MAX: usize = 1024;
 
-/// The content of an upload id on Azure. It is the client's input, and is checked as such.
+/// The content of an upload ID on Azure. It comes from the client, so it is validated.
 #[derive(Serialize, Deserialize)]
 struct AzureUpload {
     name_hash: u64,
@@ -46,7 +46,7 @@ struct AzureUpload {
 struct Upload {
     /// The service's id; Azure has none.
     id: String,
-    /// Of the request that completes it.
+    /// The headers of the request that completes the upload.
     headers: HeaderMap,
 }
 

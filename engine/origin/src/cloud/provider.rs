@@ -24,12 +24,12 @@ use crate::{CloudService, CloudSettings, Connector, Endpoint, OriginError};
 
 /// Retries of a failed token request.
 const TOKEN_RETRIES_MAX: usize = 2;
-/// The builders want a bucket even where only their credentials are used.
+/// The builders require a bucket name even if only their credentials are used.
 const NO_BUCKET: &str = "unused";
 
 /// One service, shared by all requests.
 pub(super) struct Provider {
-    /// What a bucket's name is appended to.
+    /// The base URL, to which a bucket's name is appended.
     pub(super) url: String,
     /// The storage account; `None` on GCS.
     azure_account: Option<String>,
@@ -85,7 +85,8 @@ impl Provider {
         format!("{service} at {}", self.url)
     }
 
-    /// Makes sure that there are valid credentials, so that their failure is reported as such.
+    /// Fetches valid credentials before the request, so that a failure is reported as a credentials
+    /// error.
     pub(super) async fn authenticate(&self) -> Result<Option<AzureSigner>, OriginError> {
         let failed = |error: object_store::Error| OriginError::Credentials {
             origin: self.describe(),
@@ -101,7 +102,8 @@ impl Provider {
         }
     }
 
-    /// A client of one bucket, made without I/O. It never retries: the node does, within its budget.
+    /// Builds a client for one bucket, without I/O. The client never retries, because the node does
+    /// so within its retry budget.
     pub(super) fn bucket_api(
         &self,
         bucket: &str,
@@ -125,7 +127,8 @@ impl Provider {
             GoogleCloudStorageBuilder::new().with_base_url(&self.url).with_bucket_name(bucket);
         let builder = match &self.source {
             Source::Gcs(source) => builder.with_credentials(Arc::clone(source)),
-            // Without a token it would look for the machine's, and use that for writes.
+            // Without a token, the library would look up the machine's credentials and use them for
+            // writes.
             _ => builder.with_bearer_token("").with_skip_signature(true),
         };
         Ok(Box::new(builder.with_retry(retry).with_http_connector(Connected(http)).build()?))
@@ -137,7 +140,7 @@ pub(super) trait BucketApi: ObjectStore + MultipartStore + PaginatedListStore {}
 
 impl<T: ObjectStore + MultipartStore + PaginatedListStore> BucketApi for T {}
 
-/// A host that cannot name the account, as an emulator's, has it in the path.
+/// If the host cannot contain the account name, as with an emulator, the account goes in the path.
 fn azure_url(endpoint: Option<Endpoint>, account: &str) -> Result<String, String> {
     if !account.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit()) {
         return Err(

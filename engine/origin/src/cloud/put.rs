@@ -55,8 +55,8 @@ pub(super) async fn write_object(
     bare_etag(result.e_tag.as_deref())
 }
 
-/// `If-Match` takes a HEAD first: GCS compares generations, not ETags. The write is then conditional on
-/// exactly the version that was seen.
+/// `If-Match` needs a HEAD first, because GCS compares generations, not ETags. The write is then
+/// conditional on the version that the HEAD returned.
 pub(super) async fn put_mode(store: &Store, call: &Call) -> Outcome<PutMode> {
     let conditions = Conditions::of(&call.headers, "");
     conditions.check_write_form()?;

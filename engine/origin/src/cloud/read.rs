@@ -42,7 +42,7 @@ pub(super) async fn fetch(store: &Store, key: &str, options: GetOptions) -> Outc
     let (path, mut amendment) = store.locate(key)?;
     amendment.response = ResponseKind::Object;
     if !store.is_azure {
-        // Else GCS decompresses objects stored as gzip, and ignores the range.
+        // Otherwise GCS decompresses objects stored as gzip, and ignores the range.
         amendment.headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
     }
     let result = store.run(amendment, store.api.get_opts(&path, options)).await?;
@@ -131,7 +131,8 @@ fn service_range(range: SingleRange, is_azure: bool) -> Option<GetRange> {
     i64::try_from(largest).is_ok().then_some(range)
 }
 
-/// A single strong `If-None-Match` that no other condition outranks: the service can evaluate that.
+/// The ETag of a single strong `If-None-Match`, if no other condition takes precedence. The service
+/// can evaluate such a condition itself.
 fn revalidated_etag(call: &Call) -> Option<&str> {
     let etag = call.headers.get(IF_NONE_MATCH)?.to_str().ok()?;
     let is_outranked =

@@ -1,5 +1,5 @@
-//! One bucket, for the time of one S3 request: `object_store`'s client and the transport under it.
-//! Names are checked here, before they become part of a URL.
+//! A handle to one bucket for the duration of one S3 request: `object_store`'s client and its
+//! transport. Names are validated here, before they become part of a URL.
 
 use nilas_base::UnixMillis;
 use nilas_net::Code;
@@ -47,11 +47,11 @@ impl Store {
     /// The path to give the library for a key, and the amendment that goes with it.
     pub(super) fn locate(&self, key: &str) -> Outcome<(Path, Amendment)> {
         check_key(key)?;
-        // It would address the bucket itself.
+        // Such a key would address the bucket itself.
         if key.bytes().all(|byte| byte == b'/') {
             return Err(not_implemented("keys that are empty or only slashes"));
         }
-        // Each of these would be normalised on the way, and name another object.
+        // URL normalisation would turn these keys into the name of another object.
         if key.split('/').any(|segment| matches!(segment, "." | "..")) {
             return Err(not_implemented("keys with a segment . or .."));
         }

@@ -18,12 +18,12 @@ use crate::s3_api::list::encoded_name;
 use crate::s3_relay::PooledClient;
 use crate::{AnswerBody, OriginAnswer, RequestBody};
 
-/// Bytes of a response that is not an object: a page of 1,000 long keys has under 2 MiB.
+/// The maximum size of a response that is not an object. A page of 1,000 long keys is under 2 MiB.
 const DOCUMENT_BYTES_MAX: usize = 8 << 20;
 /// The path that `object_store` is given for a key that it would change or refuse.
 pub(super) const PLACEHOLDER_KEY: &str = "placeholder";
 
-/// What to do differently in the next exchange.
+/// Changes to apply to the next HTTP exchange.
 #[derive(Default)]
 pub(super) struct Amendment {
     /// Replaces [`PLACEHOLDER_KEY`].
@@ -47,7 +47,7 @@ pub(super) enum ResponseKind {
     Object,
 }
 
-/// What passes between an operation and its exchange, around the library.
+/// Data that an operation and its HTTP exchange share, bypassing the library.
 #[derive(Default)]
 pub(super) struct State {
     pub(super) amendment: Amendment,
@@ -55,7 +55,7 @@ pub(super) struct State {
     pub(super) failure: Option<Failure>,
 }
 
-/// Carries one exchange at a time; clones are the same transport.
+/// Runs one exchange at a time. Clones share their state.
 #[derive(Clone)]
 pub(super) struct Transport {
     client: PooledClient,

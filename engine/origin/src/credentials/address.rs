@@ -10,17 +10,13 @@ use super::profiles::Profiles;
 /// The part of a profile that is not about credentials.
 #[derive(Clone, Debug, Default)]
 pub struct ProfileAddress {
-    /// The profile's name.
     pub name: String,
     /// `endpoint_url` for `s3` in its `services` section, or else its own.
     pub endpoint: Option<String>,
-    /// `region`.
     pub region: Option<String>,
     /// Whether `addressing_style` under `s3` is `virtual`.
     pub is_virtual_host: bool,
-    /// `use_fips_endpoint`.
     pub is_fips: bool,
-    /// `use_dualstack_endpoint`.
     pub is_dual_stack: bool,
 }
 
@@ -33,7 +29,7 @@ impl ProfileAddress {
         Self::find(name, &Environment::new(variables.iter().cloned(), home)).unwrap_or_default()
     }
 
-    /// The same with the variables of this process.
+    /// Like [`ProfileAddress::read`], with the environment variables of this process.
     pub fn of_process(name: Option<&str>) -> ProfileAddress {
         Self::find(name, &Environment::of_process()).unwrap_or_default()
     }

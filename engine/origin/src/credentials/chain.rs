@@ -146,7 +146,7 @@ fn follow(
     ))
 }
 
-/// What one profile says.
+/// The result of reading one profile in a chain.
 enum Step<'a> {
     Nothing,
     /// A source, and the role to assume with its key.

@@ -62,7 +62,8 @@ impl Fetcher {
                 self.provided(provider).await
             }
             Source::Instance { url } => {
-                // A new provider, because it would keep a rejected session token for six hours.
+                // Use a new provider each time, because a provider would cache a rejected session
+                // token for six hours.
                 let result =
                     self.provided(IMDSv2CredentialProvider::new().with_endpoint(url)).await;
                 let mut issued = result.map_err(|cause| match plan.roles.is_empty() {

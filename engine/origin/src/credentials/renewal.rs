@@ -28,7 +28,7 @@ const ATTEMPT_TIME_MAX: Duration = Duration::from_secs(20);
 /// How often a lasting failure is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The requests' side. Dropping it ends the task.
+/// The handle through which requests get the key. Dropping it ends the task.
 pub struct Renewal {
     shared: Arc<Shared>,
     unstarted: Mutex<Option<Box<Task>>>,
@@ -54,7 +54,7 @@ struct State {
     fetch_at: Option<Monotonic>,
     /// Whether a request waits for an attempt.
     is_awaited: bool,
-    /// When the last attempt ended that replaced, or tried to replace, a valid key for a request.
+    /// The end of the last attempt that a request forced while the key was still valid.
     forced_at: Option<Monotonic>,
 }
 

@@ -1,5 +1,5 @@
-//! The few small requests by which credentials are asked for: instance and container metadata,
-//! web identity. Nothing of them is logged; an answer is read up to a limit.
+//! The HTTP client for credential requests, such as those to instance metadata, the container
+//! endpoint and STS. It logs nothing, and limits the size of a response.
 
 use std::time::Duration;
 
@@ -9,14 +9,13 @@ use reqsign_core::{Error, HttpSend, Result};
 
 use crate::s3_relay::{Connector, Endpoint, FetchError};
 
-/// Bytes of an answer.
+/// The maximum size of a response body.
 const ANSWER_BYTES_MAX: usize = 256 * 1024;
-/// How long one request may take, all in all.
+/// The total time limit of one request.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
-/// How long connecting may take. Off a cloud, the metadata address leads nowhere.
+/// The connect timeout. Outside a cloud, the metadata address does not respond.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// Sends them.
 #[derive(Clone, Debug)]
 pub(crate) struct CredentialSend {
     connector: Connector,
@@ -27,7 +26,7 @@ impl CredentialSend {
         CredentialSend { connector: connector.with_time_max(CONNECT_TIME_MAX) }
     }
 
-    /// The same, never through a proxy: for services of this machine, whatever their address.
+    /// Bypasses any proxy. For services on this machine, whatever their address.
     pub(super) fn direct(self) -> CredentialSend {
         CredentialSend { connector: self.connector.without_proxy() }
     }

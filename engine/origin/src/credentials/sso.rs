@@ -47,7 +47,8 @@ impl Sso {
             None => (profile, required(profile, "sso_start_url")?),
         };
         let region = required(session, "sso_region")?;
-        // The general endpoint is not used: it names an object store, and the token opens all of a user's accounts.
+        // The general endpoint is not used: it names an object store, and the token grants access
+        // to all of a user's accounts.
         let url = |service: &str, host: &str| {
             let variable = format!("AWS_ENDPOINT_URL_{}", service.to_ascii_uppercase());
             let url = environment.get(&variable).or(profiles.service_endpoint(profile, service));

@@ -1,4 +1,5 @@
 //! Credentials against mocks of STS, SSO, the container endpoint and instance metadata. No socket is opened.
+//! This file has the mocks and helpers that its submodules share.
 
 mod renewing;
 mod selecting;

@@ -1,5 +1,5 @@
-//! A bucket: one folder, its hidden folder, and the lock under which its keys change.
-//! The lock is the file system's, so that two nodes on one directory agree on one winner.
+//! A bucket: its folder, its hidden folder, and the lock under which its keys change. The lock is a
+//! file lock, so that it also serialises the writes of two nodes that share the directory.
 
 use std::fs::{self, File, OpenOptions};
 use std::hash::{BuildHasher, RandomState};
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::key_path::HIDDEN_FOLDER;
 
-/// Bytes of a bucket's name; a folder's name may be that long.
+/// The maximum length of a bucket's name, which is that of a file name.
 const BUCKET_NAME_BYTES_MAX: usize = 255;
 
 static NAME_COUNT: AtomicU64 = AtomicU64::new(0);
@@ -21,7 +21,8 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    /// The bucket `name` below `root`, which is canonical; `None` where there is none.
+    /// Opens the bucket `name` below the canonical path `root`. Returns `None` if it does not
+    /// exist.
     pub(super) fn open(root: &Path, name: &str) -> io::Result<Option<Bucket>> {
         if !is_readable_name(name) {
             return Ok(None);
@@ -35,17 +36,17 @@ impl Bucket {
         }
     }
 
-    /// Where its objects are.
+    /// The folder that holds the objects.
     pub(super) fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// Where all else is.
+    /// The folder that holds metadata, uploads, temporary files and the lock.
     pub(super) fn hidden(&self) -> PathBuf {
         self.folder.join(HIDDEN_FOLDER)
     }
 
-    /// Waits for the right to change keys. Freed when the file is dropped.
+    /// Blocks until it has the lock for changing keys. Dropping the file releases the lock.
     pub(super) fn lock(&self) -> io::Result<File> {
         let path = self.hidden().join("lock");
         make_folders(self.folder(), &self.hidden())?;
@@ -54,7 +55,7 @@ impl Bucket {
         Ok(file)
     }
 
-    /// A new empty file, gone when it is dropped unless it was given a place.
+    /// Creates an empty temporary file, which is deleted on drop unless it has been renamed.
     pub(super) fn temporary(&self) -> io::Result<Temporary> {
         let folder = self.hidden().join("temporary");
         make_folders(self.folder(), &folder)?;
@@ -68,7 +69,7 @@ impl Bucket {
         }
     }
 
-    /// Puts `bytes` at `path`, whole or not at all, durably.
+    /// Writes `bytes` to `path` atomically and durably.
     pub(super) fn write_whole(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let mut temporary = self.temporary()?;
         temporary.file.write_all(bytes)?;
@@ -78,14 +79,14 @@ impl Bucket {
     }
 }
 
-/// 32 hexadecimal digits that were never given before, by this process or another.
+/// 32 random hexadecimal digits, unique across processes with overwhelming probability.
 pub(super) fn unique_name() -> String {
     let count = NAME_COUNT.fetch_add(1, Ordering::Relaxed);
     let salt = |extra: u32| RandomState::new().hash_one((count, std::process::id(), extra));
     format!("{:016x}{:016x}", salt(0), salt(1))
 }
 
-/// A file on its way to its place.
+/// A temporary file that is to be renamed to its final path.
 #[derive(Debug)]
 pub(super) struct Temporary {
     pub(super) file: File,
@@ -94,13 +95,13 @@ pub(super) struct Temporary {
 }
 
 impl Temporary {
-    /// Takes the place of whatever is at `path`, durably.
+    /// Renames the file to `path` durably, replacing any file there.
     pub(super) fn place(self, path: &Path) -> io::Result<()> {
         self.rename(path)?;
         sync_name(path)
     }
 
-    /// The same, but it is durable only once the folder has been synced.
+    /// Renames the file to `path`. The rename is durable only after the folder has been synced.
     pub(super) fn rename(mut self, path: &Path) -> io::Result<()> {
         fs::rename(&self.path, path)?;
         self.placed = true;
@@ -111,13 +112,14 @@ impl Temporary {
 impl Drop for Temporary {
     fn drop(&mut self) {
         if !self.placed {
-            // Left behind, it is litter in the hidden folder, never an object.
+            // If the removal fails, the file stays in the hidden folder and is never listed as an
+            // object.
             let _ = fs::remove_file(&self.path);
         }
     }
 }
 
-/// Makes the folders from `base`, which exists, down to `folder`, durably.
+/// Durably creates the folders from `base`, which must exist, down to `folder`.
 pub(super) fn make_folders(base: &Path, folder: &Path) -> io::Result<()> {
     if folder == base || folder.is_dir() {
         return Ok(());
@@ -140,8 +142,9 @@ fn sync_folder(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-/// Whether a folder of this name is shown as a bucket. Wider than S3's rule, so that folders that
-/// are already there can be read; narrower than the file system's, so that none leads elsewhere.
+/// Whether a folder of this name is served as a bucket. The rule is looser than S3's, so that
+/// existing folders can be read, and stricter than the file system's, so that no name escapes the
+/// root.
 pub(super) fn is_readable_name(name: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
     (1..=BUCKET_NAME_BYTES_MAX).contains(&name.len())
@@ -149,7 +152,7 @@ pub(super) fn is_readable_name(name: &str) -> bool {
         && !name.starts_with('.')
 }
 
-/// Whether S3 would make a bucket of this name.
+/// Whether S3 would accept this name for a new bucket.
 pub(super) fn is_valid_new_name(name: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let inner = |byte: u8| plain(byte) || matches!(byte, b'.' | b'-');

@@ -1,4 +1,4 @@
-//! Operations on buckets as such: make, remove, look for, list, locate.
+//! Bucket operations: ListBuckets, CreateBucket, DeleteBucket, HeadBucket and GetBucketLocation.
 
 use std::path::Path;
 use std::time::UNIX_EPOCH;
@@ -18,7 +18,7 @@ use crate::s3_api::bucket::{bucket_list_response, head_bucket_response, location
 use crate::s3_api::failure::{Failure, Outcome, refused};
 use crate::s3_api::read::value_of;
 
-/// Answers `GET /`.
+/// Handles `GET /`.
 pub(super) fn list_buckets(call: &Call) -> Outcome<OriginAnswer> {
     call.allow_parameters(&[])?;
     let mut buckets = Vec::new();
@@ -36,7 +36,8 @@ pub(super) fn list_buckets(call: &Call) -> Outcome<OriginAnswer> {
     Ok(bucket_list_response(&buckets))
 }
 
-/// Answers `PUT /bucket`. The body, a location constraint, has been read: a directory is where it is.
+/// Handles `PUT /bucket`. The caller has read the body, a location constraint, which does not apply
+/// to a directory.
 pub(super) fn create_bucket(call: &Call) -> Outcome<OriginAnswer> {
     call.allow_parameters(&[])?;
     call.allow_headers(&[])?;
@@ -56,7 +57,7 @@ pub(super) fn create_bucket(call: &Call) -> Outcome<OriginAnswer> {
     }
 }
 
-/// Answers `DELETE /bucket`. What is no object is not removed either.
+/// Handles `DELETE /bucket`. Files that are not objects also prevent the deletion.
 pub(super) fn delete_bucket(call: &Call) -> Outcome<OriginAnswer> {
     call.allow_parameters(&[])?;
     let bucket = call.bucket()?;
@@ -95,14 +96,14 @@ fn not_empty(error: io::Error) -> Failure {
     }
 }
 
-/// Answers `HEAD /bucket`.
+/// Handles `HEAD /bucket`.
 pub(super) fn head_bucket(call: &Call) -> Outcome<OriginAnswer> {
     call.allow_parameters(&[])?;
     let _: Bucket = call.bucket()?;
     Ok(head_bucket_response())
 }
 
-/// Answers `GET /bucket?location`.
+/// Handles `GET /bucket?location`.
 pub(super) fn bucket_location(call: &Call) -> Outcome<OriginAnswer> {
     call.allow_parameters(&["location"])?;
     let _: Bucket = call.bucket()?;

@@ -26,12 +26,12 @@ impl Deref for Call {
 }
 
 impl Call {
-    /// The bucket, which must be there.
+    /// The request's bucket, or `NoSuchBucket`.
     pub(super) fn bucket(&self) -> Outcome<Bucket> {
         self.bucket_named(&self.bucket_name)
     }
 
-    /// A bucket, which must be there.
+    /// The named bucket, or `NoSuchBucket`.
     pub(super) fn bucket_named(&self, name: &str) -> Outcome<Bucket> {
         Bucket::open(&self.root, name)?.ok_or_else(|| refused(Code::NoSuchBucket))
     }

@@ -1,6 +1,7 @@
-//! Where a key changes: under the bucket's lock, by one rename. Conditions are checked under the
-//! same lock, so that of writers who race for `If-None-Match: *` exactly one wins.
-//! A write waits for the disk before it takes the lock and after it has released it, so that writes overlap.
+//! Commits a change to a key, with one rename under the bucket's lock. Conditions are checked under
+//! the same lock, so exactly one of several writers with `If-None-Match: *` succeeds. A write syncs
+//! before it takes the lock and after it has released it, so that the syncs of concurrent writes
+//! overlap.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,14 +16,14 @@ use super::sidecar::{FileIdentity, Sidecar};
 use crate::s3_api::condition::Conditions;
 use crate::s3_api::failure::{Failure, Outcome};
 
-/// What is to take a key's place. The file is whole and on the disk.
+/// The new version of an object. The file is complete and synced.
 #[derive(Debug)]
 pub(super) struct Content {
     pub(super) file: Temporary,
     pub(super) sidecar: Sidecar,
 }
 
-/// Puts `content` at `key`, where `conditions` and then `under_lock` allow it.
+/// Stores `content` at `key`, if `conditions` and then `under_lock` allow it.
 pub(super) fn commit(
     bucket: &Bucket,
     key: &str,
@@ -42,16 +43,17 @@ pub(super) fn commit(
     if let Some(beside) = beside {
         fs::remove_file(beside)?;
     }
-    // Only now, since a power loss could have brought the old file back.
+    // Remove the old sidecar only now, because until the sync a power loss could restore the old
+    // file.
     if let Some(old) = &old {
         Sidecar::remove(bucket, old.identity);
     }
     Ok(())
 }
 
-/// A file that has taken its key's place, but perhaps not durably.
+/// A file that has been renamed to its key's path, but perhaps not durably yet.
 struct Renamed {
-    /// It is open, because a deletion may remove it once the lock is released.
+    /// Held open, because a delete may remove the folder once the lock is released.
     folder: File,
     path: PathBuf,
     old: Option<StoredObject>,
@@ -75,12 +77,13 @@ fn rename(
     Ok(Renamed { folder, path, old, lock })
 }
 
-/// Removes `key`, where `conditions` allow it. A key that is not there is removed already.
+/// Deletes `key`, if `conditions` allow it. Deleting a missing key succeeds.
 pub(super) fn remove(bucket: &Bucket, key: &str, conditions: &Conditions) -> Outcome<()> {
     let _lock = bucket.lock()?;
     let mut current = StoredObject::open(bucket, key)?;
     conditions.allow_write(current.as_ref().map(StoredObject::head))?;
-    // Twice at most: a crash can leave one file beside the folder and one in its place.
+    // This loop runs at most twice: a crash can leave a file at both the plain path and the `^o`
+    // path.
     while let Some(object) = current {
         fs::remove_file(&object.path)?;
         // Otherwise a power loss could bring the file back, without its sidecar.
@@ -92,7 +95,7 @@ pub(super) fn remove(bucket: &Bucket, key: &str, conditions: &Conditions) -> Out
     Ok(())
 }
 
-/// Folders are made for keys and go with them.
+/// Folders exist only to hold keys, so they are removed with their last key.
 fn remove_empty_parents(bucket: &Bucket, path: &Path) {
     let below = |folder: &&Path| *folder != bucket.folder() && folder.starts_with(bucket.folder());
     for folder in path.ancestors().skip(1).take_while(below) {
@@ -102,8 +105,9 @@ fn remove_empty_parents(bucket: &Bucket, path: &Path) {
     }
 }
 
-/// A path that `key`'s file can be renamed to: its folders are made, and what was in the way of
-/// them, or is a folder itself, stands beside.
+/// Returns a path that `key`'s file can be renamed to. Creates the parent folders, and moves any
+/// object in their way to its `^o` path. If the key's plain path is a non-empty folder, returns the
+/// key's `^o` path.
 fn free_path(bucket: &Bucket, key: &str) -> Outcome<PathBuf> {
     let plain = bucket.folder().join(path_of(key));
     let parent = plain.parent().expect("a key's path is in its bucket");
@@ -121,7 +125,7 @@ fn free_path(bucket: &Bucket, key: &str) -> Outcome<PathBuf> {
     Ok(plain)
 }
 
-/// Moves aside an object whose file is where a folder is to be.
+/// Moves an object to its `^o` path if its file is where a folder must be created.
 fn stand_aside(bucket: &Bucket, folder: &Path) -> io::Result<()> {
     let below = |folder: &&Path| *folder != bucket.folder();
     for folder in folder.ancestors().take_while(below) {

@@ -1,4 +1,4 @@
-//! CopyObject. The copy is written like any other object, so that its ETag is that of its bytes.
+//! CopyObject. The copy is written like any other object, so its ETag is the MD5 of its bytes.
 
 use nilas_base::ByteRange;
 use nilas_net::Code;
@@ -15,7 +15,7 @@ use crate::s3_api::described::describe;
 use crate::s3_api::failure::{Outcome, refused};
 use crate::{BODY_PART_BYTES_MAX, OriginAnswer};
 
-/// Answers `PUT /bucket/key` with a source.
+/// Handles `PUT /bucket/key` with a source.
 pub(super) async fn copy_object(call: Call) -> Outcome<OriginAnswer> {
     blocking(move || copy(&call)).await
 }

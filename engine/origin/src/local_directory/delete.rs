@@ -11,7 +11,7 @@ use crate::s3_api::delete::{delete_response, key_to_delete, read_delete_list};
 use crate::s3_api::failure::Outcome;
 use crate::{OriginAnswer, RequestBody};
 
-/// Answers `DELETE /bucket/key`. A key that is not there is as good as deleted.
+/// Handles `DELETE /bucket/key`. Deleting a missing key succeeds.
 pub(super) fn delete_object(call: &Call) -> Outcome<OriginAnswer> {
     check_key(&call.key)?;
     call.allow_parameters(&[])?;
@@ -22,7 +22,7 @@ pub(super) fn delete_object(call: &Call) -> Outcome<OriginAnswer> {
     Ok(OriginAnswer::empty(204, HeaderMap::new()))
 }
 
-/// Answers `POST /bucket?delete`.
+/// Handles `POST /bucket?delete`.
 pub(super) async fn delete_objects(call: Call, body: RequestBody) -> Outcome<OriginAnswer> {
     let list = read_delete_list(&call, body).await?;
     blocking(move || {

@@ -1,5 +1,6 @@
-//! Files as bodies: read in pieces on the blocking pool, as fast as they are wanted.
-//! The length is fixed when a read begins; a file that is cut meanwhile breaks the body off.
+//! Streams a file as a response body. The file is read in parts on the blocking pool, at the
+//! reader's pace. The length is fixed when the read starts, so the body fails if the file is
+//! truncated meanwhile.
 
 use std::fs::File;
 use std::io;
@@ -13,10 +14,10 @@ use rustix::io::Errno;
 use crate::s3_api::failure::{Failure, Outcome};
 use crate::{AnswerBody, AnswerSender, BODY_PART_BYTES_MAX, OriginError};
 
-/// Parts that are read in one go to the blocking pool, each of which takes four switches of threads.
+/// Parts that are read per call to the blocking pool. Each call costs four context switches.
 const PARTS_AT_ONCE: usize = 2;
 
-/// Runs file work where it may block.
+/// Runs file I/O on the blocking pool.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Outcome<T> + Send + 'static,
 ) -> Outcome<T> {
@@ -25,7 +26,7 @@ pub(super) async fn blocking<T: Send + 'static>(
     })
 }
 
-/// The body of these bytes of a file.
+/// A body that streams `range` of `file`.
 pub(super) fn stream(file: Arc<File>, range: ByteRange) -> AnswerBody {
     let (sender, body) = AnswerBody::channel();
     tokio::spawn(feed(file, range, sender));
@@ -61,10 +62,10 @@ fn read_parts(file: &File, range: ByteRange) -> io::Result<Vec<Bytes>> {
     starts.map(|start| read_exactly(file, part(start)).map(Bytes::from)).collect()
 }
 
-/// These bytes of a file, all of them.
+/// Reads all of `range` from `file`.
 pub(super) fn read_exactly(file: &File, range: ByteRange) -> io::Result<Vec<u8>> {
     let length = usize::try_from(range.len()).expect("a piece fits the address space");
-    // Not zeroed first: a quarter of what a read from the page cache takes.
+    // The buffer is not zeroed first, which would cost a quarter of a read from the page cache.
     let mut bytes = Vec::with_capacity(length);
     while bytes.len() < length {
         let offset = range.start + bytes.len() as u64;
@@ -74,7 +75,7 @@ pub(super) fn read_exactly(file: &File, range: ByteRange) -> io::Result<Vec<u8>>
             Err(error) => return Err(error.into()),
         }
     }
-    // A capacity may be more than was asked for.
+    // The vector's capacity, and so the read, may exceed the requested length.
     bytes.truncate(length);
     Ok(bytes)
 }

@@ -1,5 +1,6 @@
-//! POST Object: a form that the node has judged, as a PUT of its file, and answered as the form asks. A
-//! form that goes on as it came is not for this origin, which holds no keys.
+//! POST Object. A form that the node has authorised is handled as a PUT of its file, and gets the
+//! response that its fields select. A form that is relayed unchanged is not supported, because this
+//! origin has no keys to verify it with.
 
 use http::header::{ETAG, LOCATION};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
@@ -14,7 +15,7 @@ use crate::s3_api::failure::{Outcome, not_implemented, refused_because, xml_answ
 use crate::s3_api::xml::XmlWriter;
 use crate::{OriginAnswer, RequestBody};
 
-/// The form that is made around a body, if one is.
+/// The form that wraps the body, if any.
 pub(super) fn form_of(body: &RequestBody) -> Option<FormRewrite> {
     match body {
         RequestBody::Stream(body) => body.form().map(|around| around.form.clone()),
@@ -22,7 +23,7 @@ pub(super) fn form_of(body: &RequestBody) -> Option<FormRewrite> {
     }
 }
 
-/// Answers `POST /bucket`.
+/// Handles `POST /bucket`.
 pub(super) async fn post_object(
     mut call: Call,
     body: RequestBody,
@@ -40,7 +41,7 @@ pub(super) async fn post_object(
     }
 }
 
-/// The fields as a PUT has them. What else there is means nothing to S3 either.
+/// Converts the form's fields to the headers of a PUT. Other fields are ignored, as on S3.
 fn headers(form: &FormRewrite) -> Outcome<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (field, value) in form.fields() {
@@ -67,7 +68,7 @@ fn headers(form: &FormRewrite) -> Outcome<HeaderMap> {
     Ok(headers)
 }
 
-/// The answer to a write, in the way that the form asks for.
+/// Converts the response to the PUT into the response that the form's fields select.
 fn told(answer: OriginAnswer, form: &FormRewrite, (bucket, key): (&str, &str)) -> OriginAnswer {
     let etag = answer.headers.get(ETAG).and_then(|etag| etag.to_str().ok()).unwrap_or_default();
     if let Some(address) = redirect(form, (bucket, key), etag) {
@@ -97,7 +98,7 @@ fn created(etag: &str, path: &[u8], (bucket, key): (&str, &str)) -> String {
     })
 }
 
-/// Where the browser is sent on to. An address that is none is as good as not given.
+/// The URL that the browser is redirected to. An invalid URL is ignored.
 fn redirect(form: &FormRewrite, (bucket, key): (&str, &str), etag: &str) -> Option<HeaderValue> {
     let address = form.field("success_action_redirect").or(form.field("redirect"))?;
     if !["http://", "https://"].iter().any(|scheme| address.starts_with(scheme)) {

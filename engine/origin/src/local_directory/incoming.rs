@@ -1,5 +1,5 @@
-//! Bodies on their way in: streamed to a temporary file, digested as they pass, and held against
-//! what the client said of them. Nothing is an object before all of that holds.
+//! Receives request bodies. A body streams to a temporary file and is hashed on the way. It becomes
+//! an object only if its length and checksums match those that the client announced.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -15,7 +15,7 @@ use crate::s3_api::body::{Expected, Step, expect_trailer, next_step};
 use crate::s3_api::checksums::algorithm_of_header;
 use crate::s3_api::failure::{Outcome, refused};
 
-/// A body that is here, whole and verified, and on the disk.
+/// A body that is complete, verified and synced to disk.
 #[derive(Debug)]
 pub(super) struct Received {
     pub(super) file: Temporary,
@@ -25,7 +25,7 @@ pub(super) struct Received {
     pub(super) checksums: BTreeMap<String, String>,
 }
 
-/// A file being written and digested.
+/// Writes a file and hashes its bytes.
 #[derive(Debug)]
 pub(super) struct Writer {
     file: Temporary,
@@ -34,21 +34,20 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// An empty file whose checksums by these algorithms are wanted, besides its MD5.
+    /// Creates an empty file. The writer computes its MD5 and its checksums by `algorithms`.
     pub(super) fn begin(bucket: &Bucket, algorithms: &[Algorithm]) -> Outcome<Writer> {
         let others = algorithms.iter().copied().filter(|known| *known != Algorithm::Md5);
         let hashers = std::iter::once(Algorithm::Md5).chain(others).map(Hasher::new).collect();
         Ok(Writer { file: bucket.temporary()?, bytes: 0, hashers })
     }
 
-    /// The next bytes.
     pub(super) fn write(&mut self, bytes: &[u8]) -> Outcome<()> {
         self.hashers.iter_mut().for_each(|hasher| hasher.update(bytes));
         self.bytes += bytes.len() as u64;
         Ok(self.file.file.write_all(bytes)?)
     }
 
-    /// All is written: put it on the disk.
+    /// Syncs the file and returns its checksums.
     pub(super) fn finish(self) -> Outcome<Received> {
         self.finish_verified(&Expected::default())
     }
@@ -73,7 +72,7 @@ pub(super) fn algorithms_of(sidecar: &Sidecar) -> Vec<Algorithm> {
     sidecar.checksums.keys().filter_map(|name| algorithm_of_header(name)).collect()
 }
 
-/// Receives a body into a file of the bucket's.
+/// Receives a body into a temporary file in the bucket.
 pub(super) async fn receive(
     bucket: &Bucket,
     body: RequestBody,

@@ -1,5 +1,7 @@
-//! Keys and file names: any key has exactly one path, a plain key is its own path, and no key leads
-//! out of its bucket. [`path_of`] says how; [`entry_of`] is the way back.
+//! Maps keys to file paths. Every key has exactly one path, a plain key is its own path, and no key
+//! escapes its bucket. [`path_of`] defines the mapping, and [`entry_of`] is its inverse.
+//!
+//! The escape character is `^`, because `%` and `=` are common in partition paths.
 
 use std::path::{Path, PathBuf};
 
@@ -12,13 +14,13 @@ const CONTINUES: &str = "^-";
 const BESIDE_FOLDER: &str = "^o";
 const EMPTY: &str = "^";
 
-/// The path of `key`'s file, relative to its bucket. A segment being what stands between two slashes:
+/// The path of `key`'s file, relative to its bucket. A segment is the text between two slashes.
 ///
-/// - a byte below 0x20, 0x7F and `^` are written `^` and two upper-case hexadecimal digits;
-/// - an empty segment (`//`, a leading or a trailing slash) is written `^`;
-/// - a name that would be `.` or `..`, or that begins with `.nilas`, has its first dot written `^2E`;
-/// - a segment of more than [`NAME_BYTES_MAX`] bytes goes on in a folder, whose name ends in `^-`;
-/// - an object whose path is also a folder (`a` beside `a/b`) is the file `a^o`, see
+/// - A byte below 0x20, 0x7F and `^` are written as `^` and two upper-case hexadecimal digits.
+/// - An empty segment (`//`, a leading or a trailing slash) is written as `^`.
+/// - In a name that is `.` or `..`, or begins with `.nilas`, the first dot is written as `^2E`.
+/// - A segment of over [`NAME_BYTES_MAX`] bytes continues in a folder whose name ends in `^-`.
+/// - An object whose path is also a folder (`a` beside `a/b`) is the file `a^o`: see
 ///   [`path_beside_folder`].
 pub(super) fn path_of(key: &str) -> PathBuf {
     let mut path = PathBuf::new();
@@ -28,7 +30,7 @@ pub(super) fn path_of(key: &str) -> PathBuf {
     path
 }
 
-/// The path of a file for the same key where a folder has taken the first.
+/// The alternative path of a key's file, for when its plain path is a folder.
 pub(super) fn path_beside_folder(path: &Path) -> PathBuf {
     let mut name = path.file_name().expect("a key's path ends in a name").to_os_string();
     name.push(BESIDE_FOLDER);
@@ -67,17 +69,17 @@ fn guarded(name: &str) -> String {
     }
 }
 
-/// What a directory entry stands for.
+/// The meaning of a directory entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Entry {
-    /// The end of a key.
+    /// An object, with its key.
     Object(String),
-    /// What every key within begins with.
+    /// A folder, with the prefix of every key in it.
     Folder(String),
 }
 
-/// What the entry `name` stands for in a folder whose keys begin with `prefix`. `None` for names
-/// that no key has; they are not part of the bucket.
+/// Decodes the entry `name` in a folder whose keys begin with `prefix`. Returns `None` for a name
+/// with an invalid escape. Such an entry is not part of the bucket.
 pub(super) fn entry_of(prefix: &str, name: &str, is_folder: bool) -> Option<Entry> {
     if is_folder {
         if let Some(start) = name.strip_suffix(CONTINUES) {

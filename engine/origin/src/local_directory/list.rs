@@ -1,5 +1,5 @@
-//! One page of ListObjects from a directory.
-//! Which keys, and in which order, is `walk`'s to say; nothing here reads a folder.
+//! Builds one page of ListObjects from a directory. `walk` reads the folders and yields the keys in
+//! order.
 
 use super::bucket::Bucket;
 use super::call::Call;
@@ -9,7 +9,7 @@ use crate::OriginAnswer;
 use crate::s3_api::failure::Outcome;
 use crate::s3_api::list::{Ask, Listed, Page};
 
-/// Answers `GET /bucket`.
+/// Handles `GET /bucket`.
 pub(super) fn list_objects(call: &Call) -> Outcome<OriginAnswer> {
     let ask = Ask::of(call)?;
     Ok(read_page(&call.bucket()?, &ask)?.response(call, &ask))
@@ -21,7 +21,7 @@ fn read_page(bucket: &Bucket, ask: &Ask) -> Outcome<Page> {
         return Ok(page);
     }
     let mut walk = Walk::new(bucket, Wanted { prefix: &ask.prefix, after: &ask.after });
-    // A page that ended with a common prefix goes on behind all that is rolled up in it.
+    // If the previous page ended with a common prefix, skip all keys under that prefix.
     let mut passed =
         ask.roll_up(&ask.after).filter(|rolled| *rolled == ask.after).unwrap_or_default();
     let mut last = String::new();
@@ -37,7 +37,7 @@ fn read_page(bucket: &Bucket, ask: &Ask) -> Outcome<Page> {
                 page.common_prefixes.push(rolled);
             }
             None => {
-                // Deleted since its folder was read: no longer an entry.
+                // The object may have been deleted since its folder was read.
                 let Some(object) = StoredObject::open(bucket, &key)? else { continue };
                 last.clone_from(&key);
                 let StoredObject { bytes, modified, sidecar, .. } = object;

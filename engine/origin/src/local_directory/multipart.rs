@@ -1,5 +1,5 @@
-//! Multipart uploads. Each is a folder, `.nilas/uploads/<id>/`: what was said at its creation, and
-//! its parts. Nothing of it is an object before CompleteMultipartUpload commits the whole.
+//! Multipart uploads. Each upload is a folder, `.nilas/uploads/<id>/`, with its creation parameters
+//! and its parts. No object is visible until CompleteMultipartUpload commits it.
 
 mod complete;
 mod listing;

@@ -1,5 +1,5 @@
-//! One object as it is: its file, held open, and what is known of it. What was opened stays
-//! whole while it is read, whatever becomes of the key. No symbolic link is followed below the root.
+//! An open object: its file and its metadata. The open file stays intact while it is read, even if
+//! the key is overwritten or deleted. No symbolic link below the root is followed.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,9 @@ use super::key_path::{path_beside_folder, path_of};
 use super::sidecar::{FileIdentity, Sidecar};
 use crate::s3_api::described::ObjectHead;
 
-/// How often an object is opened again because it was replaced in between.
+/// The most attempts to open an object that keeps being replaced.
 const OPEN_TRIES_MAX: usize = 16;
 
-/// An object, open.
 #[derive(Debug)]
 pub(super) struct StoredObject {
     pub(super) file: File,
@@ -32,13 +31,14 @@ impl StoredObject {
         ObjectHead { metadata: &self.sidecar, bytes: self.bytes, modified: self.modified }
     }
 
-    /// The object of `key`; `None` where there is none.
+    /// Opens the object at `key`. Returns `None` if it does not exist.
     pub(super) fn open(bucket: &Bucket, key: &str) -> io::Result<Option<StoredObject>> {
         let plain = bucket.folder().join(path_of(key));
         for _ in 0..OPEN_TRIES_MAX {
             let Some((file, path)) = open_either(&plain)? else { return Ok(None) };
             let object = Opened::of(bucket, file, path)?;
-            // Replaced since it was opened: its sidecar may have gone with it.
+            // If the file was replaced after it was opened, its sidecar may have been removed, so
+            // retry.
             if object.sidecar.is_some() || object.is_current()? {
                 return Ok(Some(object.settled()));
             }
@@ -98,7 +98,7 @@ fn open_either(plain: &Path) -> io::Result<Option<(File, PathBuf)>> {
 }
 
 fn open_file(path: &Path) -> io::Result<Option<File>> {
-    // Asked first: opening a pipe would wait for its other end.
+    // Check the file type first, because opening a FIFO would block until it has a writer.
     match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.is_file() => {}
         Ok(_) => return Ok(None),
@@ -111,12 +111,12 @@ fn open_file(path: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// Whether no part of this path below the root, which is canonical, is a symbolic link.
+/// Whether the path contains no symbolic link. The root is canonical, so any link is below it.
 pub(super) fn is_without_links(path: &Path) -> io::Result<bool> {
     Ok(fs::canonicalize(path)? == path)
 }
 
-/// Whether there is nothing at a path, for whichever reason.
+/// Whether the error means that nothing exists at the path.
 pub(super) fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }

@@ -18,7 +18,7 @@ use crate::s3_api::failure::Outcome;
 use crate::s3_api::read::{quoted, value_of};
 use crate::{OriginAnswer, RequestBody};
 
-/// Answers `PUT /bucket/key`.
+/// Handles `PUT /bucket/key`.
 pub(super) async fn put_object(call: Call, body: RequestBody) -> Outcome<OriginAnswer> {
     check_key(&call.key)?;
     call.allow_parameters(&[])?;
@@ -52,7 +52,7 @@ pub(super) fn complete_sidecar(mut sidecar: Sidecar, received: &Received) -> Sid
     sidecar
 }
 
-/// The answer to a write.
+/// The response to a PUT.
 fn written(sidecar: &Sidecar) -> Outcome<OriginAnswer> {
     let mut headers = HeaderMap::new();
     headers.insert(ETAG, quoted(&sidecar.etag)?);

@@ -15,7 +15,7 @@ use crate::s3_api::failure::{Failure, Outcome};
 use crate::s3_api::read::{check_read, read_response};
 use crate::{AnswerBody, BODY_PART_BYTES_MAX, OriginAnswer, OriginRequest};
 
-/// Answers a GET or a HEAD of an object.
+/// Handles a GET or a HEAD of an object.
 pub(super) async fn read(call: Call) -> Outcome<OriginAnswer> {
     check_read(&call)?;
     let planned = blocking(move || plan(&call)).await?;
@@ -40,7 +40,7 @@ fn plan(call: &Call) -> Outcome<Planned> {
         Failure::Refused(S3Error::new(Code::NoSuchKey).with("Key", call.key.clone()))
     })?;
     if call.headers.contains_key(OriginRequest::DURABLE_READ_HEADER) {
-        // Its writer may be between the rename and the sync, or have been killed there.
+        // The writer may be between the rename and the sync, or may have been killed there.
         if_present(sync_name(&object.path))?;
     }
     let (mut head, range) = read_response(call, object.head())?;

@@ -1,8 +1,10 @@
-//! Disk space that is set aside for the objects directly in a `_nilas/` folder, such as the catalog's state.
+//! Disk space that is reserved for the objects directly in a `_nilas/` folder, such as the
+//! catalog's state.
 //!
-//! Dropping a table writes that state before it deletes anything, so a full disk could never be emptied. A reserve
-//! file gives up its blocks for such a write, and takes them back when the old version is gone. Whatever
-//! has filled the disk therefore cannot use them up. No failure here fails a request.
+//! Dropping a table writes that state before it deletes anything, so without a reserve a full disk
+//! could never be emptied. The reserve file is truncated for such a write, and allocated again once
+//! the old version is deleted. Other writers therefore cannot use up its blocks. No failure here
+//! fails a request.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::MetadataExt;
@@ -18,10 +20,11 @@ use super::bucket::Bucket;
 const MARGIN_BYTES: u64 = MIB;
 /// Well above the state of a catalog with the most tables.
 const OBJECT_BYTES_MAX: u64 = 32 * MIB;
-/// The reserve grows in steps, so that it gets what there is if the whole does not fit.
+/// The reserve grows in steps, so that it gets the available space if the full size does not fit.
 const STEP_BYTES: u64 = 32 * KIB;
 
-/// The writes in progress. Only the last one refills, since it would take the space of the others.
+/// The number of writes in progress. Only the last one refills the reserve, because an earlier
+/// refill would take the space that the others need.
 static WRITES: Mutex<usize> = Mutex::new(0);
 
 /// Held during a write that may use the reserve.

@@ -1,4 +1,5 @@
-//! The directory itself: whether it is there and can be used, and what a crash left in it.
+//! Checks that the root directory exists and is usable, and removes the temporary files that a
+//! crash left in it.
 
 use std::fs;
 use std::io;
@@ -9,11 +10,11 @@ use nilas_base::Clock;
 
 use super::bucket::{Bucket, is_readable_name, unique_name};
 
-/// How old a temporary file is when it is taken for a crash's. Another node may be writing younger
-/// ones at this moment.
+/// The age at which a temporary file is assumed to be left from a crash. Another node may still be
+/// writing a newer one.
 const LEFTOVER_AGE: Duration = Duration::from_secs(24 * 3600);
 
-/// The canonical path of a directory; or what is wrong and what to do.
+/// The canonical path of a directory. The error says what is wrong and how to fix it.
 pub(super) fn find(path: &Path) -> Result<PathBuf, String> {
     let shown = path.display();
     let root = fs::canonicalize(path).map_err(|error| match error.kind() {
@@ -31,7 +32,7 @@ pub(super) fn find(path: &Path) -> Result<PathBuf, String> {
     Ok(root)
 }
 
-/// The same for a directory that must also be writable.
+/// Like [`find`], and also checks that the directory is writable.
 pub(super) fn check(path: &Path) -> Result<PathBuf, String> {
     let (root, shown) = (find(path)?, path.display());
     let trial = root.join(format!(".nilas-trial-{}", unique_name()));
@@ -45,7 +46,7 @@ pub(super) fn check(path: &Path) -> Result<PathBuf, String> {
     Ok(root)
 }
 
-/// Whether it can still be used, and holds `bucket` where one is named.
+/// Checks that the directory is still usable, and contains `bucket` if one is given.
 pub(super) fn probe(root: &Path, bucket: Option<&str>) -> Result<String, String> {
     check(root)?;
     let shown = root.display();
@@ -61,9 +62,9 @@ pub(super) fn probe(root: &Path, bucket: Option<&str>) -> Result<String, String>
     }
 }
 
-/// Removes temporary files that no writer can still have.
+/// Removes temporary files that are older than [`LEFTOVER_AGE`].
 pub(super) fn remove_leftovers(root: &Path, clock: &Clock) {
-    // Litter in a hidden folder: what cannot be removed now is removed another time.
+    // Errors are ignored: the files are in a hidden folder, and the next start tries again.
     let buckets = fs::read_dir(root).into_iter().flatten().flatten();
     for name in buckets.filter_map(|entry| entry.file_name().into_string().ok()) {
         let Ok(Some(bucket)) = Bucket::open(root, &name) else { continue };

@@ -1,7 +1,9 @@
-//! What a file cannot say of the object it holds: ETag, content type, user metadata, checksums.
-//! A sidecar is named for the file's identity (inode, modification time, size), not for the key:
-//! it is written before its file takes the key's place, and a file changed by hand has none.
-//! JSON, one line, in `.nilas/metadata/<two digits of the inode>/`.
+//! A sidecar file stores an object's metadata: ETag, content headers, user metadata and checksums.
+//! It is one line of JSON in `.nilas/metadata/<two digits of the inode>/`.
+//!
+//! A sidecar is named after the data file's identity (inode, modification time and size), not after
+//! the key. It can therefore be written before the data file is renamed into place, and it does not
+//! apply to a file that another program has changed.
 
 use std::fs::Metadata;
 use std::io::Read;
@@ -20,7 +22,7 @@ const SIDECAR_BYTES_MAX: u64 = 64 * 1024;
 /// The content of a sidecar file.
 pub(super) type Sidecar = ObjectMetadata;
 
-/// What tells one state of a file from another.
+/// Identifies one version of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FileIdentity {
     inode: u64,
@@ -35,7 +37,7 @@ impl FileIdentity {
         FileIdentity { inode: metadata.ino(), modified_ns, bytes: metadata.len() }
     }
 
-    /// The ETag of a file that was put there by hand; it changes when the file does.
+    /// The ETag of a file that another program wrote. It changes when the file does.
     fn etag(self) -> String {
         hex::encode(Md5::digest(format!("{self:?}")))
     }
@@ -48,9 +50,9 @@ impl FileIdentity {
 }
 
 impl Sidecar {
-    /// The sidecar of a file in this state; `None` where there is none, or one that makes no sense.
+    /// Reads the sidecar of this version of a file. Returns `None` if it is missing or invalid.
     pub(super) fn read(bucket: &Bucket, identity: FileIdentity) -> io::Result<Option<Sidecar>> {
-        // The path is used once: an overwrite may remove it at any moment.
+        // Use the path only once, because an overwrite may remove the sidecar at any moment.
         let file = match fs::File::open(identity.path(bucket)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened?,
@@ -63,20 +65,20 @@ impl Sidecar {
         Ok(serde_json::from_slice(&found).ok())
     }
 
-    /// What is known of a file without a sidecar.
+    /// The metadata of a file that has no sidecar.
     pub(super) fn derived(identity: FileIdentity) -> Sidecar {
         Sidecar { etag: identity.etag(), ..Sidecar::default() }
     }
 
-    /// Writes it for a file in this state, durably.
+    /// Durably writes the sidecar for this version of a file.
     pub(super) fn write(&self, bucket: &Bucket, identity: FileIdentity) -> io::Result<()> {
         let text = serde_json::to_vec(self).expect("strings and maps of them are always JSON");
         bucket.write_whole(&identity.path(bucket), &text)
     }
 
-    /// Forgets the sidecar of a file that is no more.
+    /// Removes the sidecar of a file that no longer exists.
     pub(super) fn remove(bucket: &Bucket, identity: FileIdentity) {
-        // A sidecar left behind names a file that no longer exists: litter, never a wrong answer.
+        // A leftover sidecar matches no file, so it wastes space but never causes a wrong response.
         let _ = fs::remove_file(identity.path(bucket));
     }
 }

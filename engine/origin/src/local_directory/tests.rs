@@ -1,4 +1,4 @@
-//! The local directory as an S3 origin: a file an operation, asked as a client asks.
+//! Tests of the local directory through the S3 API, with one file for each group of operations.
 
 mod bucket;
 mod condition;
@@ -18,7 +18,7 @@ use super::LocalDirectory;
 use crate::Origin;
 use crate::question::ask;
 
-/// An origin in a folder of its own, gone with it.
+/// An origin in a temporary folder, which is deleted on drop.
 struct Place {
     folder: tempfile::TempDir,
     origin: Arc<dyn Origin>,
@@ -39,7 +39,7 @@ impl Place {
     }
 }
 
-/// Files and folders below `folder`, hidden ones left out.
+/// The files and folders below `folder`, except hidden ones.
 fn visible(folder: &Path) -> Vec<String> {
     let mut names: Vec<String> = std::fs::read_dir(folder)
         .expect("readable")

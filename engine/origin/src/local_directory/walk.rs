@@ -1,6 +1,9 @@
-//! The keys of a bucket in S3's order (that of their bytes), without reading what is not wanted.
-//! Best first: the smallest entry known is an object, or a folder to be opened next; a folder is
-//! never greater than what is in it.
+//! Lists the keys of a bucket in S3's order (by bytes), and reads only the folders that can hold a
+//! matching key.
+//!
+//! The walk is a best-first search. The smallest pending entry is either the next object or the
+//! next folder to open. The order is correct because a folder's prefix never sorts after a key in
+//! it.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -20,12 +23,12 @@ pub(super) struct Walk<'a> {
     pending: BinaryHeap<Reverse<Pending>>,
 }
 
-/// Which keys.
+/// Selects the keys to list.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Wanted<'a> {
-    /// Those that begin with this,
+    /// Keys must begin with this prefix.
     pub(super) prefix: &'a str,
-    /// and are greater than this.
+    /// Keys must sort after this one.
     pub(super) after: &'a str,
 }
 
@@ -37,13 +40,12 @@ struct Pending {
 }
 
 impl<'a> Walk<'a> {
-    /// A walk that has not begun.
     pub(super) fn new(bucket: &'a Bucket, wanted: Wanted<'a>) -> Walk<'a> {
         let root = Pending { key: String::new(), is_folder: true, path: PathBuf::new() };
         Walk { bucket, wanted, pending: BinaryHeap::from([Reverse(root)]) }
     }
 
-    /// The next key. Those that begin with `passed`, where it is not empty, are passed over.
+    /// The next key. If `passed` is not empty, keys that begin with it are skipped.
     pub(super) fn next_key(&mut self, passed: &str) -> io::Result<Option<String>> {
         while let Some(Reverse(next)) = self.pending.pop() {
             if !passed.is_empty() && next.key.starts_with(passed) {
@@ -91,7 +93,8 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// A file whose name no key would get is not an object: a read of its key would not find it.
+    /// A file is an object only if its key maps back to its path. Otherwise a read of the key would
+    /// not find it.
     fn is_canonical(&self, entry: &Pending) -> bool {
         if entry.is_folder {
             return true;
@@ -136,7 +139,7 @@ mod tests {
             prefix in "[ab/]{0,2}",
             after in "[ab/!]{0,3}",
         ) {
-            // A key that is also a folder is for the suite of the whole origin.
+            // Keys that are also folders are covered by the tests of the whole origin.
             let clashes = |key: &String| names.iter().any(|other| other.starts_with(&format!("{key}/")));
             let keys: BTreeSet<String> = names.iter().filter(|key| !clashes(key)).cloned().collect();
             let (_root, bucket) = bucket_with(&keys);

@@ -25,7 +25,8 @@ impl ShardPort {
         ShardPort { port, reactor: reactor.clone(), pool: ShardPool::new(reactor, shard_count) }
     }
 
-    /// Sets how long the origin may be silent on the shard's connections: before a head, and within a body.
+    /// Sets the timeouts of the shard's connections: for the response head, and between two pieces
+    /// of a body.
     pub fn with_read_timeouts(self, first_byte: Duration, body_idle: Duration) -> ShardPort {
         self.pool.set_timeouts(first_byte, body_idle);
         self

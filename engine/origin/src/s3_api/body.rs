@@ -8,18 +8,19 @@ use super::checksums::algorithm_of_header;
 use super::failure::{Failure, Outcome, refused, refused_because};
 use crate::{BodyFraming, BodyPart, BodyStream, OriginError, RequestBody};
 
-/// What the client said of a body.
+/// The length and checksums that the client announced for a body.
 #[derive(Clone, Debug, Default)]
 pub struct Expected {
     pub bytes: Option<u64>,
     /// Content-MD5 and the checksums in headers.
     checksums: Vec<Checksum>,
-    /// Algorithms whose checksum is to be known, expected or not.
+    /// The algorithms whose checksums must be computed, whether or not the client announced a
+    /// value.
     pub algorithms: Vec<Algorithm>,
 }
 
 impl Expected {
-    /// What `call` says of its body.
+    /// Reads the announced length and checksums from the request.
     pub fn of(call: &Call, body: &RequestBody) -> Outcome<Expected> {
         let mut expected = Expected::default();
         for (name, value) in &call.headers {
@@ -37,7 +38,7 @@ impl Expected {
         Ok(expected)
     }
 
-    /// Wants to know this checksum, too.
+    /// Adds an algorithm whose checksum must be computed.
     pub fn also(&mut self, algorithm: Option<Algorithm>) {
         self.algorithms.extend(algorithm.filter(|known| !self.algorithms.contains(known)));
     }
@@ -96,7 +97,7 @@ pub enum Step {
     Trailer(Vec<(String, String)>),
 }
 
-/// The next step of a body; none at its end.
+/// The next data or trailer of a body, or `None` at its end.
 pub async fn next_step(body: &mut BodyStream) -> Outcome<Option<Step>> {
     match body.next().await {
         Some(BodyPart::Data(bytes)) => Ok(Some(Step::Data(bytes))),

@@ -34,7 +34,7 @@ pub fn head_bucket_response() -> OriginAnswer {
     OriginAnswer::empty(200, headers)
 }
 
-/// The default region is written as none, as on S3.
+/// The default region is an empty element, as on S3.
 pub fn location_response() -> OriginAnswer {
     let xml = XmlWriter::document("LocationConstraint", |_| {});
     xml_answer(200, Bytes::from(xml))

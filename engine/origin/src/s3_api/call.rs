@@ -1,5 +1,5 @@
-//! One request, its query decoded, on its way through an operation. An operation names the
-//! parameters and headers that it understands: what it does not is refused, never passed over.
+//! A request with its query decoded. Each operation lists the parameters and headers that it
+//! supports. Any other is rejected, never ignored.
 
 use http::{HeaderMap, Method};
 use nilas_base::Clock;
@@ -11,7 +11,8 @@ use crate::{OriginRequest, RequestBody};
 /// S3's limit on keys.
 const KEY_BYTES_MAX: usize = 1024;
 
-/// Parameters that change nothing: of presigned URLs, and the operation's name that some SDKs add.
+/// Parameters without effect: the operation's name, which some SDKs add. [`parse_query`] drops the
+/// parameters of presigned URLs.
 const QUERY_IGNORED: [&str; 1] = ["x-id"];
 
 /// `x-amz-` headers that change nothing here: signatures, body framing, and hints.
@@ -40,7 +41,6 @@ pub struct Call {
     pub headers: HeaderMap,
 }
 
-/// Decodes a query.
 fn parse_query(query_raw: &str) -> Outcome<Vec<(String, String)>> {
     let bad = |_| refused_because(Code::InvalidURI, "the query has invalid percent-encoding");
     query::pairs(query_raw)
@@ -55,7 +55,7 @@ fn parse_query(query_raw: &str) -> Outcome<Vec<(String, String)>> {
 impl Call {
     /// Splits a request into its decoded head and its body.
     pub fn decode(request: OriginRequest, clock: &Clock) -> Outcome<(Call, RequestBody)> {
-        // What it expects is not known here, so it cannot be met.
+        // The expectation is unknown to this origin, so it cannot be met.
         if request.headers.contains_key(http::header::EXPECT) {
             return Err(refused(Code::ExpectationFailed));
         }
@@ -94,8 +94,7 @@ impl Call {
         }
     }
 
-    /// Refuses `x-amz-` headers other than these; a name that ends in `-` stands for all that
-    /// begin so.
+    /// Rejects `x-amz-` headers other than these. A name that ends in `-` is a prefix.
     pub fn allow_headers(&self, allowed: &[&str]) -> Outcome<()> {
         let fits = |name: &str, known: &str| {
             name == known || (known.ends_with('-') && name.starts_with(known))
@@ -111,7 +110,7 @@ impl Call {
         }
     }
 
-    /// A header's value as text; bytes that are no UTF-8 are refused.
+    /// A header's value as text. Invalid UTF-8 is rejected.
     pub fn header(&self, name: &str) -> Outcome<Option<&str>> {
         self.headers.get(name).map(|value| text_of(name, value.as_bytes())).transpose()
     }
@@ -124,7 +123,7 @@ pub fn text_of<'a>(name: &str, value: &'a [u8]) -> Outcome<&'a str> {
     })
 }
 
-/// Refuses a key that S3 would not take.
+/// Rejects a key that is longer than S3 allows.
 pub fn check_key(key: &str) -> Outcome<()> {
     if key.len() > KEY_BYTES_MAX {
         return Err(refused(Code::KeyTooLongError));

@@ -1,5 +1,5 @@
-//! What S3 says of checksum algorithms: their names in headers and XML, and which may cover a
-//! multipart object as a whole or only its parts.
+//! S3's checksum algorithms: their names in headers and XML, and the checksum types that each
+//! supports for a multipart object.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub fn algorithm_of_header(name: &str) -> Option<Algorithm> {
     Algorithm::of_header(name).filter(|known| *known != Algorithm::Md5)
 }
 
-/// The element of its checksum in S3's XML.
+/// The XML element that holds a checksum of this algorithm.
 pub fn xml_name(algorithm: Algorithm) -> String {
     format!("Checksum{}", algorithm.name())
 }

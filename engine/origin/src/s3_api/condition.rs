@@ -18,7 +18,7 @@ pub struct Conditions {
     unmodified_since: Option<UnixSeconds>,
 }
 
-/// What conditions make of a read.
+/// The result of evaluating the conditions of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Proceed,
@@ -27,8 +27,8 @@ pub enum Verdict {
 }
 
 impl Conditions {
-    /// The conditions in the headers whose names are `prefix` and the usual name. A date that is
-    /// none is no condition (RFC 9110 §13.1.3).
+    /// Reads the conditional headers whose names start with `prefix`. An invalid date is ignored
+    /// (RFC 9110 §13.1.3).
     pub fn of(headers: &HeaderMap, prefix: &str) -> Conditions {
         let text = |name: &str| {
             let value = headers.get(format!("{prefix}{name}"))?;
@@ -43,7 +43,7 @@ impl Conditions {
         }
     }
 
-    /// What becomes of a read of an object that is known by these.
+    /// Evaluates the conditions for a read of an object with this ETag and modification time.
     pub fn verdict(&self, etag: &str, modified: UnixMillis) -> Verdict {
         let modified = UnixSeconds::from(modified);
         match (&self.matches, self.unmodified_since) {
@@ -59,7 +59,7 @@ impl Conditions {
         if unchanged { Verdict::NotModified } else { Verdict::Proceed }
     }
 
-    /// Refuses a copy from a source that is not as it should be.
+    /// Rejects a copy whose source fails the conditions.
     pub fn allow_source(&self, source: ObjectHead<'_>) -> Outcome<()> {
         match self.verdict(&source.metadata.etag, source.modified) {
             Verdict::Proceed => Ok(()),
@@ -68,7 +68,7 @@ impl Conditions {
         }
     }
 
-    /// Refuses a write over an object that is not as it should be.
+    /// Rejects a write if the current object fails the conditions.
     pub fn allow_write(&self, current: Option<ObjectHead<'_>>) -> Outcome<()> {
         match (&self.matches, current) {
             (Some(_), None) => return Err(refused(Code::NoSuchKey)),
@@ -83,7 +83,7 @@ impl Conditions {
         }
     }
 
-    /// Refuses what no write of S3's can ask for.
+    /// Rejects conditions that S3 does not support on writes.
     pub fn check_write_form(&self) -> Outcome<()> {
         if self.none_match.as_deref().is_some_and(|tags| tags.trim() != "*") {
             return Err(not_implemented("If-None-Match on a write with anything but *"));

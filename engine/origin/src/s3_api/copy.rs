@@ -18,7 +18,7 @@ pub const COPY_SOURCE: &str = "x-amz-copy-source";
 pub struct CopyRequest {
     pub source_bucket: String,
     pub source_key: String,
-    /// Whether the metadata is the request's instead of the source's.
+    /// Whether the metadata comes from the request instead of the source.
     pub replaces: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What a writer says of an object: content headers, user metadata, and which checksums.
+//! The metadata that a write gives an object: content headers, user metadata and checksums.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::call::{Call, text_of};
 use super::failure::{Outcome, not_implemented, refused};
 
-/// Content headers that are kept and given back.
+/// The content headers that are stored with an object and returned with it.
 pub const KEPT_HEADERS: [&str; 6] = [
     "cache-control",
     "content-disposition",
@@ -25,7 +25,7 @@ pub const METADATA_BYTES_MAX: usize = 2048;
 pub const WRITE_HEADERS: [&str; 4] =
     ["x-amz-acl", "x-amz-checksum-", "x-amz-meta-", "x-amz-storage-class"];
 
-/// What is kept of an object beside its bytes.
+/// The metadata that is stored with an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectMetadata {
     /// The ETag without quotes.
@@ -48,7 +48,7 @@ pub struct ObjectHead<'a> {
     pub modified: UnixMillis,
 }
 
-/// Reads what the request says of the object. The ETag and the checksums come later.
+/// Reads the object's metadata from the request. The ETag and the checksums are filled in later.
 pub fn describe(call: &Call) -> Outcome<ObjectMetadata> {
     check_only_value(call, "x-amz-acl", &["private", "bucket-owner-full-control"])?;
     check_only_value(call, "x-amz-storage-class", &["STANDARD"])?;

@@ -1,5 +1,5 @@
-//! The list of parts that completes an upload, read from its XML. Elements that are not known are
-//! passed over; what is not XML, or has more parts than there can be, is refused.
+//! Parses the XML list of parts in CompleteMultipartUpload. Unknown elements are ignored. Invalid
+//! XML, or a list with too many parts, is rejected.
 
 use nilas_net::Code;
 use quick_xml::de::from_str;
@@ -12,7 +12,7 @@ use super::failure::{Outcome, refused};
 pub struct CompletedPart {
     pub number: u32,
     pub etag: String,
-    /// By whichever algorithm the upload has, as base64.
+    /// The checksum by the upload's algorithm, as base64.
     pub checksum: Option<String>,
 }
 

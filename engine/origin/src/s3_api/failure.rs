@@ -1,4 +1,4 @@
-//! Why a request was not done: an S3 error, which is an answer, or an exchange that broke.
+//! The two ways in which an operation fails: with an S3 error response, or without a response.
 
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
@@ -7,16 +7,14 @@ use nilas_net::{Code, S3Error};
 
 use crate::{AnswerBody, OriginAnswer, OriginError, OriginResult, Signer};
 
-/// Why not.
 #[derive(Debug)]
 pub enum Failure {
-    /// The answer is this error.
+    /// The response is this S3 error.
     Refused(S3Error),
-    /// There is no answer.
+    /// There is no response.
     Broken(OriginError),
 }
 
-/// What an operation comes to.
 pub type Outcome<T> = Result<T, Failure>;
 
 impl From<S3Error> for Failure {
@@ -31,7 +29,7 @@ impl From<OriginError> for Failure {
     }
 }
 
-/// What this origin does not do; said, never passed over.
+/// The `NotImplemented` error for a feature that this origin does not support.
 pub fn not_implemented(what: &str) -> Failure {
     let message = format!("this bucket's origin does not implement {what}");
     Failure::Refused(S3Error::because(Code::NotImplemented, message))
@@ -47,7 +45,7 @@ pub fn refused_because(code: Code, message: impl Into<String>) -> Failure {
     Failure::Refused(S3Error::because(code, message.into()))
 }
 
-/// Turns a refusal into the answer that carries it.
+/// Converts an S3 error into its response.
 pub fn settle(outcome: Outcome<OriginAnswer>, resource: &str, is_head: bool) -> OriginResult {
     match outcome {
         Ok(answer) => Ok(answer),
@@ -69,7 +67,7 @@ fn error_answer(error: &S3Error, resource: &str, is_head: bool) -> OriginAnswer 
     answer
 }
 
-/// An answer with an XML body.
+/// A response with an XML body.
 pub fn xml_answer(status: u16, xml: Bytes) -> OriginAnswer {
     let mut headers = HeaderMap::new();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
@@ -85,7 +83,7 @@ pub fn error_code(xml: &[u8]) -> Option<&str> {
     code.bytes().all(|byte| byte.is_ascii_alphanumeric()).then_some(code)
 }
 
-/// Refuses a request that the origin is meant to authorise, at an origin that knows no S3 identities.
+/// Rejects every signer but the node's, for an origin that cannot authorise S3 identities.
 pub fn require_node_identity(signer: &Signer) -> Outcome<()> {
     let message = "This bucket's origin is not S3 and cannot authorise this request. Sign it with an access key \
         of this node that has no origin_access_key.";

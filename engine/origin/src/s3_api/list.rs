@@ -16,7 +16,7 @@ use crate::OriginAnswer;
 /// S3's limit on entries in one page.
 pub const PAGE_ENTRIES_MAX: u32 = 1000;
 
-/// What is asked for.
+/// The parameters of a ListObjects request.
 #[derive(Debug)]
 pub struct Ask {
     pub prefix: String,
@@ -88,7 +88,7 @@ pub fn encodes_names(call: &Call) -> Outcome<bool> {
     }
 }
 
-/// A name as a listing carries it.
+/// A name as it appears in a listing: percent-encoded if `encodes` is set.
 pub fn encoded_name(name: &str, encodes: bool) -> String {
     if !encodes {
         return name.to_owned();
@@ -114,12 +114,12 @@ pub struct Listed {
     pub modified: UnixMillis,
 }
 
-/// What is found.
+/// One page of results.
 #[derive(Debug, Default)]
 pub struct Page {
     pub objects: Vec<Listed>,
     pub common_prefixes: Vec<String>,
-    /// The last entry, where there are more.
+    /// The position at which the next page starts, if the listing is truncated.
     pub next: Option<String>,
 }
 
@@ -187,7 +187,7 @@ pub fn write_owner(xml: &mut XmlWriter) {
     });
 }
 
-/// A time as XML carries it.
+/// A time in the ISO 8601 format of S3's XML.
 pub fn iso(time: UnixMillis) -> String {
     String::from_utf8_lossy(&iso_date(time)).into_owned()
 }

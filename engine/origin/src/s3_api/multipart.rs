@@ -33,7 +33,7 @@ pub fn part_number(call: &Call) -> Outcome<u32> {
 
 /// The body of CompleteMultipartUpload.
 pub async fn read_part_list(body: RequestBody) -> Outcome<Vec<CompletedPart>> {
-    // Checksums in its headers are the object's, not the list's.
+    // Checksums in the request's headers apply to the object, not to this body.
     let list = receive_small(body, Expected::default(), PART_LIST_BYTES_MAX).await?;
     read_completed_parts(&list, PART_NUMBER_MAX as usize)
 }

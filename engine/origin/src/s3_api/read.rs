@@ -1,5 +1,5 @@
-//! GetObject and HeadObject: conditions, ranges, response overrides, checksums on request.
-//! A malformed or a multiple range is no range, as on S3: 200 and the whole object.
+//! GetObject and HeadObject: conditions, ranges, response overrides and checksums. As on S3, a
+//! malformed or multiple range is ignored, and the response is a 200 with the whole object.
 
 use http::header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, ETAG, LAST_MODIFIED, RANGE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
@@ -14,7 +14,7 @@ use super::described::ObjectHead;
 use super::failure::{Failure, Outcome, not_implemented, refused, refused_because, settle};
 use crate::OriginAnswer;
 
-/// Query parameters of reads and the headers that they stand in for.
+/// The query parameters that override response headers, and those headers.
 const OVERRIDES: [(&str, &str); 6] = [
     ("response-cache-control", "cache-control"),
     ("response-content-disposition", "content-disposition"),
@@ -66,7 +66,8 @@ pub fn read_response(
     Ok((head, (call.method != Method::HEAD).then_some(range)))
 }
 
-/// The range of a read, with S3's answer where net's cache would have to ask.
+/// Resolves the range of a read. Unlike `nilas_net`, which leaves some cases to the origin, it
+/// decides them as S3 does.
 fn wanted(call: &Call, object: ObjectHead<'_>) -> Resolved {
     let Some(range) = call.headers.get(RANGE) else { return Resolved::Whole };
     if let Some(tag) = call.headers.get("if-range")
@@ -144,7 +145,8 @@ fn date_value(time: UnixMillis) -> HeaderValue {
     HeaderValue::from_bytes(&date).expect("a date is plain ASCII")
 }
 
-/// A header's value; only what a header can hold was stored, so that others mean damaged metadata.
+/// A header value from stored metadata. Only valid values are stored, so an invalid one means that
+/// the metadata is damaged.
 pub fn value_of(text: &str) -> Outcome<HeaderValue> {
     HeaderValue::from_bytes(text.as_bytes()).map_err(|_| damaged(text))
 }

@@ -1,10 +1,9 @@
-//! The XML that S3 answers with, written element by element. Reading is in `document`.
+//! Writes the XML of S3 responses, element by element. `document` parses request XML.
 
 use std::fmt::Write;
 
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
-/// A document in the making.
 #[derive(Debug)]
 pub struct XmlWriter {
     text: String,
@@ -21,21 +20,21 @@ impl XmlWriter {
         writer.text
     }
 
-    /// An element of elements.
+    /// Writes an element with child elements.
     pub fn group(&mut self, name: &str, content: impl FnOnce(&mut XmlWriter)) {
         write!(self.text, "<{name}>").expect("a string takes all text");
         content(self);
         write!(self.text, "</{name}>").expect("a string takes all text");
     }
 
-    /// An element of text.
+    /// Writes an element with text.
     pub fn text(&mut self, name: &str, value: &str) {
         write!(self.text, "<{name}>").expect("a string takes all text");
         self.escape(value);
         write!(self.text, "</{name}>").expect("a string takes all text");
     }
 
-    /// An element of text, where there is one.
+    /// Writes an element with text, if `value` is present.
     pub fn optional(&mut self, name: &str, value: Option<&str>) {
         if let Some(value) = value {
             self.text(name, value);
@@ -49,7 +48,8 @@ impl XmlWriter {
                 '<' => self.text.push_str("&lt;"),
                 '>' => self.text.push_str("&gt;"),
                 '"' => self.text.push_str("&quot;"),
-                // As S3 does: not XML 1.0, which is why clients ask for `encoding-type=url`.
+                // S3 does the same. The result is not valid XML 1.0, which is why clients request
+                // `encoding-type=url`.
                 '\0'..='\x1f' | '\x7f' => {
                     write!(self.text, "&#x{:X};", character as u32)
                         .expect("a string takes all text");

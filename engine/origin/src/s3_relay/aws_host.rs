@@ -81,7 +81,7 @@ impl<'a> AwsHost<'a> {
 }
 
 impl S3Variant {
-    /// Its host in `region`; `None` if that cannot be the name of an AWS region.
+    /// The host of this variant in `region`, or `None` if that is not a valid AWS region name.
     pub fn host(self, region: &str) -> Option<String> {
         let domain = partition_domain(region);
         let fips = if self.is_fips { "-fips" } else { "" };

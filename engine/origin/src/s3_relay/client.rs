@@ -1,4 +1,5 @@
-//! The relay's connection pool, time-outs and streaming bodies, for requests that are already signed.
+//! The relay's connection pool, timeouts and streaming bodies, for requests that are already
+//! signed.
 
 use std::sync::Arc;
 use std::time::Duration;

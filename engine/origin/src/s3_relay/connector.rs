@@ -35,7 +35,7 @@ trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
-/// Makes connections.
+/// Opens outbound connections.
 #[derive(Clone)]
 pub struct Connector {
     /// Replaces the default trust.
@@ -67,12 +67,12 @@ impl Connector {
         proxies.chain(DEFAULT_TRUST.problems.iter().cloned().map(Err)).collect()
     }
 
-    /// What endpoints are verified against.
+    /// The CAs that an endpoint's certificate is verified against.
     pub(super) fn trust(&self) -> ClientTrust<'_> {
         ClientTrust::new(self.bundle.as_ref(), "ca_bundle")
     }
 
-    /// The same, giving up sooner.
+    /// Replaces the connect timeout.
     #[must_use]
     pub(crate) fn with_time_max(self, connect_time_max: Duration) -> Connector {
         Connector { connect_time_max, ..self }
@@ -198,7 +198,7 @@ where
         .max_headers(nilas_net::incoming::RESPONSE_HEADERS_MAX)
         .handshake(TokioIo::new(stream))
         .await?;
-    // Its end is seen by whoever holds the sender.
+    // The holder of the sender sees any error of the connection.
     tokio::spawn(async move { drop(connection.with_upgrades().await) });
     Ok(sender)
 }

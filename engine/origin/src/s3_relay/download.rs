@@ -1,4 +1,5 @@
-//! Answers on their way back: the head without what ends at this hop, the body in bounded parts.
+//! Converts a hyper response: removes the hop-by-hop headers, and streams the body in bounded
+//! parts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,8 @@ use nilas_net::hop;
 use super::pool::{Connection, Pool};
 use crate::{AnswerBody, AnswerSender, OriginAnswer};
 
-/// The answer, its body read from here on while it is wanted. A dropped body closes the connection.
+/// Converts the response, and spawns a task that streams its body. Dropping the body early closes
+/// the connection.
 pub(super) fn answer(
     response: Response<Incoming>,
     connection: Connection,
@@ -21,7 +23,8 @@ pub(super) fn answer(
     idle_time_max: Duration,
 ) -> OriginAnswer {
     let (parts, incoming) = response.into_parts();
-    // MinIO closes the connection after a failed condition without saying so, and a write on it could not be repeated.
+    // MinIO closes the connection after a failed condition without announcing it, and a write that
+    // was then sent on it could not be retried.
     let pool = (parts.status != StatusCode::PRECONDITION_FAILED).then(|| Arc::clone(pool));
     let body = if incoming.is_end_stream() {
         if let Some(pool) = pool {
@@ -47,7 +50,8 @@ struct Download {
 
 impl Download {
     async fn run(mut self, sender: AnswerSender) {
-        // A reader that knows the length leaves at the last byte: the connection is not to be closed for that.
+        // A reader that knows the length drops the body at its last byte. That must not close the
+        // connection.
         while !self.incoming.is_end_stream() {
             let frame = tokio::select! {
                 () = sender.closed() => return,
@@ -56,7 +60,7 @@ impl Download {
             let endpoint = &self.connection.endpoint;
             match frame {
                 Ok(Some(Ok(frame))) => {
-                    // A trailer of the origin's has no place in an S3 answer.
+                    // S3 responses have no trailers, so any trailer is dropped.
                     let Ok(bytes) = frame.into_data() else { continue };
                     if sender.send(bytes).await.is_err() && !self.incoming.is_end_stream() {
                         return;
@@ -74,7 +78,6 @@ impl Download {
     }
 }
 
-/// The answer with this head and body.
 pub(super) fn answer_of(head: Parts, body: AnswerBody) -> OriginAnswer {
     let headers = passed_back(head.headers);
     let length = headers
@@ -84,7 +87,7 @@ pub(super) fn answer_of(head: Parts, body: AnswerBody) -> OriginAnswer {
     OriginAnswer { status: head.status.as_u16(), headers, body, length }
 }
 
-/// The headers that travel back.
+/// Removes the hop-by-hop headers.
 fn passed_back(headers: HeaderMap) -> HeaderMap {
     let connection: Vec<_> = headers.get_all(CONNECTION).iter().cloned().collect();
     let ends_here = |name: &str| {

@@ -1,11 +1,11 @@
-//! Where an S3 origin is: its address, and how a bucket is named to it. Nothing is connected here,
-//! see `connector`.
+//! The address of an S3 origin, and how a request names its bucket there. `connector` opens the
+//! connections.
 
 use std::fmt;
 
 use crate::{Addressing, AwsHost, OriginRequest};
 
-/// An endpoint, taken apart.
+/// A parsed endpoint URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     pub(crate) is_tls: bool,
@@ -15,7 +15,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// Reads `http://host`, `https://host:port`. The error says what is wrong with it.
+    /// Parses `http://host` or `https://host:port`. The error says what is wrong with the text.
     pub fn parse(text: &str) -> Result<Endpoint, String> {
         let wrong =
             |what: &str| format!("the endpoint {text:?} {what}; write http(s)://host[:port]");
@@ -41,7 +41,8 @@ impl Endpoint {
         Ok(Endpoint { is_tls, host: host.to_ascii_lowercase(), port })
     }
 
-    /// Where a request with an absolute URI goes. Leaves it with a `Host` header and a relative URI.
+    /// Extracts the endpoint from a request's absolute URI, and leaves the request with a `Host`
+    /// header and a relative URI.
     pub fn take_from(parts: &mut http::request::Parts) -> Result<Endpoint, String> {
         let uri = parts.uri.clone();
         let authority = uri.authority().ok_or("the URL has no host")?;
@@ -57,17 +58,15 @@ impl Endpoint {
         Ok(endpoint)
     }
 
-    /// The host name or address.
     pub fn host(&self) -> &str {
         &self.host
     }
 
-    /// The TCP port.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// The `Host` header of requests to `host`; the usual port is not written.
+    /// The value of the `Host` header, which omits the scheme's default port.
     pub fn host_header(&self) -> String {
         match (self.is_tls, self.port) {
             (true, 443) | (false, 80) => self.bracketed_host(),
@@ -75,7 +74,7 @@ impl Endpoint {
         }
     }
 
-    /// `host:port`, even for the usual port.
+    /// `host:port`, even for the default port.
     pub fn host_and_port(&self) -> String {
         format!("{}:{}", self.bracketed_host(), self.port)
     }
@@ -91,7 +90,7 @@ impl Endpoint {
             && bucket.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
     }
 
-    /// Where this request goes, and the path that it asks for there.
+    /// The endpoint and the path of a request under this addressing style.
     pub(super) fn place(
         &self,
         addressing: Addressing,

@@ -1,6 +1,7 @@
-//! One request and the head of its answer: a connection, time-outs, and the one retry there is. A
-//! request without a body that changes nothing is sent again, once, when a connection that was idle
-//! turns out to be dead before any answer. Nothing else is sent twice.
+//! Sends one request and receives its response head, with timeouts and at most one retry.
+//!
+//! A GET or HEAD without a body is retried once if a reused connection turns out to be closed
+//! before a response arrives. No other request is sent twice.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -18,15 +19,15 @@ use super::sender::SendError;
 use super::upload::{Progress, Upload};
 use crate::{OriginError, OriginResult, RequestBody};
 
-/// How long an origin may be silent. Each ends in an [`OriginError::TimedOut`].
+/// The timeouts of an exchange. Each results in an [`OriginError::TimedOut`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Patience {
-    /// Before the answer to a read.
+    /// The wait for the response head of a read.
     pub(crate) read_first_byte: Duration,
-    /// Before the answer to anything else, counted from the last byte that the origin took: a copy
-    /// or the completion of an upload is real work there.
+    /// The wait for the response head of any other request, from the last byte that the origin
+    /// accepted. A copy or the completion of an upload can take the origin a long time.
     pub(crate) write_first_byte: Duration,
-    /// Between two pieces of an answer's body.
+    /// The wait between two pieces of a response body.
     pub(crate) body_idle: Duration,
 }
 
@@ -61,7 +62,7 @@ impl Transport for ControlTransport {
     }
 }
 
-/// What an exchange by hyper needs.
+/// The pool and the timeouts for an exchange through hyper.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Exchange<'a> {
     pub(super) pool: &'a Arc<Pool>,
@@ -69,7 +70,7 @@ pub(super) struct Exchange<'a> {
 }
 
 impl Exchange<'_> {
-    /// Sends the request and waits for the answer's head.
+    /// Sends the request and waits for the response head.
     pub(super) async fn run(self, head: Head, body: RequestBody) -> OriginResult {
         let Head { endpoint, method, target, mut headers, framing, awaited } = head;
         let has_body = !matches!(framing, Framing::None);
@@ -149,8 +150,8 @@ where
     send(Box::pin(open()).await?).await
 }
 
-/// Whether an answer may be one to a connection that was idle for too long, not to the request: some
-/// say so in this way, and close it.
+/// Whether the response may report an idle timeout of the connection, rather than the result of the
+/// request. Some servers send such a response before they close the connection.
 fn is_about_connection<B>(response: &Response<B>) -> bool {
     let closes = response
         .headers()
@@ -163,7 +164,8 @@ fn is_about_connection<B>(response: &Response<B>) -> bool {
     }
 }
 
-/// Waits while the upload moves or the client is the one who is slow, and then for `limit`.
+/// Waits for the response. Returns `None` after a period of `limit` in which the upload made no
+/// progress, unless the upload is waiting for the client.
 async fn patiently<T>(
     answer: impl Future<Output = T>,
     progress: &Progress,

@@ -1,5 +1,5 @@
-//! The head that goes to the origin: the client's, byte for byte, but for what ends at this hop, and
-//! signed anew.
+//! Builds the request head for the origin. It is the client's head byte for byte, except that the
+//! hop-by-hop headers are removed and the request is signed again.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::{
     SigningKey,
 };
 
-/// Where and how a request is sent on.
+/// A request head that is ready to send, with its endpoint and body framing.
 #[derive(Debug)]
 pub(super) struct Head {
     pub(super) endpoint: Endpoint,
@@ -25,18 +25,18 @@ pub(super) struct Head {
     pub(super) target: Uri,
     pub(super) headers: HeaderMap,
     pub(super) framing: Framing,
-    /// Told when the origin asks for the body, where the client waits for that.
+    /// Notified when the origin responds with 100 Continue, if the client waits for that.
     pub(super) awaited: Option<Arc<Notify>>,
 }
 
-/// How the body is sent on.
+/// How the body is framed for the origin.
 #[derive(Debug)]
 pub(super) enum Framing {
     /// No body.
     None,
-    /// As it is.
+    /// The bytes without any framing.
     Plain,
-    /// In S3's own chunks: signed by a chain, or ended by a trailer alone.
+    /// In `aws-chunked` encoding, with chained signatures or with only a trailer.
     AwsChunked { chain: Option<Box<ChunkChain>>, payload: Payload },
     /// As the file of a form.
     Form(Box<FormEnds>),
@@ -47,11 +47,11 @@ pub(super) enum Framing {
 pub(super) struct FormEnds {
     pub(super) head: Bytes,
     pub(super) end: String,
-    /// Bytes of the file and what follows it, where they are known.
+    /// The length of the file and of what follows it, if known.
     pub(super) rest_bytes: Option<u64>,
 }
 
-/// What signs.
+/// The inputs of a signature.
 #[derive(Debug)]
 pub(super) struct Signing<'a> {
     pub(super) key: Option<&'a SigningKey>,
@@ -71,7 +71,7 @@ impl<'a> Signing<'a> {
 }
 
 impl Head {
-    /// The head for `request`; its body is left where it is.
+    /// Builds the head for `request`, without consuming its body.
     pub(super) fn new(
         endpoint: &Endpoint,
         addressing: Addressing,
@@ -83,7 +83,7 @@ impl Head {
         let query = query(request);
         let mut headers = passed_on(&request.headers, request.signer.keeps_proof());
         let form = form_of(request);
-        // A form is proved by its fields, and a proof in the head beside them is one too many.
+        // A form is authenticated by its fields, and must not also have a signature in its headers.
         let key = signing.key.filter(|_| form.is_none());
         let payload = frame(request, key.is_some(), &mut headers)?;
         headers.insert(HOST, header(&endpoint.host_header())?);
@@ -136,7 +136,8 @@ fn form_ends(around: &OriginForm, signing: &Signing<'_>) -> FormEnds {
     FormEnds { head: Bytes::from(head), end: form.end(), rest_bytes: *rest_bytes }
 }
 
-/// The query as it was sent, without a proof that ends here.
+/// The query as it was sent, without the presigning parameters unless the client's signature is
+/// forwarded.
 fn query(request: &OriginRequest) -> String {
     if request.signer.keeps_proof() {
         return legal(request.query_raw.as_bytes());
@@ -146,7 +147,7 @@ fn query(request: &OriginRequest) -> String {
     legal(&query)
 }
 
-/// The headers that travel on.
+/// The headers that are forwarded to the origin.
 fn passed_on(headers: &HeaderMap, keeps_proof: bool) -> HeaderMap {
     let named_by_connection: Vec<&[u8]> = headers
         .get_all("connection")
@@ -171,8 +172,8 @@ fn passed_on(headers: &HeaderMap, keeps_proof: bool) -> HeaderMap {
     passed
 }
 
-/// Writes the headers that describe the body, all but its length as it is sent, and gives what is to
-/// be signed for it.
+/// Sets the headers that describe the body, except its length on the wire, and returns the payload
+/// hash to sign.
 fn frame(
     request: &OriginRequest,
     is_signed: bool,
@@ -197,11 +198,11 @@ fn frame(
         }
         BodyFraming::Form(around) => {
             headers.insert(CONTENT_TYPE, header(&around.form.content_type())?);
-            // Of the client's form, and held against it.
+            // The digest covers the client's form, not the rebuilt one.
             headers.remove("content-md5");
             Payload::Unsigned
         }
-        // Neither signatures nor a trailer: nothing is left for the chunks to carry.
+        // Without signatures or a trailer, the body needs no chunked encoding.
         BodyFraming::AwsChunked { .. } => Payload::Unsigned,
     };
     if let (true, BodyFraming::AwsChunked { trailer_names, .. }) =
@@ -224,7 +225,8 @@ fn frame_plain(headers: &mut HeaderMap) -> Result<(), OriginError> {
     Ok(())
 }
 
-/// `Content-Encoding` stays what the client said: some origins keep an `aws-chunked` in it with the object.
+/// `Content-Encoding` stays as the client sent it, because some origins would store an added
+/// `aws-chunked` with the object.
 fn frame_aws_chunked(
     length: Option<u64>,
     trailer_names: &[String],
@@ -275,7 +277,7 @@ fn sign<'a>(
     Ok(Box::new(signed.chain))
 }
 
-/// As it is, but for bytes that no HTTP client may send.
+/// Percent-encodes only the bytes that are illegal in a request target.
 fn legal(raw: &[u8]) -> String {
     let mut legal = Vec::with_capacity(raw.len());
     percent::escape_illegal(raw, &mut legal);

@@ -54,14 +54,16 @@ impl S3Relay {
         };
         drop(response);
         if has_body {
-            // The body is gone and nothing was written. Clients retry the 503 that this becomes.
+            // The body is consumed and nothing was written. This error becomes a 503, which clients
+            // retry.
             let cause = "the session token had expired and has been renewed; repeat the request";
             return Err(OriginError::Credentials { origin: self.describe(), cause: cause.into() });
         }
         self.send(via, request, Some(&renewed)).await
     }
 
-    /// Clients get the origin's error, and would take it for one about their own key.
+    /// Logs the rejection, because clients get the origin's error and would assume that it is about
+    /// their own key.
     fn warn_of_rejection(&self, code: &str, remedy: &str) {
         let now = self.clock.now();
         let postpone = |next| (now.0 >= next).then(|| now.after(WARNING_INTERVAL).0);

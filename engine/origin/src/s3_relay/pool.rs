@@ -1,6 +1,6 @@
-//! Idle connections to an origin. An origin closes a connection that was idle for long, sometimes
-//! just as a request goes out on it: idle times here are shorter than the usual ones there, and what
-//! cannot be asked twice takes a connection that was in use a moment ago, or a new one.
+//! The pool of idle connections to an origin. An origin closes idle connections, sometimes just as
+//! a request is sent on one. The pool's idle timeout is therefore shorter than those of common
+//! origins, and a request that cannot be retried uses a very recently used connection or a new one.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -14,11 +14,12 @@ use super::sender::Sender;
 use super::upload::Upload;
 use crate::OriginError;
 
-/// Idle connections that are kept.
+/// The most idle connections in the pool.
 pub(super) const IDLE_CONNECTIONS_MAX: usize = 256;
-/// How long one is kept. S3 closes after some 20 s, many proxies after 15 s or more.
+/// The idle timeout. S3 closes a connection after about 20 s, and many proxies after 15 s or more.
 pub(super) const IDLE_TIME_MAX: Duration = Duration::from_secs(8);
-/// How long a connection may have been idle that takes a request which cannot be asked twice.
+/// The longest that a connection may have been idle to be used for a request that cannot be
+/// retried.
 const IDLE_TIME_UNREPEATABLE_MAX: Duration = Duration::from_millis(500);
 
 /// A connection in use.
@@ -41,7 +42,6 @@ impl Pool {
         Pool { connector, clock, idle: Mutex::default() }
     }
 
-    /// A new connection.
     pub(super) async fn open(&self, endpoint: &Endpoint) -> Result<Connection, OriginError> {
         let sender = self.connector.open(endpoint).await?;
         Ok(Connection { sender, endpoint: endpoint.clone() })
@@ -70,9 +70,9 @@ impl Pool {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 
-    /// Takes back a connection whose answer has been read to its end.
+    /// Returns a connection to the pool after its response has been read to the end.
     pub(super) async fn give_back(&self, mut connection: Connection) {
-        // An error means that the origin closes it.
+        // An error means that the connection is closed.
         if connection.sender.ready().await.is_err() {
             return;
         }

@@ -1,4 +1,5 @@
-//! Whether an S3 origin can be used: one request, and a sentence on what came of it.
+//! Checks whether an S3 origin is usable: sends one request, and describes the result in a
+//! sentence.
 
 use http::Method;
 
@@ -7,10 +8,10 @@ use super::exchange::ControlTransport;
 use crate::s3_api::failure::error_code;
 use crate::{Origin, OriginRequest, is_token_error};
 
-/// Bytes of an error's XML that are looked at.
+/// The most bytes of an error body that are read.
 const ERROR_BYTES_MAX: usize = 16 * 1024;
 
-/// Asks for the bucket's first key, or for the buckets.
+/// Lists the bucket's first key or, without a bucket, the buckets.
 pub(super) async fn probe(relay: &S3Relay, bucket: Option<&str>) -> Result<String, String> {
     let request = match bucket {
         Some(bucket) => OriginRequest::listing(bucket, &[("max-keys", "1")]),

@@ -119,7 +119,8 @@ impl Proxy {
         if let Some(authorization) = &self.authorization {
             headers.insert(PROXY_AUTHORIZATION, authorization.clone());
         }
-        // A caching proxy must not answer for the origin. A write would store this header.
+        // A caching proxy must not respond in the origin's place. A write would store this header
+        // with the object.
         if is_cacheable {
             headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache"));
         }

@@ -1,6 +1,6 @@
-//! Sends a request to its bucket's region: again after a redirect, and directly from then on.
-//! A body streams and is gone once sent, so the first write to a bucket keeps a copy of it or looks
-//! the region up beforehand. Failing both, the client is told to repeat the write.
+//! Sends a request to its bucket's region: again after a redirect, and directly from then on. A
+//! streamed body cannot be sent twice, so the first write to a bucket keeps a copy of its body or
+//! looks up the region beforehand. If neither is possible, the client gets a retryable error.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,7 +102,8 @@ impl S3Relay {
         }
     }
 
-    /// Asks the origin where the bucket is, and remembers it. `None` if that stays unknown.
+    /// Looks up the bucket's region at the origin, and caches it. Returns `None` if it stays
+    /// unknown.
     async fn look_up(
         &self,
         via: &impl Transport,
@@ -111,7 +112,7 @@ impl S3Relay {
     ) -> Option<Arc<Location>> {
         let configured = &self.regions.configured;
         let fallback = self.regions.fallback().map(|region| self.regions.locate(region));
-        // HeadBucket is enough on AWS. Other servers explain themselves only in a body.
+        // HeadBucket is enough on AWS. Other servers name the region only in an error body.
         let attempts = [(Method::HEAD, configured), (Method::GET, configured)];
         let attempts = attempts.into_iter().chain(fallback.as_ref().map(|at| (Method::GET, at)));
         let lookup = async {

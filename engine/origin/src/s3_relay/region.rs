@@ -32,7 +32,7 @@ pub(super) struct Regions {
 /// What a response says about the region that its request was signed for.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// No objection.
+    /// The response does not indicate a wrong region.
     Accepted,
     /// The bucket is in this region.
     Moved(String),
@@ -59,7 +59,7 @@ impl Regions {
             .then_some(DEFAULT_REGION)
     }
 
-    /// Whether a bucket may well be in another region, so that a lookup is worth a request.
+    /// Whether a bucket is likely enough to be in another region that a lookup is worth a request.
     pub(super) fn expects_redirects(&self) -> bool {
         self.is_aws()
             || self.fallback().is_some()
@@ -78,7 +78,8 @@ impl Regions {
         self.known().get(bucket).cloned()
     }
 
-    /// At the limit it starts afresh, which costs each bucket in use one redirect.
+    /// Caches a bucket's location. A full cache is cleared, which costs each bucket in use one
+    /// redirect.
     pub(super) fn remember(&self, bucket: &str, location: &Arc<Location>) {
         let mut known = self.known();
         if known.len() >= BUCKETS_MAX {
@@ -104,12 +105,13 @@ impl Regions {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether [`Regions::judge`] can object to a response with this status.
+    /// Whether a response with this status can indicate a wrong region: see [`Regions::judge`].
     pub(super) fn may_object(&self, status: u16) -> bool {
         matches!(status, 301 | 302 | 307 | 308 | 400) || status == 403 && self.fallback().is_some()
     }
 
-    /// Judges a response that may object. `body` is `None` for a HEAD, which has no error code.
+    /// Classifies a response that may indicate a wrong region. `body` is `None` for a HEAD, which
+    /// has no error code.
     pub(super) fn judge(&self, status: u16, headers: &HeaderMap, body: Option<&[u8]>) -> Verdict {
         let xml = String::from_utf8_lossy(body.unwrap_or_default());
         let named = || named_region(headers, &xml).map(|region| Verdict::Moved(region.to_owned()));
@@ -118,7 +120,7 @@ impl Regions {
             (400, None | Some("AuthorizationHeaderMalformed" | "InvalidRegion")) => {
                 named().unwrap_or(Verdict::Doubtful)
             }
-            // Of a bucket in an opt-in region, and of a form's policy.
+            // S3 returns these for a bucket in an opt-in region, and for a form's policy.
             (400, Some("IllegalLocationConstraintException" | "InvalidArgument")) => {
                 named().unwrap_or(Verdict::Accepted)
             }
@@ -136,7 +138,8 @@ fn named_region<'a>(headers: &'a HeaderMap, xml: &'a str) -> Option<&'a str> {
     let header = |name| headers.get(name)?.to_str().ok();
     let between = |start, end| Some(xml.split_once(start)?.1.split_once(end)?.0.trim());
     let of_host = |host: &'a str| {
-        // The global endpoint, unlike a request's, says nothing about the bucket.
+        // The global endpoint implies the default region in a request, but says nothing about the
+        // bucket here.
         AwsHost::parse(host)?.region().filter(|region| host.contains(region))
     };
     let is_valid = |region: &&str| {

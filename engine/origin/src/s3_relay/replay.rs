@@ -43,7 +43,7 @@ impl Replay {
         Replay { recording: Arc::new(Mutex::new(recording)), length, framing, feeder: None }
     }
 
-    /// The body from its first byte. An earlier stream that has not ended breaks off.
+    /// Streams the body from its first byte. An earlier stream that has not ended is aborted.
     pub(super) fn stream(&mut self) -> BodyStream {
         let (sender, stream) = BodyStream::channel(self.length, self.framing.clone());
         let recording = Arc::clone(&self.recording);

@@ -32,7 +32,7 @@ pub(super) struct Resolver {
 struct Host {
     lookup: Arc<Lookup>,
     expires_at: Option<Monotonic>,
-    /// Connections so far.
+    /// The number of connections so far, which rotates the addresses.
     turn: usize,
 }
 
@@ -76,7 +76,7 @@ impl Resolver {
         found.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 
-    /// Makes these the addresses of an endpoint, for good.
+    /// Sets the addresses of an endpoint permanently.
     #[cfg(test)]
     pub(super) fn insert(&self, endpoint: &Endpoint, addresses: Vec<SocketAddr>) {
         let lookup = Arc::new(OnceCell::new_with(Some(Ok(addresses))));

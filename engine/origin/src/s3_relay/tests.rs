@@ -1,5 +1,5 @@
-//! The relay, end to end over sockets: against a stand-in that verifies every signature, keeps its
-//! objects in a local directory, and breaks on request.
+//! End-to-end tests of the relay over sockets. The mock server verifies every signature, stores its
+//! objects in a local directory, and injects faults.
 
 mod fault;
 mod relay;
@@ -56,14 +56,14 @@ fn impatient(settings: &S3Settings) -> Arc<S3Relay> {
     Arc::new(relay.with_patience(patience))
 }
 
-/// Waits until an answer's connection is idle again; it is given back beside the answer.
+/// Waits until a response's connection is idle again. Another task returns it to the pool.
 async fn rest(relay: &S3Relay) {
     while relay.pool.idle_connections() == 0 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
-/// A stand-in with the bucket `lake`, and the relay to it.
+/// A mock server with the bucket `lake`, and a relay to it.
 async fn connected() -> (StandIn, Arc<dyn Origin>) {
     let stand_in = StandIn::start().await;
     let relay = relay_with(&settings(&stand_in, keys("origin-secret")));

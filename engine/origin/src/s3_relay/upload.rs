@@ -1,6 +1,6 @@
-//! Request bodies on their way to an origin, as hyper reads them: part by part, so that a slow origin
-//! slows the client. A body that breaks off is an error to hyper, which closes the connection before
-//! the body is complete: the origin commits nothing.
+//! Streams request bodies to an origin. hyper reads them part by part, so a slow origin applies
+//! backpressure to the client. An aborted body is an error to hyper, which closes the connection
+//! before the body is complete, so the origin commits nothing.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -17,15 +17,15 @@ use nilas_net::checksum::Algorithm;
 use super::head::{FormEnds, Framing};
 use crate::{BodyFraming, BodyPart, BodyStream, RequestBody};
 
-/// Of a chunk, shorter pieces are copied: each may keep a whole receive's memory, of which a chunk must not have
-/// more than two.
+/// Pieces of a chunk that are shorter than this are copied. Each shared piece may keep a whole
+/// receive buffer alive, and a chunk must not hold more than two of those.
 const SHARED_BYTES_MIN: usize = ENCODER_CHUNK_BYTES / 2;
 
 /// A request's body.
 #[derive(Debug)]
 pub(super) struct Upload {
     source: Source,
-    /// What [`Upload::begin`] waited for.
+    /// The first bytes, which [`Upload::begin`] has read.
     first: Option<Bytes>,
     length: Option<u64>,
     progress: Progress,
@@ -42,8 +42,8 @@ enum Source {
 #[derive(Debug)]
 struct Plain {
     body: BodyStream,
-    /// The last part that came. It goes out when another follows, or the body is known to be whole:
-    /// with its length announced, its last byte would complete it.
+    /// The latest part, which is held back until another follows or the body has passed its checks.
+    /// The length is announced, so sending the last byte would complete the upload.
     held: Option<Bytes>,
     is_whole: bool,
 }
@@ -52,7 +52,7 @@ struct Plain {
 struct Framed {
     body: BodyStream,
     encoder: Option<AwsChunkedEncoder>,
-    /// The data of the chunk at hand.
+    /// The data of the current chunk.
     gathered: Vec<Bytes>,
     trailer: Vec<(String, String)>,
     ready: VecDeque<Bytes>,
@@ -61,16 +61,16 @@ struct Framed {
 #[derive(Debug)]
 struct Form {
     body: BodyStream,
-    /// What goes out with the file's first bytes.
+    /// The form's fields, which are sent with the first bytes of the file.
     head: Option<Bytes>,
-    /// What goes out when the file is whole.
+    /// The closing boundary, which is sent once the file is complete.
     end: Option<String>,
     rest_bytes: Option<u64>,
     file_bytes: u64,
     ready: VecDeque<Bytes>,
 }
 
-/// The client's body broke off, or a check of it failed.
+/// The client's body was truncated or failed a check.
 #[derive(Debug)]
 pub(super) struct UploadAborted;
 
@@ -82,7 +82,7 @@ impl fmt::Display for UploadAborted {
 
 impl std::error::Error for UploadAborted {}
 
-/// How far an upload is, seen from outside.
+/// The progress of an upload, shared with the task that waits for the response.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Progress(Arc<AtomicU64>);
 
@@ -90,17 +90,17 @@ impl Progress {
     const ABORTED: u64 = u64::MAX;
     const WAITING: u64 = 1;
 
-    /// Steps made so far; odd while the client is waited for.
+    /// A counter that grows with each step. It is odd while the upload waits for the client.
     pub(super) fn seen(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Whether the next step is the client's.
+    /// Whether the upload is waiting for the client.
     pub(super) fn waits_for_client(&self) -> bool {
         self.seen() & Progress::WAITING != 0
     }
 
-    /// Whether the client broke off.
+    /// Whether the client's body was aborted.
     pub(super) fn is_aborted(&self) -> bool {
         self.seen() == Progress::ABORTED
     }
@@ -125,7 +125,7 @@ impl Upload {
         Upload::of(Source::Ended, Some(0), Progress::default())
     }
 
-    /// `body`, framed as its head says, and its progress.
+    /// An upload of `body` with this framing, and a handle to its progress.
     pub(super) fn new(body: RequestBody, framing: Framing) -> (Upload, Progress) {
         let progress = Progress::default();
         let RequestBody::Stream(body) = body else { return (Upload::none(), progress) };
@@ -157,9 +157,9 @@ impl Upload {
         Upload { source, first: None, length, progress }
     }
 
-    /// Waits for the first bytes, and keeps them. There are origins that commit an empty object when
-    /// the connection ends between a request's head and the first byte of its body: a head is sent
-    /// only when a byte can follow it.
+    /// Waits for the first bytes of the body, and keeps them. Some origins commit an empty object
+    /// if the connection ends between a request's head and the first byte of its body, so the head
+    /// is sent only when a byte can follow it.
     pub(super) async fn begin(&mut self) -> Result<(), UploadAborted> {
         match std::future::poll_fn(|context| self.poll_step(context)).await {
             Some(Ok(bytes)) => self.first = Some(bytes),
@@ -169,7 +169,7 @@ impl Upload {
         Ok(())
     }
 
-    /// Its length as it is sent, where that is known.
+    /// The length on the wire, if it is known.
     pub(super) fn length(&self) -> Option<u64> {
         self.length
     }
@@ -244,7 +244,8 @@ impl Plain {
                         return Poll::Ready(Some(Ok(before)));
                     }
                 }
-                // A plain body has no place for one; only chunks that needed none are sent so.
+                // A plain body cannot carry a trailer. A chunked body is sent as plain only if it
+                // announced none.
                 Some(BodyPart::Trailer(_)) => {}
                 Some(BodyPart::End) => self.is_whole = true,
                 None => return Poll::Ready(Some(Err(UploadAborted))),
@@ -272,7 +273,7 @@ impl Framed {
         }
     }
 
-    /// Takes data into chunks; those that are full are ready.
+    /// Adds data to the current chunk, and queues each chunk that is full.
     fn gather(&mut self, mut bytes: Bytes) {
         let encoder = self.encoder.as_mut().expect("data comes before the end");
         while !bytes.is_empty() {
@@ -335,13 +336,14 @@ impl Form {
         }
     }
 
-    /// The end, made as long as what followed the client's file: nothing after it means anything.
+    /// The end of the form, padded to the length of what followed the client's file. The origin
+    /// ignores bytes after the closing boundary.
     fn ending(&self, end: String) -> Bytes {
         const LINE_END: &[u8] = b"\r\n";
         let shortest = end.len() as u64 + LINE_END.len() as u64;
         let wanted = self.rest_bytes.map_or(shortest, |rest| rest.saturating_sub(self.file_bytes));
         let mut ending = [end.as_bytes(), LINE_END].concat();
-        // Bounded: what follows a file has a greatest length.
+        // The allocation is bounded, because the bytes after a form's file are limited.
         ending.resize((wanted as usize).max(end.len()), b' ');
         Bytes::from(ending)
     }

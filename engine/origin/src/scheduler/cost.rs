@@ -1,5 +1,6 @@
-//! What a request is charged: the buffers that its response can occupy, and the bytes that it moves.
-//! The former count against the memory limit, and the latter against its lane's share.
+//! The cost of a request: the buffers that its response can occupy, and the bytes that it
+//! transfers. The buffers count against the memory limit, and the bytes against the share of the
+//! request's lane.
 
 use http::Method;
 use http::header::RANGE;
@@ -36,7 +37,8 @@ pub(crate) struct Cost {
 }
 
 impl Cost {
-    /// For a request of the current task. The buffers of a request body are its sender's.
+    /// The cost of a request of the current task. The buffers of a request body are charged to its
+    /// sender.
     pub(crate) fn of(request: &OriginRequest, transport: Transport) -> Cost {
         let received_bytes = if request.method == Method::GET { asked_bytes(request) } else { 0 };
         let sent_bytes = match &request.body {

@@ -14,14 +14,14 @@ use super::{Class, Cost, SchedulerMutation};
 const SMALL_BYTES_MAX: u64 = 320 * KIB;
 /// The least that a request counts for in its lane's share, because a round trip is not free.
 const SHARE_BYTES_MIN: u64 = 64 * KIB;
-/// The most, so that one huge upload does not hold up its lane.
+/// The most that a request counts for, so that one huge upload does not hold up its lane.
 const SHARE_BYTES_MAX: u64 = 16 * MIB;
 /// A busy lane of clients moves this many bytes for each byte of background work.
 const CLIENT_WEIGHT: u128 = 3;
 /// Speculative bytes in flight for each shard: 400 MiB/s at 100 ms, about what a core can receive. More would only
 /// queue in the network and on the cores, where a client's request cannot overtake them.
 const SPECULATIVE_BYTES_PER_SHARD: u64 = 40 * MIB;
-/// The same for a small node: the read-ahead of three readers.
+/// The minimum of that limit, for a small node: the read-ahead of three readers.
 const SPECULATIVE_BYTES_MIN: u64 = 96 * MIB;
 /// The most that one connection is taken to have in flight, however long its response is.
 const CONNECTION_BYTES_MAX: u64 = 2 * MIB;
@@ -84,7 +84,7 @@ impl Amount {
     }
 }
 
-/// Names a request from its arrival until [`Queue::leave`].
+/// Identifies a request from its arrival until [`Queue::leave`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Entry {
     lane: Lane,
@@ -96,7 +96,8 @@ pub(super) struct Entry {
 #[derive(Debug)]
 pub(super) struct Queue<W> {
     limit: Amount,
-    /// For each lane, so that read-ahead cannot make a client's request fail.
+    /// The limit applies to each lane separately, so that read-ahead cannot make a client's request
+    /// fail.
     waiting_max: usize,
     lanes: [LaneState<W>; Lane::ALL.len()],
     waiting: usize,
@@ -219,7 +220,7 @@ impl<W> Queue<W> {
         if lane != Lane::Speculative {
             let price = if lane == Lane::Background { CLIENT_WEIGHT } else { 1 };
             let bytes = cost.transfer_bytes.clamp(SHARE_BYTES_MIN, SHARE_BYTES_MAX);
-            // A lane saves up nothing while it is idle or at its cap.
+            // A lane accumulates no credit while it is idle or at its cap.
             self.clock = self.clock.max(state.paid_at);
             state.paid_at = self.clock + price * u128::from(bytes);
         }
@@ -233,7 +234,8 @@ impl<W> Queue<W> {
         order.sort_by_key(|&lane| {
             (lane == Lane::Speculative, self.lane(lane).paid_at.max(self.clock))
         });
-        // A request that waits for room under a cap closes the lanes that share it. Cheaper ones would starve it.
+        // A request that waits for capacity under a cap blocks the lanes that share the cap.
+        // Otherwise cheaper requests would starve it.
         let mut closed_from = Lane::ALL.len();
         for lane in order {
             if (lane as usize) < closed_from

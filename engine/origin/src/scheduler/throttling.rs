@@ -42,11 +42,11 @@ impl<'a> Feedback<'a> {
 /// How much the origin throttles the reads of a folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Throttling {
-    /// It has refused none lately, or too few to tell.
+    /// The origin has throttled no read recently, or too few to tell.
     Unknown,
-    /// It refuses some and serves most, so a retry will probably succeed.
+    /// The origin throttles some reads and serves most, so a retry will probably succeed.
     Light,
-    /// It refuses most.
+    /// The origin throttles most reads.
     Heavy,
 }
 

@@ -13,14 +13,15 @@ tokio::task_local! {
     static CURRENT: Ticket;
 }
 
-/// Who needs a request, from the least to the most urgent.
+/// The priority of a request, from the least to the most urgent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
-    /// Nobody yet: read-ahead and scan prefetch. It uses spare capacity, and may be dropped.
+    /// Read-ahead and scan prefetch, which no client waits for yet. They use spare capacity, and
+    /// may be dropped.
     Speculative,
     /// A job of the node, such as warming or an upload. It keeps a share of the bytes.
     Background,
-    /// A waiting client.
+    /// A request that a client waits for.
     Demand,
 }
 
@@ -40,7 +41,6 @@ struct Shared {
 }
 
 impl Ticket {
-    /// For requests of this class.
     pub fn new(class: Class) -> Ticket {
         let shared = (class != Class::Demand).then(|| {
             Rc::new(Shared {
@@ -52,7 +52,7 @@ impl Ticket {
         Ticket { shared, is_for_cache: false }
     }
 
-    /// The same for reads whose bodies go into the cache's memory, and so need only small buffers.
+    /// A ticket for reads whose bodies go into the cache's memory, and so need only small buffers.
     pub fn for_cache(class: Class) -> Ticket {
         Ticket { is_for_cache: true, ..Ticket::new(class) }
     }
@@ -67,7 +67,6 @@ impl Ticket {
         CURRENT.scope(self, work)
     }
 
-    /// Its class now.
     pub fn class(&self) -> Class {
         self.shared.as_ref().map_or(Class::Demand, |shared| shared.class.get())
     }

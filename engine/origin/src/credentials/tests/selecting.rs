@@ -1,4 +1,5 @@
 //! Which source is selected, what it is sent, and that its failure selects no other.
+//! The tests also cover role chains and the choice of the STS endpoint.
 
 use super::*;
 

@@ -1,5 +1,6 @@
-//! CompleteMultipartUpload: the named parts become one file, whose ETag is the MD5 of their MD5s
-//! and their number, as S3's is. The upload ends under the lock under which the key changes.
+//! CompleteMultipartUpload joins the listed parts into one file. As on S3, its ETag is the MD5 of
+//! the parts' MD5s, followed by their count. The commit checks under the bucket's lock that the
+//! upload is still open.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -25,7 +26,7 @@ use crate::s3_api::multipart::{
 };
 use crate::{BODY_PART_BYTES_MAX, OriginAnswer, RequestBody};
 
-/// Answers `POST /bucket/key?uploadId`.
+/// Handles `POST /bucket/key?uploadId`.
 pub(in super::super) async fn complete_upload(
     call: Call,
     body: RequestBody,
@@ -50,7 +51,7 @@ fn complete(call: &Call, named: &[CompletedPart]) -> Outcome<OriginAnswer> {
     let content = Content { file: received.file, sidecar };
     commit(&bucket, &call.key, content, &conditions, || upload.check_is_open())?;
     let _lock = bucket.lock()?;
-    // The object is there; what is left of the upload is litter.
+    // The object is committed, so a failure to remove the parts only wastes space.
     if let Err(error) = upload.remove() {
         tracing::warn!(%error, upload = upload.id, "cannot remove the parts of a completed \
             multipart upload; the object is stored, but the parts still use disk space");

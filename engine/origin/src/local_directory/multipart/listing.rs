@@ -13,7 +13,7 @@ use crate::s3_api::failure::{Outcome, not_implemented, xml_answer};
 use crate::s3_api::list::{PAGE_ENTRIES_MAX, encoded_name, encodes_names, iso, write_owner};
 use crate::s3_api::xml::XmlWriter;
 
-/// Answers `GET /bucket/key?uploadId`.
+/// Handles `GET /bucket/key?uploadId`.
 pub(in super::super) fn list_parts(call: &Call) -> Outcome<OriginAnswer> {
     call.allow_parameters(&["uploadId", "max-parts", "part-number-marker"])?;
     let bucket = call.bucket()?;
@@ -53,7 +53,7 @@ pub(in super::super) fn list_parts(call: &Call) -> Outcome<OriginAnswer> {
     Ok(xml_answer(200, xml.into()))
 }
 
-/// Answers `GET /bucket?uploads`.
+/// Handles `GET /bucket?uploads`.
 pub(in super::super) fn list_uploads(call: &Call) -> Outcome<OriginAnswer> {
     call.allow_parameters(&[
         "uploads",

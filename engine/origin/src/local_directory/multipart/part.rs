@@ -1,5 +1,5 @@
-//! UploadPart. A part is a file of bytes and a small file that names it; writing the latter is
-//! what makes it the part of its number.
+//! UploadPart. A part consists of a data file and a small JSON file that refers to it. Writing the
+//! JSON file commits the part under its number.
 
 use std::fs;
 use std::path::PathBuf;
@@ -41,7 +41,7 @@ impl Part {
     }
 }
 
-/// Answers `PUT /bucket/key?partNumber&uploadId`.
+/// Handles `PUT /bucket/key?partNumber&uploadId`.
 pub(in super::super) async fn upload_part(call: Call, body: RequestBody) -> Outcome<OriginAnswer> {
     call.allow_parameters(&["partNumber", "uploadId"])?;
     if call.headers.contains_key(COPY_SOURCE) {

@@ -1,5 +1,5 @@
-//! An upload on disk: created, found again, aborted. Its parts are `part`'s; it becomes an object
-//! in `complete`.
+//! Creates, opens and aborts a multipart upload on disk. `part` stores its parts, and `complete`
+//! turns it into an object.
 
 use std::path::PathBuf;
 use std::{fs, io};
@@ -21,10 +21,10 @@ use crate::s3_api::described::{WRITE_HEADERS, describe};
 use crate::s3_api::failure::{Outcome, not_implemented, refused, refused_because};
 use crate::s3_api::multipart::initiated;
 
-/// Bytes of an upload's id, hexadecimal digits.
+/// The length of an upload ID, in hexadecimal digits.
 const UPLOAD_ID_BYTES: usize = 32;
 
-/// What was said at an upload's creation.
+/// The parameters of CreateMultipartUpload, stored as `upload.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Said {
     pub(super) key: String,
@@ -47,7 +47,7 @@ impl Said {
     }
 }
 
-/// An upload under way.
+/// An upload in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Upload {
     pub(super) id: String,
@@ -56,7 +56,7 @@ pub(super) struct Upload {
 }
 
 impl Upload {
-    /// The upload that the request names, which must be there and for this key.
+    /// Opens the upload that the request names. It must exist and belong to the request's key.
     pub(super) fn open(bucket: &Bucket, call: &Call) -> Outcome<Upload> {
         let id = call.parameter("uploadId").unwrap_or_default();
         match Upload::find(bucket, id)? {
@@ -65,9 +65,9 @@ impl Upload {
         }
     }
 
-    /// The upload of this id.
+    /// Opens the upload with this ID, if it exists.
     pub(super) fn find(bucket: &Bucket, id: &str) -> io::Result<Option<Upload>> {
-        // An id of another form would be a path.
+        // Any other ID could be a path outside the uploads folder.
         if id.len() != UPLOAD_ID_BYTES || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Ok(None);
         }
@@ -77,7 +77,8 @@ impl Upload {
         Ok(Some(Upload { id: id.to_owned(), folder, said }))
     }
 
-    /// Whether it has been neither completed nor aborted. It stays so only under the bucket's lock.
+    /// Fails if the upload has been completed or aborted. The result stays valid only under the
+    /// bucket's lock.
     pub(super) fn check_is_open(&self) -> Outcome<()> {
         match self.folder.join("upload.json").try_exists()? {
             true => Ok(()),
@@ -85,10 +86,11 @@ impl Upload {
         }
     }
 
-    /// Its parts by number.
+    /// The parts, sorted by number.
     pub(super) fn parts(&self) -> Outcome<Vec<Part>> {
         let parts = self.read_parts();
-        // If it has ended meanwhile, the list is incomplete or failed for that reason.
+        // If the upload has ended meanwhile, the list may be incomplete or have failed for that
+        // reason.
         self.check_is_open()?;
         Ok(parts?)
     }
@@ -108,20 +110,19 @@ impl Upload {
         Ok(parts)
     }
 
-    /// Ends it; its parts are gone. Done under the bucket's lock.
+    /// Removes the upload and its parts. The caller must hold the bucket's lock.
     pub(super) fn remove(&self) -> io::Result<()> {
-        // This first: without it there is no upload, whatever else is left.
+        // Remove this file first: without it the upload does not exist, whatever else remains.
         fs::remove_file(self.folder.join("upload.json"))?;
         fs::remove_dir_all(&self.folder)
     }
 }
 
-/// Where the uploads of a bucket are.
 pub(super) fn uploads_folder(bucket: &Bucket) -> PathBuf {
     bucket.hidden().join("uploads")
 }
 
-/// Answers `POST /bucket/key?uploads`.
+/// Handles `POST /bucket/key?uploads`.
 pub(in super::super) fn create_upload(call: &Call) -> Outcome<OriginAnswer> {
     check_key(&call.key)?;
     call.allow_parameters(&["uploads"])?;
@@ -180,7 +181,7 @@ fn checksum_type(call: &Call, algorithm: Option<Algorithm>) -> Outcome<Option<St
     }
 }
 
-/// Answers `DELETE /bucket/key?uploadId`.
+/// Handles `DELETE /bucket/key?uploadId`.
 pub(in super::super) fn abort_upload(call: &Call) -> Outcome<OriginAnswer> {
     call.allow_parameters(&["uploadId"])?;
     let bucket = call.bucket()?;

@@ -1,4 +1,4 @@
-//! Operations on buckets, and the directory as such.
+//! Bucket operations, and checks of the root directory.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Conditional reads and writes, and writers who race.
+//! Conditional reads and writes, and concurrent writers.
 
 use std::sync::Arc;
 

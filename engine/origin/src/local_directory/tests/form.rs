@@ -1,4 +1,4 @@
-//! POST Object: what a form writes, and how it is answered.
+//! POST Object: the object that a form writes, and the response to it.
 
 use nilas_net::form::{FormParsed, FormRewrite, LengthRange, parse_form};
 
@@ -6,7 +6,7 @@ use super::Place;
 use crate::question::{Told, ask, get};
 use crate::{BodyFraming, BodyPart, OriginForm};
 
-/// The form of these fields, as the node sends it on.
+/// A form with these fields, as the node forwards it.
 fn form(fields: &[(&str, &str)]) -> OriginForm {
     let mut text = String::new();
     for (name, value) in fields {

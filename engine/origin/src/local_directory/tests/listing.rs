@@ -103,7 +103,8 @@ async fn read_v1(place: &Place, page_max: usize, delimiter: &str) -> Vec<String>
         if told.element("IsTruncated") != "true" {
             return entries;
         }
-        // Without a delimiter S3 names no next marker: it is the last key.
+        // Without a delimiter, S3 returns no NextMarker, and the client continues from the last
+        // key.
         let last = || told.elements("Key").pop().expect("a page that is cut off is not empty");
         marker = told.elements("NextMarker").pop().unwrap_or_else(last);
     }

@@ -1,4 +1,5 @@
 //! Multipart uploads.
+//! The tests cover ETags, part limits, listings, conditions, checksums and aborts.
 
 use std::process::Command;
 
@@ -195,7 +196,7 @@ async fn an_upload_that_is_aborted_while_its_parts_are_read_is_gone() {
     for method in ["GET", "POST"] {
         let id = create(&place, "/lake/k").await;
         let target = format!("/lake/k?uploadId={id}");
-        // A pipe in a part's place holds the reader up until the upload has been aborted.
+        // A FIFO in place of a part blocks the reader until the upload has been aborted.
         let pipe = place.bucket_folder().join(format!("{HIDDEN_FOLDER}/uploads/{id}/00001.part"));
         assert!(Command::new("mkfifo").arg(&pipe).status().expect("it runs").success());
         let abort = async {

@@ -1,4 +1,5 @@
 //! PutObject, GetObject, HeadObject, DeleteObject, DeleteObjects.
+//! The tests cover ranges, checksums, aborted uploads and unsupported features.
 
 use bytes::Bytes;
 use nilas_net::checksum::{Algorithm, checksum};

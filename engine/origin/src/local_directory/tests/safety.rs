@@ -1,4 +1,5 @@
-//! Keys that lead nowhere else, files that people put there, links, and what crashes leave.
+//! Path traversal, files that other programs wrote, symbolic links, and damaged files.
+//! No request may reach a file outside its bucket.
 
 use std::fs;
 use std::os::unix::fs::symlink;

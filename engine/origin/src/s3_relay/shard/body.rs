@@ -1,5 +1,6 @@
-//! The body of a response on a shard's connection. A task owns the connection until the body ends, and receives only
-//! on demand: into the reader's rooms if it lends any, so that a body of known length is received and decrypted there.
+//! The body of a response on a shard's connection. A task owns the connection until the body ends,
+//! and receives only on demand. If the reader provides buffers (`rooms`), a body of known length is
+//! received and decrypted directly in them.
 
 use std::io;
 use std::time::Duration;
@@ -18,13 +19,14 @@ use crate::{AnswerBody, OriginError};
 
 /// How long the few bytes that came with the head wait for more. Passing them on alone would cost a send.
 const BATCH_TIME_MAX: Duration = Duration::from_millis(1);
-/// How long received bytes wait for the rest of the reader's rooms. At 100 MB/s, that brings 200 KB.
+/// How long received bytes wait for the reader's buffers to fill. At 100 MB/s, 200 KB arrive in
+/// that time.
 const TOP_UP_TIME_MAX: Duration = Duration::from_millis(2);
-/// They wait only if this much is missing, so a read of one sector never does.
+/// The wait applies only if at least this much is missing, so a read of one sector never waits.
 const TOP_UP_BYTES_MIN: usize = 64 << 10;
 /// The most that is read of a dropped body to keep its connection. Error responses are often dropped unread.
 const DRAIN_BYTES_MAX: u64 = 64 << 10;
-/// How long that may take.
+/// The time limit for draining a dropped body.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(1);
 /// The smallest buffer.
 const BUFFER_BYTES_MIN: u64 = 4 << 10;
@@ -36,7 +38,7 @@ struct Download {
     size_bytes: u64,
     /// The size of a buffer that the scheduler has charged for.
     buffer_bytes_max: u64,
-    /// The buffer for a reader that lends none.
+    /// The buffer for a reader that provides none.
     spare: Option<Buffer>,
 }
 
@@ -85,13 +87,14 @@ impl Download {
             };
             let has_ended = supply.end.is_some();
             if has_ended {
-                // First, so that the reader's next request finds the connection.
+                // Return the connection before replying, so that the reader's next request finds
+                // it.
                 if matches!(supply.end, Some(Ok(()))) && self.reader.is_reusable() {
                     pool.give_back(self.connection);
                 }
                 return drop(reply.send(supply));
             }
-            // A reader that has gone closes `demands` too.
+            // If the reader has dropped the body, `demands` is closed too.
             let _ = reply.send(supply);
         }
         if self.reader.remaining_bytes().is_none_or(|bytes| bytes <= DRAIN_BYTES_MAX)
@@ -135,8 +138,9 @@ impl Download {
         Supply { rooms, bytes, end }
     }
 
-    /// The size of each buffer. A body has up to four, which together must stay within what the port has reserved for
-    /// it: the stream's two, the own room, and the bytes that the reader holds.
+    /// The size of each buffer. A body has up to four, which together must stay within what the
+    /// port has reserved for it: the stream's two, the one being filled, and the one that the
+    /// reader holds.
     fn buffer_bytes(&self) -> usize {
         (self.size_bytes / 4).clamp(BUFFER_BYTES_MIN, self.buffer_bytes_max) as usize
     }
@@ -147,9 +151,9 @@ impl Download {
         spare.unwrap_or_else(|| Buffer::with_capacity(wanted))
     }
 
-    /// Puts at least one byte into the rooms, unless the body ends.
+    /// Puts at least one byte into the buffers, unless the body ends.
     async fn fill(&mut self, rooms: &mut Vec<Buffer>, limit: Duration) -> io::Result<()> {
-        // The rooms must not take bytes beyond the body.
+        // The buffers must not receive bytes beyond the end of the body.
         let mut allowed = self.reader.remaining_bytes().unwrap_or(u64::MAX);
         for room in rooms.iter_mut() {
             let bytes = allowed.min(room.room() as u64);
@@ -198,7 +202,7 @@ impl Download {
         self.decode(rooms).map_err(io::Error::other)
     }
 
-    /// Moves the body's bytes from the stream's input to the rooms, until either is exhausted.
+    /// Moves the body's bytes from the stream's input to the buffers, until either is exhausted.
     fn decode(&mut self, rooms: &mut [Buffer]) -> Result<(), ResponseError> {
         let stream = &mut self.connection.stream;
         for room in rooms {

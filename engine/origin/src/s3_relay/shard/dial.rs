@@ -75,7 +75,7 @@ async fn through_proxy(
     if !status.is_success() {
         return Err(proxy.refusal(status));
     }
-    // They would be taken for the origin's, without being authenticated.
+    // Such bytes would be treated as the origin's, although TLS has not authenticated them.
     if !stream.input().is_empty() {
         return Err(proxy.failure(&"it sent bytes into the tunnel before the TLS handshake"));
     }

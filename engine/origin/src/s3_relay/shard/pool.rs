@@ -17,7 +17,8 @@ use super::Connection;
 use crate::Endpoint;
 use crate::s3_relay::pool::{IDLE_CONNECTIONS_MAX, IDLE_TIME_MAX};
 
-/// The least share of a shard in the idle connections: two read-ahead windows. With TLS they take about 1 MiB.
+/// The minimum of a shard's share of the idle connections: two read-ahead windows. With TLS they
+/// take about 1 MiB.
 const IDLE_CONNECTIONS_PER_SHARD_MIN: usize = 32;
 /// Dropped bodies that are being read to their end. They no longer count as requests in flight.
 const DRAINS_MAX: usize = 8;
@@ -28,13 +29,13 @@ pub(crate) struct ShardPool(Rc<Inner>);
 
 struct Inner {
     reactor: Reactor,
-    /// With the time at which each is closed; the most recently used last.
+    /// The connections and their expiry times, with the most recently used last.
     idle: RefCell<VecDeque<(Connection, Monotonic)>>,
     idle_max: usize,
     /// Wakes the [`Sweeper`], while there is one.
     sweeper: RefCell<Option<Waker>>,
     drains: Semaphore,
-    /// For the first byte and within a body, in place of the relay's.
+    /// The first-byte and body-idle timeouts, which override the relay's.
     timeouts: Cell<Option<(Duration, Duration)>>,
 }
 
@@ -98,8 +99,8 @@ impl ShardPool {
     }
 }
 
-/// The task that closes idle connections. It runs for as long as there are any, and takes them along when the shard
-/// stops.
+/// The task that closes idle connections. It runs while there are any, and drops them when the
+/// shard stops.
 struct Sweeper(ShardPool);
 
 impl Sweeper {

@@ -14,15 +14,16 @@ use crate::tls_socket::{Input, TlsSocket, unexpected_end};
 
 /// The receive buffer outside large bodies: enough for a head and a metadata sector.
 const SMALL_BUFFER_BYTES: usize = 8 << 10;
-/// The same with TLS, where a head is readable only with its whole record. Behind the caller's memory, it takes the
-/// overhead of the records there and the end of the last one.
+/// The size of that buffer with TLS, where a head is readable only once its whole record has
+/// arrived. When the buffer follows the caller's buffers in a receive, it holds the records'
+/// overhead and the end of the last record.
 const SMALL_TLS_BUFFER_BYTES: usize = RECORD_BYTES_MAX + (1 << 10);
 /// The receive buffer for a large body that must pass through the input.
 const LARGE_BUFFER_BYTES: usize = 128 << 10;
 /// The highest receive threshold. The kernel enlarges the socket's buffer to hold it.
 const THRESHOLD_BYTES_MAX: usize = 384 << 10;
 
-/// One connection. After an error other than a timeout, or a dropped call, it can only be dropped.
+/// One connection. After an error other than a timeout, or a cancelled call, it must be dropped.
 pub(super) struct Stream {
     socket: TlsSocket,
     input: Input,
@@ -49,7 +50,7 @@ impl Stream {
         self.socket.reactor()
     }
 
-    /// Whether [`Stream::receive`] accepts rooms.
+    /// Whether [`Stream::receive`] accepts the caller's buffers.
     pub(super) fn can_bypass_input(&self) -> bool {
         self.socket.layer_count() <= 1
     }
@@ -70,9 +71,9 @@ impl Stream {
         self.socket.send(parts, &mut BytesMut::new()).await
     }
 
-    /// Receives once, into `rooms` first and into the input after them. Returns false at an orderly end of the stream,
-    /// and `TimedOut` if nothing arrives within `limit`. The rooms are given back in any case, and only
-    /// authenticated plaintext counts as filled in them.
+    /// Receives once, into the buffers `rooms` first and then into the input. Returns false at an
+    /// orderly end of the stream, and `TimedOut` if nothing arrives within `limit`. The buffers are
+    /// returned in every case, and only authenticated plaintext counts as filled in them.
     pub(super) async fn receive(
         &mut self,
         rooms: &mut Vec<Buffer>,
@@ -116,8 +117,9 @@ impl Stream {
         }
     }
 
-    /// Receives until `rooms` are full, but for no longer than `limit`, and without being woken for each packet. The peer
-    /// must owe that many bytes. Does nothing on a socket that has no receive threshold.
+    /// Receives until `rooms` are full, but for no longer than `limit`, and without waking for each
+    /// packet. The response must have at least that many bytes left. Does nothing on a socket that
+    /// has no receive threshold.
     pub(super) async fn top_up(
         &mut self,
         rooms: &mut Vec<Buffer>,
@@ -175,7 +177,8 @@ impl Stream {
         is_quiet
     }
 
-    /// The stream's own buffer follows the rooms, so that bytes beyond the end of a body are noticed.
+    /// The stream's own buffer follows the caller's, so that bytes beyond the end of a body are
+    /// detected.
     fn begin(&mut self, mut rooms: Vec<Buffer>) -> Reading {
         rooms.push(self.input.take_buffer());
         self.socket.raw().receive_vectored(rooms)
@@ -190,7 +193,7 @@ pub(super) fn unfilled(rooms: &[Buffer]) -> usize {
     rooms.iter().map(Buffer::room).sum()
 }
 
-/// Counts the first `bytes` of the rooms as filled, or all that they have.
+/// Marks the first `bytes` of the buffers as filled, up to their capacity.
 fn set_filled(rooms: &mut [Buffer], mut bytes: usize) {
     for room in rooms {
         room.clear();
@@ -199,7 +202,8 @@ fn set_filled(rooms: &mut [Buffer], mut bytes: usize) {
     }
 }
 
-/// Decrypts rooms that hold `plaintext_bytes`, a gap for the session's incomplete record, and then received bytes.
+/// Decrypts buffers that hold `plaintext_bytes`, a gap for the session's incomplete record, and
+/// then received bytes.
 fn decrypt_rooms(
     session: &mut Session,
     rooms: &mut [Buffer],
@@ -216,7 +220,8 @@ fn decrypt_rooms(
     end.map(drop).map_err(io::Error::other)
 }
 
-/// Whether the limit of a receive has passed, as opposed to the kernel giving the connection up.
+/// Whether a receive reached its own time limit, as opposed to the kernel timing out the
+/// connection.
 pub(super) fn is_silence(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::TimedOut && error.raw_os_error().is_none()
 }

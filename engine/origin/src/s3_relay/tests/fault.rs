@@ -1,4 +1,5 @@
-//! Origins that are gone, silent, or break off.
+//! Origins that are unreachable, stall, or close the connection early.
+//! A read may be retried once, and a write is never sent twice.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -162,7 +163,8 @@ async fn an_early_answer_comes_through() {
     stand_in.fail(&[Fault::EarlyAnswer]);
     let framing = BodyFraming::Plain { payload_sha256: PayloadHash::Unsigned };
     let (sender, stream) = BodyStream::channel(Some(10_000_000), framing);
-    // A part is held back until another follows, and no head is sent before a byte can be.
+    // A part is held back until another follows, and the head is not sent before the first byte of
+    // the body is ready.
     for _ in 0..2 {
         let part = BodyPart::Data(bytes::Bytes::from_static(b"part"));
         sender.send(part).await.expect("it is read");
@@ -177,7 +179,7 @@ async fn an_early_answer_comes_through() {
 async fn an_origin_that_is_not_there_is_unreachable(via: Via) {
     let stand_in = super::StandIn::start().await;
     let settings = settings(&stand_in, keys("origin-secret"));
-    // Bound and not listened to any more: nobody else gets the port in between.
+    // The socket is bound but does not listen, so no other process can take the port.
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
     socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
     let address = socket.local_addr().expect("it is bound");
@@ -201,7 +203,7 @@ async fn unread_bodies_hold_back_the_origin(via: Via) {
     let (stand_in, relay) = via.impatient().await;
     put("/lake/k", vec![7; 4_000_000]).expect(stand_in.directory(), 200).await;
     let mut answer = get("/lake/k").begin(&relay).await.expect("a head");
-    // Longer than the origin may be silent: it is not the origin that is waited for.
+    // Longer than the idle timeout, which must not apply while the origin waits for the reader.
     tokio::time::sleep(IMPATIENCE * 2).await;
     let mut received = 0;
     while let Some(bytes) = answer.body.next().await {

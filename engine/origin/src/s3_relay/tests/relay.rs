@@ -1,4 +1,5 @@
-//! What passes through: heads byte for byte, bodies of every framing, both ways.
+//! What the relay forwards in both directions: heads byte for byte, and bodies in every framing.
+//! The tests also cover signing with vended keys, and the probe.
 
 use std::sync::Arc;
 
@@ -216,15 +217,15 @@ async fn an_upload_that_breaks_off_commits_nothing() {
         BodyFraming::AwsChunked { signed: true, trailer_names: Vec::new() },
         BodyFraming::AwsChunked { signed: false, trailer_names },
     ] {
-        // Every byte is there: what is missing is the word that all checks have passed.
+        // All bytes are sent. Only `End`, which confirms that all checks have passed, is missing.
         let large = Bytes::from(vec![b'n'; 100_000]);
         let parts = vec![BodyPart::Data(large), BodyPart::Data(Bytes::from_static(b"w"))];
         let question = ask("PUT", "/lake/k").parts(Some(100_001), framing.clone(), parts);
         let error = question.tell(&relay).await.expect_err("it broke off");
         assert_eq!(error, OriginError::BodyAborted, "{framing:?}");
     }
-    // The relay answers before the stand-in has seen the connection end. There is one: what is
-    // framed has nothing to send before a whole piece is there, so no head went out.
+    // The relay returns before the mock server has seen the connection end. Only one connection
+    // ends: a chunked body has nothing to send until a chunk is full, so its head was never sent.
     stand_in.until_ended(1).await;
     assert_eq!(get("/lake/k").expect(stand_in.directory(), 200).await.text(), "old");
     put("/lake/k", "new").expect(&relay, 200).await;
@@ -312,7 +313,7 @@ fn lent(prefix: &str, secret_key: &str) -> VendedKeys {
     keys
 }
 
-/// A relay with a secret of its own, and with keys that are lent.
+/// A relay with its own secret key and with vended keys.
 fn lending(via: Via, stand_in: &StandIn, own: &str, keys: VendedKeys) -> Arc<dyn Origin> {
     let relay = super::S3Relay::new(&settings(stand_in, super::keys(own)), Clock::system());
     via.of(Arc::new(relay.expect("well-formed settings").with_lent(keys)))

@@ -1,4 +1,5 @@
 //! TLS: the origin's certificate is checked against the bundle, or against the usual public ones.
+//! A modified, truncated or stalled record must never yield unauthenticated bytes.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -33,7 +34,7 @@ mod rooms {
     }
 }
 
-/// Made for these tests, for `localhost` and 127.0.0.1; their authority's key was thrown away.
+/// Test certificates for `localhost` and 127.0.0.1. Their CA's key was discarded.
 fn made(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../net/tests/tls").join(name)
 }
@@ -51,7 +52,7 @@ fn acceptor() -> TlsAcceptor {
     TlsAcceptor::from(Arc::new(config))
 }
 
-/// Answers every connection once; gives its port.
+/// Starts a server that responds once on every connection, and returns its port.
 async fn server() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let port = listener.local_addr().expect("it is bound").port();
@@ -106,7 +107,8 @@ enum Fault {
     Stalled(usize),
 }
 
-/// Receives a body into rooms of these sizes. Checks that all filled bytes are the body's, and returns their number.
+/// Receives a body into buffers of these sizes. Checks that all filled bytes are the body's, and
+/// returns their number.
 async fn download(
     via: Via,
     record_bytes: usize,

@@ -27,7 +27,7 @@ on_shards! {
 /// A limit that no test reaches.
 const NEVER: Duration = Duration::from_secs(600);
 
-/// Sends a GET to a server that the test plays itself, and responds with `first`.
+/// Sends a GET to a server that the test controls, and responds with `first`.
 async fn begin(via: Via, first: &str) -> (Arc<dyn Origin>, TcpStream, OriginAnswer) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());

@@ -1,4 +1,5 @@
-//! An S3 server of a test's own: plain sockets, so that what arrives is seen byte for byte.
+//! A mock S3 server on plain sockets, so that tests see each request byte for byte.
+//! It verifies signatures, stores objects in a local directory, and injects faults.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -19,22 +20,21 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::question::{Told, ask};
 use crate::{BodyFraming, BodyPart, LocalDirectory, Origin};
 
-/// What goes wrong with one answer.
+/// A fault to inject into one response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// Nothing.
     None,
-    /// The connection is closed instead of an answer.
+    /// The connection is closed without a response.
     Close,
-    /// There is no answer, and the connection stays.
+    /// No response is sent, and the connection stays open.
     Stall,
-    /// The connection is closed after so many bytes of the answer's body.
+    /// The connection is closed after this many bytes of the response body.
     CutBody(usize),
-    /// Nothing comes after so many bytes of the answer's body.
+    /// The response stalls after this many bytes of its body.
     StallBody(usize),
-    /// The answer is whole; then the connection is closed without a word.
+    /// The response is complete, and then the connection is closed without notice.
     CloseAfter,
-    /// The answer is sent before the body is read.
+    /// The response is sent before the request body is read.
     EarlyAnswer,
     /// The response is an error with this status and S3 code.
     Reject(u16, &'static str),
@@ -50,7 +50,7 @@ struct Shared {
     ended: AtomicUsize,
 }
 
-/// The server, for as long as it is held.
+/// The mock server, which stops when it is dropped.
 pub(super) struct StandIn {
     pub(super) address: SocketAddr,
     shared: Arc<Shared>,
@@ -72,7 +72,7 @@ impl Credentials for OneKey {
 }
 
 impl StandIn {
-    /// One with an empty bucket `lake`.
+    /// Starts a server with the empty bucket `lake`.
     pub(super) async fn start() -> StandIn {
         let folder = tempfile::tempdir().expect("a temporary folder");
         std::fs::create_dir(folder.path().join("lake")).expect("made");
@@ -91,7 +91,7 @@ impl StandIn {
         StandIn { address, shared, task }
     }
 
-    /// The faults of the next answers, in order.
+    /// Sets the faults of the next responses, in order.
     pub(super) fn fail(&self, faults: &[Fault]) {
         self.shared.faults.lock().expect("no test panics with it").extend(faults);
     }
@@ -116,7 +116,7 @@ impl StandIn {
         }
     }
 
-    /// The origin behind it.
+    /// The local directory that stores the server's objects.
     pub(super) fn directory(&self) -> &Arc<dyn Origin> {
         &self.shared.directory
     }
@@ -136,7 +136,7 @@ async fn serve(mut stream: TcpStream, shared: Arc<Shared>) {
     shared.ended.fetch_add(1, Ordering::SeqCst);
 }
 
-/// Serves a request; whether the connection goes on.
+/// Serves one request, and returns whether the connection stays open.
 async fn serve_one(stream: &mut TcpStream, received: &mut Vec<u8>, shared: &Shared) -> bool {
     let Some(raw) = read_head(stream, received).await else { return false };
     shared
@@ -318,7 +318,7 @@ async fn send(stream: &mut TcpStream, told: &Told, head: &RequestHead<'_>, fault
     }
 }
 
-/// Waits until the other side has had enough.
+/// Waits until the client closes the connection.
 async fn wait_for_close(stream: &mut TcpStream) -> bool {
     let mut rest = [0; 64];
     while matches!(stream.read(&mut rest).await, Ok(bytes) if bytes > 0) {}

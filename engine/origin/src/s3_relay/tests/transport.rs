@@ -24,7 +24,7 @@ macro_rules! on_every_transport {
     };
 }
 
-/// The same without hyper.
+/// Like `on_every_transport`, without hyper.
 macro_rules! on_shards {
     ($($name:ident)*) => {
         $crate::s3_relay::tests::transport::on_transport!(io_uring, Via::Shard(nilas_shards::RingBody::IoUring), $($name)*);
@@ -47,7 +47,7 @@ macro_rules! on_transport {
 }
 pub(super) use {on_every_transport, on_shards, on_transport};
 
-/// Who sends the reads.
+/// The transport that sends the reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Via {
     Control,
@@ -71,14 +71,14 @@ impl Via {
         self.of(patient(settings))
     }
 
-    /// A stand-in with the bucket `lake`, and the relay to it.
+    /// A mock server with the bucket `lake`, and a relay to it.
     pub(super) async fn connected(self) -> (StandIn, Arc<dyn Origin>) {
         let stand_in = StandIn::start().await;
         let relay = self.relay(&settings(&stand_in, keys("origin-secret")));
         (stand_in, relay)
     }
 
-    /// The same with short timeouts.
+    /// Like `connected`, with short timeouts.
     pub(super) async fn impatient(self) -> (StandIn, Arc<dyn Origin>) {
         let stand_in = StandIn::start().await;
         let relay = self.of(impatient(&settings(&stand_in, keys("origin-secret"))));
