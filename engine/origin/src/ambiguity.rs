@@ -15,7 +15,9 @@ pub fn is_ambiguous(result: &OriginResult) -> bool {
     match result {
         // A throttling code means that the origin itself rejected the write. Any other 5xx but 501
         // may come from a proxy that timed out while the write continues behind it.
-        Ok(answer) => answer.status >= 500 && answer.status != 501 && !answer.is_throttled(),
+        Ok(response) => {
+            response.status >= 500 && response.status != 501 && !response.is_throttled()
+        }
         // The request was not sent, or the last bytes of its body were not.
         Err(
             OriginError::Unreachable { .. }
@@ -79,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_code_is_found_however_the_answer_is_cut() {
+    fn a_code_is_found_however_the_body_is_split() {
         let padding = "x".repeat(100);
         for code in ["InternalError", "ServiceUnavailable", "SlowDown"] {
             let text = format!("{padding}<Error><Code>{code}</Code>{padding}</Error>");
@@ -94,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_answer_settles_what_was_asked() {
+    fn only_a_response_settles_a_write_that_was_sent() {
         let broken = OriginError::broken("cut");
         let silent = OriginError::TimedOut {
             origin: String::new(),

@@ -48,7 +48,7 @@ pub struct AnswerBody {
     source: Source,
     /// Parts that were read ahead to find `error_code`, or put back. They precede the rest of
     /// `source`.
-    peeked: VecDeque<AnswerPart>,
+    peeked: VecDeque<ResponsePart>,
     error_code: Option<Box<str>>,
     place: Option<Place>,
     meter: Option<Box<dyn BodyMeter>>,
@@ -58,26 +58,26 @@ pub struct AnswerBody {
 enum Source {
     Ended,
     Whole(Bytes),
-    Parts(mpsc::Receiver<AnswerPart>),
+    Parts(mpsc::Receiver<ResponsePart>),
     Pulled(Box<Pulled>),
 }
 
 impl Source {
     /// Cancel safe.
-    async fn next(&mut self) -> AnswerPart {
+    async fn next(&mut self) -> ResponsePart {
         match self {
-            Source::Ended => AnswerPart::End,
+            Source::Ended => ResponsePart::End,
             Source::Whole(bytes) => {
-                AnswerPart::Data(bytes.split_to(bytes.len().min(BODY_PART_BYTES_MAX)))
+                ResponsePart::Data(bytes.split_to(bytes.len().min(BODY_PART_BYTES_MAX)))
             }
-            Source::Parts(parts) => parts.recv().await.unwrap_or_else(AnswerPart::abandoned),
+            Source::Parts(parts) => parts.recv().await.unwrap_or_else(ResponsePart::abandoned),
             Source::Pulled(pulled) => pulled.next().await,
         }
     }
 }
 
 #[derive(Debug)]
-enum AnswerPart {
+enum ResponsePart {
     Data(Bytes),
     /// Bytes that the meter has already counted: see [`AnswerBody::put_back`].
     PutBack(Bytes),
@@ -85,9 +85,9 @@ enum AnswerPart {
     End,
 }
 
-impl AnswerPart {
-    fn abandoned() -> AnswerPart {
-        AnswerPart::Failed(OriginError::broken("the response body was abandoned before its end"))
+impl ResponsePart {
+    fn abandoned() -> ResponsePart {
+        ResponsePart::Failed(OriginError::broken("the response body was abandoned before its end"))
     }
 }
 
@@ -125,22 +125,22 @@ impl AnswerBody {
     /// next call returns it again.
     pub fn put_back(&mut self, bytes: Bytes) {
         if !bytes.is_empty() {
-            self.peeked.push_front(AnswerPart::PutBack(bytes));
+            self.peeked.push_front(ResponsePart::PutBack(bytes));
         }
     }
 
-    fn step(&mut self, part: AnswerPart) -> Option<Result<Bytes, OriginError>> {
+    fn step(&mut self, part: ResponsePart) -> Option<Result<Bytes, OriginError>> {
         match part {
-            AnswerPart::Data(bytes) if !bytes.is_empty() => {
+            ResponsePart::Data(bytes) if !bytes.is_empty() => {
                 self.meter.iter_mut().for_each(|meter| meter.passed(bytes.len()));
                 Some(Ok(bytes))
             }
-            AnswerPart::PutBack(bytes) => Some(Ok(bytes)),
-            AnswerPart::Data(_) | AnswerPart::End => {
+            ResponsePart::PutBack(bytes) => Some(Ok(bytes)),
+            ResponsePart::Data(_) | ResponsePart::End => {
                 self.end();
                 None
             }
-            AnswerPart::Failed(error) => {
+            ResponsePart::Failed(error) => {
                 self.meter.iter_mut().for_each(|meter| meter.failed());
                 self.end();
                 Some(Err(error))
@@ -186,7 +186,7 @@ impl AnswerBody {
 /// gets an error.
 #[derive(Debug)]
 pub struct AnswerSender {
-    parts: mpsc::Sender<AnswerPart>,
+    parts: mpsc::Sender<ResponsePart>,
 }
 
 /// The reader has dropped the body.
@@ -195,7 +195,7 @@ pub struct ReceiverGone;
 
 /// Reserved capacity in the queue of an [`AnswerSender`].
 #[derive(Debug)]
-pub struct AnswerRoom<'a>(mpsc::PermitIterator<'a, AnswerPart>);
+pub struct AnswerRoom<'a>(mpsc::PermitIterator<'a, ResponsePart>);
 
 impl AnswerRoom<'_> {
     /// The number of parts that are reserved.
@@ -208,7 +208,7 @@ impl AnswerRoom<'_> {
         assert!(parts.len() <= self.0.len(), "no more than there is room for");
         for (permit, part) in self.0.zip(parts) {
             debug_assert!(part.len() <= BODY_PART_BYTES_MAX, "a part is bounded");
-            permit.send(AnswerPart::Data(part));
+            permit.send(ResponsePart::Data(part));
         }
     }
 }
@@ -228,7 +228,7 @@ impl AnswerSender {
     pub async fn send(&self, mut bytes: Bytes) -> Result<(), ReceiverGone> {
         while !bytes.is_empty() {
             let part = bytes.split_to(bytes.len().min(BODY_PART_BYTES_MAX));
-            self.parts.send(AnswerPart::Data(part)).await.map_err(|_| ReceiverGone)?;
+            self.parts.send(ResponsePart::Data(part)).await.map_err(|_| ReceiverGone)?;
         }
         Ok(())
     }
@@ -236,13 +236,13 @@ impl AnswerSender {
     /// Marks the body as complete.
     pub async fn end(self) {
         // The send fails only if the reader has dropped the body.
-        let _ = self.parts.send(AnswerPart::End).await;
+        let _ = self.parts.send(ResponsePart::End).await;
     }
 
     /// Ends the body with an error.
     pub async fn fail(self, error: OriginError) {
         // The send fails only if the reader has dropped the body.
-        let _ = self.parts.send(AnswerPart::Failed(error)).await;
+        let _ = self.parts.send(ResponsePart::Failed(error)).await;
     }
 
     /// Completes when the reader has dropped the body.

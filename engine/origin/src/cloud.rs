@@ -75,19 +75,25 @@ impl CloudOrigin {
         call: &Call,
         body: RequestBody,
     ) -> Outcome<OriginAnswer> {
-        let asks = |name: &str| call.parameter(name).is_some();
+        let has_parameter = |name: &str| call.parameter(name).is_some();
         match call.method {
             Method::GET | Method::HEAD => read::read_object(store, call).await,
-            Method::PUT if asks("uploadId") => multipart::upload_part(store, call, body).await,
+            Method::PUT if has_parameter("uploadId") => {
+                multipart::upload_part(store, call, body).await
+            }
             Method::PUT if call.headers.contains_key(COPY_SOURCE) => {
                 let request = CopyRequest::of(call)?;
                 let source = self.store(&request.source_bucket).await?;
                 copy::copy_object(&source, store, call, &request).await
             }
             Method::PUT => put::put_object(store, call, body).await,
-            Method::POST if asks("uploads") => multipart::create_upload(store, call).await,
-            Method::POST if asks("uploadId") => multipart::complete_upload(store, call, body).await,
-            Method::DELETE if asks("uploadId") => multipart::abort_upload(store, call).await,
+            Method::POST if has_parameter("uploads") => multipart::create_upload(store, call).await,
+            Method::POST if has_parameter("uploadId") => {
+                multipart::complete_upload(store, call, body).await
+            }
+            Method::DELETE if has_parameter("uploadId") => {
+                multipart::abort_upload(store, call).await
+            }
             Method::DELETE => delete::delete_object(store, call).await,
             _ => Err(unknown(call)),
         }
@@ -141,12 +147,12 @@ impl Origin for CloudOrigin {
         Box::pin(async move {
             let outcome = self.route(request).await;
             let is_throttled = error::refusal_code(&outcome) == Some(nilas_net::Code::SlowDown);
-            let mut answer = settle(outcome, &resource, is_head)?;
+            let mut response = settle(outcome, &resource, is_head)?;
             if is_write && is_throttled {
                 // Cloud Storage accepts one write a second to an object.
-                answer.headers.insert(RETRY_AFTER, HeaderValue::from(1));
+                response.headers.insert(RETRY_AFTER, HeaderValue::from(1));
             }
-            Ok(answer)
+            Ok(response)
         })
     }
 

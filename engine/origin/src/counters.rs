@@ -168,7 +168,7 @@ impl OriginCounters {
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 
-    pub(super) fn answered(&self, operation: OriginOperation, status: u16, waited: Duration) {
+    pub(super) fn responded(&self, operation: OriginOperation, status: u16, waited: Duration) {
         let counters = self.of(operation);
         let micros = u64::try_from(waited.as_micros()).unwrap_or(u64::MAX);
         let bucket = LATENCY_BOUNDS_MICROS.partition_point(|bound| *bound < micros);
@@ -213,11 +213,11 @@ impl OperationCounters {
 
 #[cfg(test)]
 mod tests {
-    use super::super::question::ask;
+    use super::super::test_request::ask;
     use super::*;
 
     #[test]
-    fn requests_are_counted_by_what_they_are() {
+    fn requests_are_classified_by_operation() {
         for (method, target, expected) in [
             ("GET", "/b/k", OriginOperation::GetObject),
             ("HEAD", "/b/k", OriginOperation::HeadObject),
@@ -243,7 +243,7 @@ mod tests {
     fn a_latency_falls_in_the_first_bucket_that_holds_it() {
         let counters = OriginCounters::default();
         for micros in [500, 501, 30_000, 60_000_000] {
-            counters.answered(OriginOperation::Other, 503, Duration::from_micros(micros));
+            counters.responded(OriginOperation::Other, 503, Duration::from_micros(micros));
         }
         let snapshot = counters.snapshot();
         let other = snapshot.of(OriginOperation::Other);

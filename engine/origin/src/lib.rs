@@ -16,8 +16,6 @@ mod meter;
 mod observed;
 mod peer_signer;
 mod port;
-#[cfg(test)]
-mod question;
 mod request;
 mod router;
 mod routes;
@@ -28,6 +26,8 @@ mod scheduler;
 mod settings;
 mod signer;
 mod terms;
+#[cfg(test)]
+mod test_request;
 pub mod tls_socket;
 mod vended;
 

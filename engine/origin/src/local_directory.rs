@@ -113,14 +113,18 @@ async fn bucket_operation(call: Call, body: RequestBody) -> Outcome<OriginAnswer
     if let Some(form) = form::form_of(&body) {
         return form::post_object(call, body, form).await;
     }
-    let asks = |name: &str| call.parameter(name).is_some();
+    let has_parameter = |name: &str| call.parameter(name).is_some();
     match call.method {
-        Method::GET if asks("location") => blocking(move || buckets::bucket_location(&call)).await,
-        Method::GET if asks("uploads") => blocking(move || multipart::list_uploads(&call)).await,
+        Method::GET if has_parameter("location") => {
+            blocking(move || buckets::bucket_location(&call)).await
+        }
+        Method::GET if has_parameter("uploads") => {
+            blocking(move || multipart::list_uploads(&call)).await
+        }
         Method::GET => blocking(move || list::list_objects(&call)).await,
         Method::HEAD => blocking(move || buckets::head_bucket(&call)).await,
         Method::DELETE => blocking(move || buckets::delete_bucket(&call)).await,
-        Method::POST if asks("delete") => delete::delete_objects(call, body).await,
+        Method::POST if has_parameter("delete") => delete::delete_objects(call, body).await,
         Method::PUT => {
             let expected = Expected::of(&call, &body)?;
             receive_small(body, expected, SMALL_BODY_BYTES_MAX).await?;
@@ -131,16 +135,20 @@ async fn bucket_operation(call: Call, body: RequestBody) -> Outcome<OriginAnswer
 }
 
 async fn object_operation(call: Call, body: RequestBody) -> Outcome<OriginAnswer> {
-    let asks = |name: &str| call.parameter(name).is_some();
+    let has_parameter = |name: &str| call.parameter(name).is_some();
     match call.method {
-        Method::GET if asks("uploadId") => blocking(move || multipart::list_parts(&call)).await,
+        Method::GET if has_parameter("uploadId") => {
+            blocking(move || multipart::list_parts(&call)).await
+        }
         Method::GET | Method::HEAD => read::read(call).await,
-        Method::PUT if asks("uploadId") => multipart::upload_part(call, body).await,
+        Method::PUT if has_parameter("uploadId") => multipart::upload_part(call, body).await,
         Method::PUT if call.headers.contains_key(COPY_SOURCE) => copy::copy_object(call).await,
         Method::PUT => put::put_object(call, body).await,
-        Method::POST if asks("uploads") => blocking(move || multipart::create_upload(&call)).await,
-        Method::POST if asks("uploadId") => multipart::complete_upload(call, body).await,
-        Method::DELETE if asks("uploadId") => {
+        Method::POST if has_parameter("uploads") => {
+            blocking(move || multipart::create_upload(&call)).await
+        }
+        Method::POST if has_parameter("uploadId") => multipart::complete_upload(call, body).await,
+        Method::DELETE if has_parameter("uploadId") => {
             blocking(move || multipart::abort_upload(&call)).await
         }
         Method::DELETE => blocking(move || delete::delete_object(&call)).await,

@@ -27,19 +27,19 @@ impl Observed {
 
 /// Counts one request in flight. Dropping it records the end of the request, whatever the outcome.
 #[derive(Debug)]
-struct AnswerMeter {
+struct ResponseMeter {
     counters: Arc<OriginCounters>,
     operation: OriginOperation,
 }
 
-impl AnswerMeter {
-    fn begin(counters: &Arc<OriginCounters>, operation: OriginOperation) -> AnswerMeter {
+impl ResponseMeter {
+    fn begin(counters: &Arc<OriginCounters>, operation: OriginOperation) -> ResponseMeter {
         counters.begin(operation);
-        AnswerMeter { counters: Arc::clone(counters), operation }
+        ResponseMeter { counters: Arc::clone(counters), operation }
     }
 }
 
-impl BodyMeter for AnswerMeter {
+impl BodyMeter for ResponseMeter {
     fn passed(&mut self, bytes: usize) {
         self.counters.received(self.operation, bytes);
     }
@@ -49,7 +49,7 @@ impl BodyMeter for AnswerMeter {
     }
 }
 
-impl Drop for AnswerMeter {
+impl Drop for ResponseMeter {
     fn drop(&mut self) {
         self.counters.finish();
     }
@@ -78,15 +78,15 @@ pub(super) async fn observe<F: Future<Output = OriginResult>>(
     send: impl FnOnce(OriginRequest) -> F,
 ) -> OriginResult {
     let operation = OriginOperation::of(&request);
-    let mut meter = AnswerMeter::begin(counters, operation);
+    let mut meter = ResponseMeter::begin(counters, operation);
     if let RequestBody::Stream(body) = &mut request.body {
         body.meter(Box::new(RequestMeter { counters: Arc::clone(counters), operation }));
     }
     let sent_at = clock.now();
-    let mut answer = send(request).await.inspect_err(|_| meter.failed())?;
-    counters.answered(operation, answer.status, clock.now().since(sent_at));
-    answer.body.meter(Box::new(meter));
-    Ok(answer)
+    let mut response = send(request).await.inspect_err(|_| meter.failed())?;
+    counters.responded(operation, response.status, clock.now().since(sent_at));
+    response.body.meter(Box::new(meter));
+    Ok(response)
 }
 
 impl Origin for Observed {

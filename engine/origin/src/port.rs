@@ -71,9 +71,9 @@ impl OriginPort {
     /// A port and its queue, which the caller serves. The limits also apply to the port's
     /// [`ShardPort`]s.
     pub fn pair(limits: PortLimits) -> (OriginPort, OriginQueue) {
-        let (queue, questions) = mpsc::channel(limits.queue_max);
+        let (queue, receiver) = mpsc::channel(limits.queue_max);
         let scheduler = Scheduler::new(limits);
-        (OriginPort { queue, scheduler, origin: None }, OriginQueue { questions })
+        (OriginPort { queue, scheduler, origin: None }, OriginQueue { receiver })
     }
 
     /// The memory that is reserved for response bodies in flight, and its limit.
@@ -88,27 +88,27 @@ impl OriginPort {
     }
 
     async fn send(&self, request: OriginRequest, has_place: bool) -> OriginResult {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.queue.try_send((request, Replier { reply, has_place })).map_err(
             |error| match error {
                 mpsc::error::TrySendError::Full(_) => OriginError::Busy,
                 mpsc::error::TrySendError::Closed(_) => OriginError::Closed,
             },
         )?;
-        answer.await.unwrap_or(Err(OriginError::Closed))
+        response.await.unwrap_or(Err(OriginError::Closed))
     }
 }
 
 /// The receiving end of a port's requests.
 #[derive(Debug)]
 pub struct OriginQueue {
-    questions: mpsc::Receiver<(OriginRequest, Replier)>,
+    receiver: mpsc::Receiver<(OriginRequest, Replier)>,
 }
 
 impl OriginQueue {
     /// The next request, or `None` once every clone of the port is dropped. Works on any executor.
     pub async fn next(&mut self) -> Option<(OriginRequest, Replier)> {
-        self.questions.recv().await
+        self.receiver.recv().await
     }
 }
 
@@ -122,8 +122,8 @@ pub struct Replier {
 
 impl Replier {
     /// Sends the response. If the caller has cancelled, the response and its body are dropped.
-    pub fn reply(self, answer: OriginResult) {
-        let _ = self.reply.send(answer);
+    pub fn reply(self, response: OriginResult) {
+        let _ = self.reply.send(response);
     }
 
     /// Whether the caller has cancelled the request.
@@ -138,14 +138,14 @@ impl Replier {
 }
 
 async fn serve(mut queue: OriginQueue, origin: Arc<dyn Origin>, scheduler: Scheduler) {
-    while let Some((request, mut replier)) = queue.questions.recv().await {
+    while let Some((request, mut replier)) = queue.receiver.recv().await {
         let (origin, scheduler) = (Arc::clone(&origin), scheduler.clone());
         tokio::spawn(async move {
             let has_place = replier.has_place;
             tokio::select! {
                 biased;
                 () = replier.gone() => {}
-                answer = answer_one(origin, &scheduler, request, has_place) => replier.reply(answer),
+                result = serve_one(origin, &scheduler, request, has_place) => replier.reply(result),
             }
         });
     }
@@ -157,7 +157,7 @@ fn refuse_unchecked_key(origin: &dyn Origin, request: &OriginRequest) -> Option<
         .then(|| OriginAnswer::empty(403, http::HeaderMap::new()))
 }
 
-async fn answer_one(
+async fn serve_one(
     origin: Arc<dyn Origin>,
     scheduler: &Scheduler,
     request: OriginRequest,
@@ -172,9 +172,9 @@ async fn answer_one(
     let admission = scheduler.admit_unsharded(Cost::of(&request, Transport::Control));
     let place =
         tokio::time::timeout(QUEUE_TIME_MAX, admission).await.map_err(|_| OriginError::Busy)??;
-    let mut answer = origin.handle(request).await?;
-    answer.body.hold(place);
-    Ok(answer)
+    let mut response = origin.handle(request).await?;
+    response.body.hold(place);
+    Ok(response)
 }
 
 #[cfg(test)]
@@ -186,7 +186,7 @@ mod tests {
     use bytes::Bytes;
     use nilas_base::Clock;
 
-    use super::super::question::get;
+    use super::super::test_request::get;
     use super::super::{AnswerBody, BoxFuture, Latency, Observed, OriginOperation};
     use super::*;
 
@@ -218,8 +218,8 @@ mod tests {
     }
 
     fn slow() -> (Arc<Slow>, mpsc::UnboundedReceiver<super::super::AnswerSender>) {
-        let (bodies, told) = mpsc::unbounded_channel();
-        (Arc::new(Slow { bodies }), told)
+        let (bodies, receiver) = mpsc::unbounded_channel();
+        (Arc::new(Slow { bodies }), receiver)
     }
 
     fn request() -> OriginRequest {
@@ -242,8 +242,10 @@ mod tests {
         };
         assert_eq!(request.path_raw, "/lake/k");
         replier.reply(Ok(OriginAnswer::empty(204, http::HeaderMap::new())));
-        let Poll::Ready(Ok(answer)) = poll_once(asked.as_mut()) else { panic!("it was answered") };
-        assert_eq!(answer.status, 204);
+        let Poll::Ready(Ok(response)) = poll_once(asked.as_mut()) else {
+            panic!("it was answered")
+        };
+        assert_eq!(response.status, 204);
     }
 
     #[tokio::test]
@@ -259,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_is_busy_and_a_shut_one_is_closed() {
+    fn a_full_queue_is_busy_and_a_dropped_one_is_closed() {
         let (port, queue) = OriginPort::pair(PortLimits { queue_max: 1, ..PortLimits::default() });
         let mut first = pin!(port.ask(request()));
         assert!(poll_once(first.as_mut()).is_pending());
@@ -305,7 +307,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_that_is_given_up_is_an_error() {
+    async fn an_abandoned_body_is_an_error() {
         let (sender, mut body) = AnswerBody::channel();
         sender.send(Bytes::from_static(b"half")).await.expect("it is wanted");
         drop(sender);
@@ -321,15 +323,15 @@ mod tests {
         let slowed = Arc::new(Latency::new(origin, wait));
         let observed: Arc<dyn Origin> = Arc::new(Observed::new(slowed, Clock::system()));
         let before = tokio::time::Instant::now();
-        let mut answer = Arc::clone(&observed).handle(request()).await.expect("an answer");
+        let mut response = Arc::clone(&observed).handle(request()).await.expect("an answer");
         assert!(before.elapsed() >= wait);
         let counters = observed.counters().expect("they are counted");
         assert_eq!(counters.snapshot().in_flight, 1);
         let body = bodies.recv().await.expect("it is in flight");
         body.send(Bytes::from_static(b"four")).await.expect("it is wanted");
-        assert!(answer.body.next().await.is_some_and(|bytes| bytes.is_ok()));
+        assert!(response.body.next().await.is_some_and(|bytes| bytes.is_ok()));
         body.fail(OriginError::broken("on purpose")).await;
-        assert!(answer.body.next().await.is_some_and(|bytes| bytes.is_err()));
+        assert!(response.body.next().await.is_some_and(|bytes| bytes.is_err()));
         let snapshot = counters.snapshot();
         let reads = snapshot.of(OriginOperation::GetObject);
         assert_eq!((reads.requests, reads.bytes_received, reads.failures), (1, 4, 1));

@@ -80,8 +80,8 @@ impl Member {
     }
 }
 
-async fn read_buckets(answer: OriginAnswer) -> Option<Vec<(String, UnixMillis)>> {
-    let xml = answer.body.collect(LIST_BYTES_MAX).await.ok()?;
+async fn read_buckets(response: OriginAnswer) -> Option<Vec<(String, UnixMillis)>> {
+    let xml = response.body.collect(LIST_BYTES_MAX).await.ok()?;
     let list: BucketList = quick_xml::de::from_reader(&xml[..]).ok()?;
     let dated = |entry: BucketEntry| {
         (entry.name, parse_iso_date(entry.creation_date.as_bytes()).unwrap_or(UnixMillis(0)))

@@ -43,7 +43,7 @@ pub(super) use client::PooledClient;
 pub use connector::Connector;
 pub use endpoint::Endpoint;
 pub use environment::use_environment;
-pub(super) use exchange::Patience;
+pub(super) use exchange::Timeouts;
 pub use fetch::FetchError;
 pub use probe::s3_error_cure;
 pub use sender::{SendError, Sender};
@@ -70,10 +70,10 @@ pub struct S3Relay {
     credentials: Credentials,
     /// The monotonic time before which a rejected key is not logged again.
     next_key_warning: AtomicU64,
-    lent: VendedKeys,
+    vended: VendedKeys,
     /// The control runtime's connections.
     pool: Arc<Pool>,
-    patience: Patience,
+    time_limits: Timeouts,
     clock: Clock,
 }
 
@@ -99,16 +99,19 @@ impl S3Relay {
             replay_memory: Arc::new(Semaphore::new(redirect::REPLAY_BYTES_MAX)),
             credentials,
             next_key_warning: AtomicU64::new(0),
-            lent: VendedKeys::default(),
+            vended: VendedKeys::default(),
             pool: Arc::new(Pool::new(connector, clock.clone())),
-            patience: Patience { write_first_byte: settings.write_timeout, ..Patience::default() },
+            time_limits: Timeouts {
+                write_first_byte: settings.write_timeout,
+                ..Timeouts::default()
+            },
             clock,
         })
     }
 
     /// Signs the node's own object reads with a vended key, if one covers the object.
-    pub fn with_lent(self, lent: VendedKeys) -> S3Relay {
-        S3Relay { lent, ..self }
+    pub fn with_lent(self, vended: VendedKeys) -> S3Relay {
+        S3Relay { vended, ..self }
     }
 
     /// Requests this server-side encryption for new objects.
@@ -118,8 +121,8 @@ impl S3Relay {
 
     /// Replaces the timeouts.
     #[cfg(test)]
-    pub(super) fn with_patience(self, patience: Patience) -> S3Relay {
-        S3Relay { patience, ..self }
+    pub(super) fn with_timeouts(self, time_limits: Timeouts) -> S3Relay {
+        S3Relay { time_limits, ..self }
     }
 
     /// Sends a read without a body over a shard's connections.
@@ -128,8 +131,8 @@ impl S3Relay {
     }
 
     async fn relay(&self, via: &impl Transport, mut request: OriginRequest) -> OriginResult {
-        if let Some(lent) = self.lent_for(&request) {
-            return self.relay_lent(via, request, &lent).await;
+        if let Some(vended) = self.vended_key_for(&request) {
+            return self.relay_with_vended_key(via, request, &vended).await;
         }
         let key = match &request.signer {
             Signer::Node => {
@@ -149,34 +152,34 @@ impl S3Relay {
 
     /// The vended key for a request, if the request is the node's own read of an object that a key
     /// covers.
-    fn lent_for(&self, request: &OriginRequest) -> Option<Arc<SigningKey>> {
+    fn vended_key_for(&self, request: &OriginRequest) -> Option<Arc<SigningKey>> {
         let is_read = request.is_read();
         let key = request.key.as_deref().filter(|_| is_read && request.signer == Signer::Node)?;
-        self.lent.of(&request.bucket, key, self.clock.wall())
+        self.vended.of(&request.bucket, key, self.clock.wall())
     }
 
     /// Reads with a vended key, and retries with the node's own key if the origin denies access. An
     /// unusable key from a catalog therefore costs one request, but does not fail the read.
-    async fn relay_lent(
+    async fn relay_with_vended_key(
         &self,
         via: &impl Transport,
         mut request: OriginRequest,
-        lent: &Arc<SigningKey>,
+        vended: &Arc<SigningKey>,
     ) -> Result<OriginAnswer, OriginError> {
-        let mut answer = self.send(via, &mut request, Some(lent)).await?;
-        answer.read_error_code().await;
-        if !answer.is_denied() {
-            return Ok(answer);
+        let mut response = self.send(via, &mut request, Some(vended)).await?;
+        response.read_error_code().await;
+        if !response.is_denied() {
+            return Ok(response);
         }
         // The node may have no credentials other than the vended ones.
-        let Ok(own) = self.own_key().await else { return Ok(answer) };
-        drop(answer);
-        let mut answer = self.send_as_node(via, &mut request, own).await?;
-        answer.read_error_code().await;
-        if !answer.is_denied() {
-            self.lent.refused(lent);
+        let Ok(own) = self.own_key().await else { return Ok(response) };
+        drop(response);
+        let mut response = self.send_as_node(via, &mut request, own).await?;
+        response.read_error_code().await;
+        if !response.is_denied() {
+            self.vended.refused(vended);
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 

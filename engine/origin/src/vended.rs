@@ -24,7 +24,7 @@ pub struct VendedKey {
 
 /// The current vended keys. Clones share their state.
 #[derive(Clone, Default)]
-pub struct VendedKeys(Arc<Mutex<Lent>>);
+pub struct VendedKeys(Arc<Mutex<Registry>>);
 
 /// Identifies the source of a set of keys.
 type VendedKeyUpdater = Box<str>;
@@ -32,50 +32,50 @@ type VendedKeyUpdater = Box<str>;
 type Prefix = (Box<str>, Box<str>);
 
 #[derive(Default)]
-struct Lent {
+struct Registry {
     /// By bucket and prefix.
-    offers: HashMap<Box<str>, BTreeMap<Box<str>, Vec<Offer>>>,
+    entries: HashMap<Box<str>, BTreeMap<Box<str>, Vec<Entry>>>,
     /// The prefixes of each source.
     prefixes: HashMap<VendedKeyUpdater, Vec<Prefix>>,
 }
 
-struct Offer {
-    lender: VendedKeyUpdater,
+struct Entry {
+    source: VendedKeyUpdater,
     key: Arc<SigningKey>,
     expires_at: Option<UnixMillis>,
     is_refused: bool,
 }
 
 impl VendedKeys {
-    /// Replaces all keys from the source `lender` with `keys`.
-    pub fn lend(&self, lender: &str, keys: Vec<VendedKey>) {
-        let mut lent = self.lock();
-        lent.take_back(lender);
+    /// Replaces all keys from `source` with `keys`.
+    pub fn lend(&self, source: &str, keys: Vec<VendedKey>) {
+        let mut registry = self.lock();
+        registry.remove_source(source);
         let mut prefixes = Vec::with_capacity(keys.len());
         for VendedKey { bucket, prefix, key, expires_at } in keys {
-            let offer = Offer { lender: lender.into(), key, expires_at, is_refused: false };
-            let of_bucket = lent.offers.entry(bucket.clone()).or_default();
-            of_bucket.entry(prefix.clone()).or_default().push(offer);
+            let entry = Entry { source: source.into(), key, expires_at, is_refused: false };
+            let of_bucket = registry.entries.entry(bucket.clone()).or_default();
+            of_bucket.entry(prefix.clone()).or_default().push(entry);
             prefixes.push((bucket, prefix));
         }
         if !prefixes.is_empty() {
-            lent.prefixes.insert(lender.into(), prefixes);
+            registry.prefixes.insert(source.into(), prefixes);
         }
     }
 
     /// The usable key with the longest prefix that covers an object.
     pub fn of(&self, bucket: &str, key: &str, now: UnixMillis) -> Option<Arc<SigningKey>> {
-        let lent = self.lock();
-        let of_bucket = lent.offers.get(bucket)?;
+        let registry = self.lock();
+        let of_bucket = registry.entries.get(bucket)?;
         let mut within = key;
         loop {
             let below = (Bound::Unbounded, Bound::Included(within));
-            let (prefix, offers) = of_bucket.range::<str, _>(below).next_back()?;
+            let (prefix, entries) = of_bucket.range::<str, _>(below).next_back()?;
             let shared = shared_bytes(prefix, within);
             if shared == prefix.len() {
-                let good = offers.iter().find(|offer| offer.is_good(now));
-                if let Some(offer) = good {
-                    return Some(Arc::clone(&offer.key));
+                let usable = entries.iter().find(|entry| entry.is_usable(now));
+                if let Some(entry) = usable {
+                    return Some(Arc::clone(&entry.key));
                 }
                 // Try the next shorter prefix.
                 let (at, _) = prefix.char_indices().next_back()?;
@@ -89,41 +89,41 @@ impl VendedKeys {
     /// Marks a key that the origin has rejected. It is not used again until its source supplies it
     /// again.
     pub fn refused(&self, key: &Arc<SigningKey>) {
-        let mut lent = self.lock();
-        let offers = lent.offers.values_mut().flat_map(BTreeMap::values_mut).flatten();
-        offers.filter(|it| Arc::ptr_eq(&it.key, key)).for_each(|it| it.is_refused = true);
+        let mut registry = self.lock();
+        let entries = registry.entries.values_mut().flat_map(BTreeMap::values_mut).flatten();
+        entries.filter(|it| Arc::ptr_eq(&it.key, key)).for_each(|it| it.is_refused = true);
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Lent> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Registry> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl fmt::Debug for VendedKeys {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let prefixes: usize = self.lock().offers.values().map(BTreeMap::len).sum();
+        let prefixes: usize = self.lock().entries.values().map(BTreeMap::len).sum();
         write!(formatter, "VendedKeys {{ prefixes: {prefixes} }}")
     }
 }
 
-impl Lent {
-    fn take_back(&mut self, lender: &str) {
-        for (bucket, prefix) in self.prefixes.remove(lender).unwrap_or_default() {
-            let Some(of_bucket) = self.offers.get_mut(&bucket) else { continue };
-            let Some(offers) = of_bucket.get_mut(&prefix) else { continue };
-            offers.retain(|offer| *offer.lender != *lender);
-            if offers.is_empty() {
+impl Registry {
+    fn remove_source(&mut self, source: &str) {
+        for (bucket, prefix) in self.prefixes.remove(source).unwrap_or_default() {
+            let Some(of_bucket) = self.entries.get_mut(&bucket) else { continue };
+            let Some(entries) = of_bucket.get_mut(&prefix) else { continue };
+            entries.retain(|entry| *entry.source != *source);
+            if entries.is_empty() {
                 of_bucket.remove(&prefix);
             }
             if of_bucket.is_empty() {
-                self.offers.remove(&bucket);
+                self.entries.remove(&bucket);
             }
         }
     }
 }
 
-impl Offer {
-    fn is_good(&self, now: UnixMillis) -> bool {
+impl Entry {
+    fn is_usable(&self, now: UnixMillis) -> bool {
         !self.is_refused && self.expires_at.is_none_or(|end| now < end)
     }
 }
@@ -150,7 +150,7 @@ mod tests {
         })
     }
 
-    fn lent(prefix: &str, name: &str, expires_at: Option<u64>) -> VendedKey {
+    fn vended(prefix: &str, name: &str, expires_at: Option<u64>) -> VendedKey {
         let expires_at = expires_at.map(UnixMillis);
         VendedKey { bucket: "lake".into(), prefix: prefix.into(), key: key(name), expires_at }
     }
@@ -162,8 +162,8 @@ mod tests {
     #[test]
     fn the_longest_prefix_with_a_good_key_decides() {
         let keys = VendedKeys::default();
-        keys.lend("t", vec![lent("db/", "db", None), lent("db/t/", "t", Some(1001))]);
-        keys.lend("old", vec![lent("db/t/x", "old", Some(1000))]);
+        keys.lend("t", vec![vended("db/", "db", None), vended("db/t/", "t", Some(1001))]);
+        keys.lend("old", vec![vended("db/t/x", "old", Some(1000))]);
         for (key, expected) in [
             ("db/t/x1", Some("t")),
             ("db/t/a", Some("t")),
@@ -180,11 +180,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lent_anew_takes_the_place_of_what_was() {
+    fn new_keys_replace_those_of_the_same_source() {
         let keys = VendedKeys::default();
-        keys.lend("one", vec![lent("db/", "first", None)]);
-        keys.lend("two", vec![lent("db/", "second", None)]);
-        keys.lend("one", vec![lent("x/", "third", None)]);
+        keys.lend("one", vec![vended("db/", "first", None)]);
+        keys.lend("two", vec![vended("db/", "second", None)]);
+        keys.lend("one", vec![vended("x/", "third", None)]);
         assert_eq!(name_of(&keys, "db/a").as_deref(), Some("second"));
         assert_eq!(name_of(&keys, "x/a").as_deref(), Some("third"));
         keys.lend("two", Vec::new());
@@ -192,31 +192,31 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_key_is_used_again_only_once_it_is_lent_anew() {
+    fn a_refused_key_is_used_again_only_once_it_is_vended_again() {
         let keys = VendedKeys::default();
-        keys.lend("one", vec![lent("db/", "a", None)]);
+        keys.lend("one", vec![vended("db/", "a", None)]);
         keys.refused(&keys.of("lake", "db/x", NOW).expect("lent"));
         assert_eq!(name_of(&keys, "db/x"), None);
-        keys.lend("one", vec![lent("db/", "a", None)]);
+        keys.lend("one", vec![vended("db/", "a", None)]);
         assert_eq!(name_of(&keys, "db/x").as_deref(), Some("a"));
     }
 
     #[test]
     fn no_secret_is_printed() {
         let keys = VendedKeys::default();
-        keys.lend("one", vec![lent("db/", "a", None)]);
+        keys.lend("one", vec![vended("db/", "a", None)]);
         assert_eq!(format!("{keys:?}"), "VendedKeys { prefixes: 1 }");
     }
 
     proptest! {
         #[test]
-        fn any_prefixes_are_told_apart_as_by_looking_at_each(
+        fn the_lookup_matches_a_linear_search(
             prefixes in proptest::collection::vec(("[ab/é]{0,5}", 998_u64..1003), 0..8),
             asked in "[ab/é]{0,6}",
         ) {
             let keys = VendedKeys::default();
             for (number, (prefix, end)) in prefixes.iter().enumerate() {
-                keys.lend(&number.to_string(), vec![lent(prefix, prefix, Some(*end))]);
+                keys.lend(&number.to_string(), vec![vended(prefix, prefix, Some(*end))]);
             }
             let fitting = prefixes.iter().filter(|(prefix, end)| {
                 *end > NOW.0 && asked.starts_with(prefix.as_str())

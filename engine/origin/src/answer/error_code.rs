@@ -2,7 +2,7 @@
 //! for both bad requests and expired session tokens. The code is read from the start of the body, which stays
 //! available to its reader.
 
-use super::{AnswerPart, OriginAnswer, Source};
+use super::{OriginAnswer, ResponsePart, Source};
 use crate::s3_api::failure::error_code;
 
 /// Bytes of an error document that are searched for its code, which is the first element.
@@ -54,7 +54,7 @@ impl OriginAnswer {
             if index == body.peeked.len() {
                 body.peeked.push_back(body.source.next().await);
             }
-            let Some(AnswerPart::Data(bytes)) = body.peeked.get(index) else { return };
+            let Some(ResponsePart::Data(bytes)) = body.peeked.get(index) else { return };
             start.extend(bytes.iter().take(SEARCHED_BYTES_MAX - start.len()));
             body.error_code = error_code(&start).map(Into::into);
             if body.error_code.is_some() || start.len() == SEARCHED_BYTES_MAX {
@@ -107,11 +107,11 @@ mod tests {
                 false => sender.fail(OriginError::broken("cut")).await,
             }
         });
-        let mut answer =
+        let mut response =
             OriginAnswer { body: stream, ..OriginAnswer::empty(status, HeaderMap::new()) };
-        answer.read_error_code().await;
-        answer.read_error_code().await;
-        answer
+        response.read_error_code().await;
+        response.read_error_code().await;
+        response
     }
 
     #[tokio::test]
@@ -130,8 +130,8 @@ mod tests {
         ] {
             let body = format!("<?xml version=\"1.0\"?>\n<Error><Code>{code}</Code></Error>");
             for piece_bytes in [1, 7, 1000] {
-                let answer = inspected(status, body.as_bytes(), piece_bytes, true).await;
-                let found = (answer.is_throttled(), answer.is_denied());
+                let response = inspected(status, body.as_bytes(), piece_bytes, true).await;
+                let found = (response.is_throttled(), response.is_denied());
                 assert_eq!(found, (is_throttled, is_denied), "{status} {code}");
             }
         }
@@ -148,8 +148,8 @@ mod tests {
         ) {
             let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
             let read = runtime.block_on(async {
-                let answer = inspected(503, body.as_bytes(), piece_bytes, ends).await;
-                answer.body.collect(usize::MAX).await
+                let response = inspected(503, body.as_bytes(), piece_bytes, ends).await;
+                response.body.collect(usize::MAX).await
             });
             prop_assert_eq!(read.ok(), ends.then(|| body.into_bytes()));
         }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use nilas_shards::Buffer;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{AnswerBody, AnswerPart, Source};
+use super::{AnswerBody, ResponsePart, Source};
 use crate::OriginError;
 
 /// A request for the next bytes.
@@ -35,21 +35,21 @@ pub(super) struct Pulled {
     /// The pending reply to a cancelled call of `next`.
     pending: Option<oneshot::Receiver<Supply>>,
     /// The end, if it came together with bytes.
-    end: Option<AnswerPart>,
+    end: Option<ResponsePart>,
 }
 
 impl Pulled {
-    pub(super) async fn next(&mut self) -> AnswerPart {
+    pub(super) async fn next(&mut self) -> ResponsePart {
         if let Some(end) = self.end.take() {
             return end;
         }
         let reply = self.pending.get_or_insert_with(|| demand(&self.demands, None)).await;
         self.pending = None;
-        let Ok(Supply { bytes, end, .. }) = reply else { return AnswerPart::abandoned() };
-        self.end = end.map(|end| end.map_or_else(AnswerPart::Failed, |()| AnswerPart::End));
+        let Ok(Supply { bytes, end, .. }) = reply else { return ResponsePart::abandoned() };
+        self.end = end.map(|end| end.map_or_else(ResponsePart::Failed, |()| ResponsePart::End));
         match self.end.take_if(|_| bytes.is_empty()) {
             Some(end) => end,
-            None => AnswerPart::Data(bytes),
+            None => ResponsePart::Data(bytes),
         }
     }
 }

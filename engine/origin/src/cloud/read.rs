@@ -135,9 +135,9 @@ fn service_range(range: SingleRange, is_azure: bool) -> Option<GetRange> {
 /// can evaluate such a condition itself.
 fn revalidated_etag(call: &Call) -> Option<&str> {
     let etag = call.headers.get(IF_NONE_MATCH)?.to_str().ok()?;
-    let is_outranked =
+    let is_overridden =
         call.headers.contains_key(IF_MATCH) || call.headers.contains_key(IF_UNMODIFIED_SINCE);
-    (etag.starts_with('"') && !etag.contains(',') && !is_outranked).then_some(etag)
+    (etag.starts_with('"') && !etag.contains(',') && !is_overridden).then_some(etag)
 }
 
 fn not_modified(call: &Call) -> OriginAnswer {

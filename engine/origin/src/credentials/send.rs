@@ -10,7 +10,7 @@ use reqsign_core::{Error, HttpSend, Result};
 use crate::s3_relay::{Connector, Endpoint, FetchError};
 
 /// The maximum size of a response body.
-const ANSWER_BYTES_MAX: usize = 256 * 1024;
+const RESPONSE_BYTES_MAX: usize = 256 * 1024;
 /// The total time limit of one request.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// The connect timeout. Outside a cloud, the metadata address does not respond.
@@ -39,7 +39,7 @@ impl CredentialSend {
         let endpoint = Endpoint::take_from(&mut parts)?;
         let request = http::Request::from_parts(parts, Full::new(body));
         let fetch =
-            self.connector.fetch(&endpoint, request, ANSWER_BYTES_MAX, Some(REQUEST_TIME_MAX));
+            self.connector.fetch(&endpoint, request, RESPONSE_BYTES_MAX, Some(REQUEST_TIME_MAX));
         fetch.await.map_err(|error| match error {
             // The connector's errors call every server an origin.
             FetchError::Connect(error) => {

@@ -111,7 +111,7 @@ fn remove_empty_parents(bucket: &Bucket, path: &Path) {
 fn free_path(bucket: &Bucket, key: &str) -> Outcome<PathBuf> {
     let plain = bucket.folder().join(path_of(key));
     let parent = plain.parent().expect("a key's path is in its bucket");
-    stand_aside(bucket, parent)?;
+    move_aside(bucket, parent)?;
     make_folders(bucket.folder(), parent)?;
     if !is_without_links(parent)? {
         let message = "the key's path contains a symbolic link; links below the origin directory \
@@ -126,7 +126,7 @@ fn free_path(bucket: &Bucket, key: &str) -> Outcome<PathBuf> {
 }
 
 /// Moves an object to its `^o` path if its file is where a folder must be created.
-fn stand_aside(bucket: &Bucket, folder: &Path) -> io::Result<()> {
+fn move_aside(bucket: &Bucket, folder: &Path) -> io::Result<()> {
     let below = |folder: &&Path| *folder != bucket.folder();
     for folder in folder.ancestors().take_while(below) {
         match fs::symlink_metadata(folder) {

@@ -34,9 +34,9 @@ fn copy(call: &Call) -> Outcome<OriginAnswer> {
     copy_bytes(&source, &mut writer)?;
     let received = writer.finish()?;
     let sidecar = complete_sidecar(described, &received);
-    let answer = copied(call, &sidecar);
+    let response = copied(call, &sidecar);
     commit(&bucket, &call.key, Content { file: received.file, sidecar }, &conditions, || Ok(()))?;
-    Ok(answer)
+    Ok(response)
 }
 
 fn copy_bytes(source: &StoredObject, writer: &mut Writer) -> Outcome<()> {

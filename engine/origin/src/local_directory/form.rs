@@ -34,10 +34,10 @@ pub(super) async fn post_object(
     call.request.method = Method::PUT;
     call.request.key.clone_from(&key);
     call.request.headers = headers;
-    let answer = put_object(call, body).await?;
-    match answer.status {
-        200 => Ok(told(answer, &form, (&bucket, &key))),
-        _ => Ok(answer),
+    let response = put_object(call, body).await?;
+    match response.status {
+        200 => Ok(form_response(response, &form, (&bucket, &key))),
+        _ => Ok(response),
     }
 }
 
@@ -69,10 +69,14 @@ fn headers(form: &FormRewrite) -> Outcome<HeaderMap> {
 }
 
 /// Converts the response to the PUT into the response that the form's fields select.
-fn told(answer: OriginAnswer, form: &FormRewrite, (bucket, key): (&str, &str)) -> OriginAnswer {
-    let etag = answer.headers.get(ETAG).and_then(|etag| etag.to_str().ok()).unwrap_or_default();
+fn form_response(
+    response: OriginAnswer,
+    form: &FormRewrite,
+    (bucket, key): (&str, &str),
+) -> OriginAnswer {
+    let etag = response.headers.get(ETAG).and_then(|etag| etag.to_str().ok()).unwrap_or_default();
     if let Some(address) = redirect(form, (bucket, key), etag) {
-        let mut headers = answer.headers.clone();
+        let mut headers = response.headers.clone();
         headers.insert(LOCATION, address);
         return OriginAnswer::empty(303, headers);
     }
@@ -84,7 +88,7 @@ fn told(answer: OriginAnswer, form: &FormRewrite, (bucket, key): (&str, &str)) -
         Some("201") => xml_answer(201, created(etag, &path, (bucket, key)).into()),
         _ => OriginAnswer::empty(204, HeaderMap::new()),
     };
-    done.headers.extend(answer.headers);
+    done.headers.extend(response.headers);
     done.headers.insert(LOCATION, location);
     done
 }
@@ -104,13 +108,13 @@ fn redirect(form: &FormRewrite, (bucket, key): (&str, &str), etag: &str) -> Opti
     if !["http://", "https://"].iter().any(|scheme| address.starts_with(scheme)) {
         return None;
     }
-    let mut told = address.as_bytes().to_vec();
+    let mut url = address.as_bytes().to_vec();
     let mut joint = if address.contains('?') { b'&' } else { b'?' };
     for (name, value) in [("bucket", bucket), ("key", key), ("etag", etag)] {
-        told.push(joint);
-        told.extend_from_slice(format!("{name}=").as_bytes());
-        encode_query(value.as_bytes(), &mut told);
+        url.push(joint);
+        url.extend_from_slice(format!("{name}=").as_bytes());
+        encode_query(value.as_bytes(), &mut url);
         joint = b'&';
     }
-    HeaderValue::from_bytes(&told).ok()
+    HeaderValue::from_bytes(&url).ok()
 }

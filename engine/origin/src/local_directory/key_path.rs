@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_name_goes_on_in_a_folder() {
+    fn a_long_name_continues_in_a_folder() {
         let key = "x".repeat(1024);
         let path = path_of(&key);
         assert_eq!(path.iter().count(), 5);
@@ -201,7 +201,7 @@ mod tests {
         }
 
         #[test]
-        fn names_that_people_drop_never_panic(name in "\\PC{0,12}", is_folder: bool) {
+        fn arbitrary_file_names_never_panic(name in "\\PC{0,12}", is_folder: bool) {
             let _ = entry_of("", &name, is_folder);
         }
     }

@@ -35,11 +35,11 @@ pub(super) async fn put_object(call: Call, body: RequestBody) -> Outcome<OriginA
     let received = receive(&bucket, body, expected).await?;
     blocking(move || {
         let sidecar = complete_sidecar(sidecar, &received);
-        let answer = written(&sidecar)?;
+        let response = put_response(&sidecar)?;
         let content = Content { file: received.file, sidecar };
         commit(&bucket, &call.key, content, &conditions, || Ok(()))?;
         drop(reserve);
-        Ok(answer)
+        Ok(response)
     })
     .await
 }
@@ -53,7 +53,7 @@ pub(super) fn complete_sidecar(mut sidecar: Sidecar, received: &Received) -> Sid
 }
 
 /// The response to a PUT.
-fn written(sidecar: &Sidecar) -> Outcome<OriginAnswer> {
+fn put_response(sidecar: &Sidecar) -> Outcome<OriginAnswer> {
     let mut headers = HeaderMap::new();
     headers.insert(ETAG, quoted(&sidecar.etag)?);
     for (name, value) in &sidecar.checksums {

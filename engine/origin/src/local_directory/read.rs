@@ -20,7 +20,7 @@ pub(super) async fn read(call: Call) -> Outcome<OriginAnswer> {
     check_read(&call)?;
     let planned = blocking(move || plan(&call)).await?;
     Ok(match planned {
-        Planned::Answer(answer) => answer,
+        Planned::Answer(response) => response,
         Planned::Stream { head, object, range } => {
             let body = stream(Arc::new(object.file), range);
             OriginAnswer { status: head.status, headers: head.headers, body, length: head.length }

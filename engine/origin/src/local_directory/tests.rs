@@ -16,7 +16,7 @@ use nilas_base::Clock;
 
 use super::LocalDirectory;
 use crate::Origin;
-use crate::question::ask;
+use crate::test_request::ask;
 
 /// An origin in a temporary folder, which is deleted on drop.
 struct Place {

@@ -100,11 +100,11 @@ impl<'a> Walk<'a> {
             return true;
         }
         let plain = path_of(&entry.key);
-        let stands_aside = || {
+        let is_moved_aside = || {
             let taken = fs::symlink_metadata(self.bucket.folder().join(&plain));
             entry.path == path_beside_folder(&plain) && !taken.is_ok_and(|found| found.is_file())
         };
-        entry.path == plain || stands_aside()
+        entry.path == plain || is_moved_aside()
     }
 }
 

@@ -113,13 +113,13 @@ impl ShardPort {
             None => self.admit(&request, Class::Demand).await?,
         };
         on_dequeue();
-        let mut answer = match self.relay_for(&request) {
+        let mut response = match self.relay_for(&request) {
             // Boxed, because the future is large and every connection's task contains this one.
             Some((origin, relay)) => Box::pin(self.read(origin, relay, request)).await?,
             None => self.port.send(request, true).await?,
         };
-        answer.body.hold(place);
-        Ok(answer)
+        response.body.hold(place);
+        Ok(response)
     }
 
     async fn read(

@@ -48,23 +48,23 @@ pub fn refused_because(code: Code, message: impl Into<String>) -> Failure {
 /// Converts an S3 error into its response.
 pub fn settle(outcome: Outcome<OriginAnswer>, resource: &str, is_head: bool) -> OriginResult {
     match outcome {
-        Ok(answer) => Ok(answer),
+        Ok(response) => Ok(response),
         Err(Failure::Broken(error)) => Err(error),
-        Err(Failure::Refused(error)) => Ok(error_answer(&error, resource, is_head)),
+        Err(Failure::Refused(error)) => Ok(error_response(&error, resource, is_head)),
     }
 }
 
-fn error_answer(error: &S3Error, resource: &str, is_head: bool) -> OriginAnswer {
+fn error_response(error: &S3Error, resource: &str, is_head: bool) -> OriginAnswer {
     if error.status() == 304 {
         return OriginAnswer::empty(304, HeaderMap::new());
     }
     let mut xml = Vec::new();
     error.write_xml(resource, "local", &mut xml);
-    let mut answer = xml_answer(error.status(), xml.into());
+    let mut response = xml_answer(error.status(), xml.into());
     if is_head {
-        answer.body = AnswerBody::empty();
+        response.body = AnswerBody::empty();
     }
-    answer
+    response
 }
 
 /// A response with an XML body.

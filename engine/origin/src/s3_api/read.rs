@@ -86,10 +86,10 @@ fn unsatisfiable(call: &Call, object: ObjectHead<'_>) -> Outcome<OriginAnswer> {
     let resource = format!("/{}/{}", call.bucket_name, call.key);
     let is_head = call.method == Method::HEAD;
     let refusal = settle(Err(refused(Code::InvalidRange)), &resource, is_head);
-    let mut answer = refusal?;
+    let mut response = refusal?;
     let range = format!("bytes */{}", object.bytes);
-    answer.headers.insert(CONTENT_RANGE, value_of(&range)?);
-    Ok(answer)
+    response.headers.insert(CONTENT_RANGE, value_of(&range)?);
+    Ok(response)
 }
 
 fn describe(call: &Call, object: ObjectHead<'_>, is_whole: bool) -> Outcome<HeaderMap> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nilas_base::Clock;
 
-use super::exchange::{Exchange, Patience};
+use super::exchange::{Exchange, Timeouts};
 use super::head::{Framing, Head};
 use super::pool::Pool;
 use crate::{Connector, Endpoint, OriginError, OriginResult, RequestBody};
@@ -15,13 +15,13 @@ use crate::{Connector, Endpoint, OriginError, OriginResult, RequestBody};
 #[derive(Clone, Debug)]
 pub(crate) struct PooledClient {
     pool: Arc<Pool>,
-    patience: Patience,
+    time_limits: Timeouts,
 }
 
 impl PooledClient {
     pub(crate) fn new(connector: Connector, write_timeout: Duration, clock: Clock) -> PooledClient {
-        let patience = Patience { write_first_byte: write_timeout, ..Patience::default() };
-        PooledClient { pool: Arc::new(Pool::new(connector, clock)), patience }
+        let time_limits = Timeouts { write_first_byte: write_timeout, ..Timeouts::default() };
+        PooledClient { pool: Arc::new(Pool::new(connector, clock)), time_limits }
     }
 
     /// Sends a request with an absolute URI. The body's last bytes wait until its checks have passed.
@@ -37,6 +37,6 @@ impl PooledClient {
         };
         let http::request::Parts { method, uri: target, headers, .. } = parts;
         let head = Head { endpoint, method, target, headers, framing, awaited: None };
-        Exchange { pool: &self.pool, patience: self.patience }.run(head, body).await
+        Exchange { pool: &self.pool, time_limits: self.time_limits }.run(head, body).await
     }
 }

@@ -37,7 +37,7 @@ pub(super) fn answer(
         tokio::spawn(download.run(sender));
         body
     };
-    answer_of(parts, body)
+    response_of(parts, body)
 }
 
 struct Download {
@@ -78,8 +78,8 @@ impl Download {
     }
 }
 
-pub(super) fn answer_of(head: Parts, body: AnswerBody) -> OriginAnswer {
-    let headers = passed_back(head.headers);
+pub(super) fn response_of(head: Parts, body: AnswerBody) -> OriginAnswer {
+    let headers = end_to_end_headers(head.headers);
     let length = headers
         .get(CONTENT_LENGTH)
         .and_then(|length| length.to_str().ok())
@@ -88,13 +88,13 @@ pub(super) fn answer_of(head: Parts, body: AnswerBody) -> OriginAnswer {
 }
 
 /// Removes the hop-by-hop headers.
-fn passed_back(headers: HeaderMap) -> HeaderMap {
+fn end_to_end_headers(headers: HeaderMap) -> HeaderMap {
     let connection: Vec<_> = headers.get_all(CONNECTION).iter().cloned().collect();
-    let ends_here = |name: &str| {
+    let is_hop_only = |name: &str| {
         hop::is_hop_by_hop(name)
             || connection.iter().any(|value| hop::connection_names(value.as_bytes(), name))
     };
-    if !headers.keys().any(|name| ends_here(name.as_str())) {
+    if !headers.keys().any(|name| is_hop_only(name.as_str())) {
         return headers;
     }
     // Removing headers would change the order of the others.
@@ -103,7 +103,7 @@ fn passed_back(headers: HeaderMap) -> HeaderMap {
     for (name, value) in headers {
         // Only the first value of a header comes with its name.
         current = name.or(current);
-        if let Some(name) = current.as_ref().filter(|name| !ends_here(name.as_str())) {
+        if let Some(name) = current.as_ref().filter(|name| !is_hop_only(name.as_str())) {
             passed.append(name, value);
         }
     }

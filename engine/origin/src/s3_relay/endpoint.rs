@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_endpoint_is_refused_with_the_reason() {
+    fn an_invalid_endpoint_is_refused_with_the_reason() {
         for (text, reason) in [
             ("127.0.0.1:8333", "no scheme"),
             ("s3://bucket", "neither http nor https"),

@@ -21,7 +21,7 @@ use crate::{OriginError, OriginResult, RequestBody};
 
 /// The timeouts of an exchange. Each results in an [`OriginError::TimedOut`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct Timeouts {
     /// The wait for the response head of a read.
     pub(crate) read_first_byte: Duration,
     /// The wait for the response head of any other request, from the last byte that the origin
@@ -31,9 +31,9 @@ pub(crate) struct Patience {
     pub(crate) body_idle: Duration,
 }
 
-impl Default for Patience {
-    fn default() -> Patience {
-        Patience {
+impl Default for Timeouts {
+    fn default() -> Timeouts {
+        Timeouts {
             read_first_byte: Duration::from_secs(30),
             write_first_byte: Duration::from_secs(300),
             body_idle: Duration::from_secs(30),
@@ -54,7 +54,7 @@ pub(super) struct ControlTransport;
 
 impl Transport for ControlTransport {
     async fn exchange(&self, relay: &S3Relay, head: Head, body: RequestBody) -> OriginResult {
-        Exchange { pool: &relay.pool, patience: relay.patience }.run(head, body).await
+        Exchange { pool: &relay.pool, time_limits: relay.time_limits }.run(head, body).await
     }
 
     async fn sleep(&self, duration: Duration) {
@@ -66,7 +66,7 @@ impl Transport for ControlTransport {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Exchange<'a> {
     pub(super) pool: &'a Arc<Pool>,
-    pub(super) patience: Patience,
+    pub(super) time_limits: Timeouts,
 }
 
 impl Exchange<'_> {
@@ -102,7 +102,7 @@ impl Exchange<'_> {
             }
             self.send(connection, request, &progress).await?
         };
-        Ok(answer(response, connection, self.pool, self.patience.body_idle))
+        Ok(answer(response, connection, self.pool, self.time_limits.body_idle))
     }
 
     async fn send(
@@ -112,10 +112,11 @@ impl Exchange<'_> {
         progress: &Progress,
     ) -> Result<(Response<Incoming>, Connection), OriginError> {
         let limit = match *request.method() {
-            Method::GET | Method::HEAD => self.patience.read_first_byte,
-            _ => self.patience.write_first_byte,
+            Method::GET | Method::HEAD => self.time_limits.read_first_byte,
+            _ => self.time_limits.write_first_byte,
         };
-        let answer = patiently(connection.sender.send_request(request), progress, limit).await;
+        let answer =
+            wait_for_response(connection.sender.send_request(request), progress, limit).await;
         match answer {
             Some(Ok(response)) => Ok((response, connection)),
             Some(Err(SendError::Proxy(cause))) => Err(connection.endpoint.unreachable(cause)),
@@ -166,7 +167,7 @@ fn is_about_connection<B>(response: &Response<B>) -> bool {
 
 /// Waits for the response. Returns `None` after a period of `limit` in which the upload made no
 /// progress, unless the upload is waiting for the client.
-async fn patiently<T>(
+async fn wait_for_response<T>(
     answer: impl Future<Output = T>,
     progress: &Progress,
     limit: Duration,

@@ -81,7 +81,7 @@ impl Head {
         let (endpoint, path_raw) = endpoint.place(addressing, request);
         let path = legal(path_raw.as_bytes());
         let query = query(request);
-        let mut headers = passed_on(&request.headers, request.signer.keeps_proof());
+        let mut headers = forwarded_headers(&request.headers, request.signer.keeps_proof());
         let form = form_of(request);
         // A form is authenticated by its fields, and must not also have a signature in its headers.
         let key = signing.key.filter(|_| form.is_none());
@@ -148,13 +148,13 @@ fn query(request: &OriginRequest) -> String {
 }
 
 /// The headers that are forwarded to the origin.
-fn passed_on(headers: &HeaderMap, keeps_proof: bool) -> HeaderMap {
+fn forwarded_headers(headers: &HeaderMap, keeps_proof: bool) -> HeaderMap {
     let named_by_connection: Vec<&[u8]> = headers
         .get_all("connection")
         .iter()
         .flat_map(|value| hop::tokens(value.as_bytes()))
         .collect();
-    let ends_here = |name: &HeaderName| {
+    let is_hop_only = |name: &HeaderName| {
         let name = name.as_str();
         hop::is_hop_by_hop(name)
             || (!keeps_proof && hop::is_client_auth(name))
@@ -164,7 +164,7 @@ fn passed_on(headers: &HeaderMap, keeps_proof: bool) -> HeaderMap {
             || name == CONTENT_LENGTH.as_str()
             || named_by_connection.iter().any(|token| token.eq_ignore_ascii_case(name.as_bytes()))
     };
-    let kept = headers.iter().filter(|(name, _)| !ends_here(name));
+    let kept = headers.iter().filter(|(name, _)| !is_hop_only(name));
     let mut passed = HeaderMap::with_capacity(headers.len() + 4);
     kept.for_each(|(name, value)| {
         passed.append(name.clone(), value.clone());

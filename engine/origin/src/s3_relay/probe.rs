@@ -19,17 +19,17 @@ pub(super) async fn probe(relay: &S3Relay, bucket: Option<&str>) -> Result<Strin
     };
     let origin = relay.describe();
     let what = bucket.map_or("the list of buckets".to_owned(), |name| format!("bucket {name:?}"));
-    let mut answer =
+    let mut response =
         relay.relay(&ControlTransport, request).await.map_err(|error| error.to_string())?;
-    let status = answer.status;
+    let status = response.status;
     if status == 200 {
         return Ok(format!("{origin} responds and lets these credentials read {what}"));
     }
-    answer.read_error_code().await;
-    if answer.is_throttled() {
+    response.read_error_code().await;
+    if response.is_throttled() {
         return Ok(format!("{origin} responds but is throttling, so permissions were not checked"));
     }
-    let text = answer.body.collect(ERROR_BYTES_MAX).await.unwrap_or_default();
+    let text = response.body.collect(ERROR_BYTES_MAX).await.unwrap_or_default();
     let code = error_code(&text).unwrap_or("without an S3 error code");
     Err(format!("{origin} responded {status} {code} for {what}: {}", s3_error_cure(code, status)))
 }

@@ -17,9 +17,9 @@ use nilas_net::incoming::{BodyReader, ResponseError, parse_response, repair_head
 pub(crate) use self::pool::ShardPool;
 use self::stream::Stream;
 use super::S3Relay;
-use super::download::answer_of;
+use super::download::response_of;
 use super::endpoint::Endpoint;
-use super::exchange::{Patience, Transport, read};
+use super::exchange::{Timeouts, Transport, read};
 use super::head::Head;
 use super::proxy::Proxy;
 use crate::{OriginError, OriginResult, RequestBody};
@@ -39,7 +39,7 @@ impl Transport for ShardPool {
     async fn exchange(&self, relay: &S3Relay, head: Head, body: RequestBody) -> OriginResult {
         assert!(matches!(body, RequestBody::Empty), "a shard sends only reads");
         let (reactor, endpoint) = (self.reactor(), &head.endpoint);
-        let Patience { read_first_byte, body_idle, .. } = relay.patience;
+        let Timeouts { read_first_byte, body_idle, .. } = relay.time_limits;
         let (limit, body_idle) = self.timeouts().unwrap_or((read_first_byte, body_idle));
         let send = |mut connection: Connection| {
             let head = &head;
@@ -51,7 +51,7 @@ impl Transport for ShardPool {
         let open = || dial::open(reactor, relay, endpoint);
         let (response, connection) = read(self.take(endpoint), open, send).await?;
         let (parts, reader) = response.into_parts();
-        Ok(answer_of(parts, body::start(self, connection, reader, body_idle)))
+        Ok(response_of(parts, body::start(self, connection, reader, body_idle)))
     }
 
     async fn sleep(&self, duration: Duration) {

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use nilas_base::Clock;
 
-use self::stand_in::StandIn;
-use super::{Patience, S3Relay};
+use self::stand_in::MockS3;
+use super::{S3Relay, Timeouts};
 use crate::{Addressing, CredentialSource, Origin, S3Settings};
 
-const IMPATIENCE: Duration = Duration::from_millis(1000);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(1000);
 
 fn keys(secret_key: &str) -> CredentialSource {
     CredentialSource::Keys {
@@ -27,7 +27,7 @@ fn keys(secret_key: &str) -> CredentialSource {
     }
 }
 
-fn settings(stand_in: &StandIn, credentials: CredentialSource) -> S3Settings {
+fn settings(stand_in: &MockS3, credentials: CredentialSource) -> S3Settings {
     S3Settings {
         endpoint: format!("http://{}", stand_in.address),
         region: "eu-north-1".to_owned(),
@@ -47,13 +47,13 @@ fn patient(settings: &S3Settings) -> Arc<S3Relay> {
 }
 
 fn impatient(settings: &S3Settings) -> Arc<S3Relay> {
-    let patience = Patience {
-        read_first_byte: IMPATIENCE,
-        write_first_byte: IMPATIENCE,
-        body_idle: IMPATIENCE,
+    let time_limits = Timeouts {
+        read_first_byte: SHORT_TIMEOUT,
+        write_first_byte: SHORT_TIMEOUT,
+        body_idle: SHORT_TIMEOUT,
     };
     let relay = S3Relay::new(settings, Clock::system()).expect("well-formed settings");
-    Arc::new(relay.with_patience(patience))
+    Arc::new(relay.with_timeouts(time_limits))
 }
 
 /// Waits until a response's connection is idle again. Another task returns it to the pool.
@@ -64,8 +64,8 @@ async fn rest(relay: &S3Relay) {
 }
 
 /// A mock server with the bucket `lake`, and a relay to it.
-async fn connected() -> (StandIn, Arc<dyn Origin>) {
-    let stand_in = StandIn::start().await;
+async fn connected() -> (MockS3, Arc<dyn Origin>) {
+    let stand_in = MockS3::start().await;
     let relay = relay_with(&settings(&stand_in, keys("origin-secret")));
     (stand_in, relay)
 }

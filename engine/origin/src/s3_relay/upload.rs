@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_that_breaks_off_early_never_begins() {
+    async fn a_body_that_is_aborted_early_never_begins() {
         let (sender, mut upload) = plain();
         sender.send(BodyPart::Data(Bytes::from_static(b"bo"))).await.expect("it is read");
         drop(sender);
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_form_whose_file_is_not_to_be_written_has_no_end() {
+    async fn a_form_with_an_aborted_file_has_no_end() {
         let (sender, mut upload) = form(Some(11));
         sender.send(BodyPart::Data(Bytes::from_static(b"file"))).await.expect("it is read");
         drop(sender);
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_waited_for_is_sent_first() {
+    async fn the_bytes_that_begin_reads_are_sent_first() {
         let (sender, mut upload) = plain();
         for part in [&b"bo"[..], b"dy"] {
             sender.send(BodyPart::Data(Bytes::from_static(part))).await.expect("it is read");

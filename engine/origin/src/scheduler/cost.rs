@@ -40,7 +40,8 @@ impl Cost {
     /// The cost of a request of the current task. The buffers of a request body are charged to its
     /// sender.
     pub(crate) fn of(request: &OriginRequest, transport: Transport) -> Cost {
-        let received_bytes = if request.method == Method::GET { asked_bytes(request) } else { 0 };
+        let received_bytes =
+            if request.method == Method::GET { requested_bytes(request) } else { 0 };
         let sent_bytes = match &request.body {
             RequestBody::Empty => 0,
             RequestBody::Stream(stream) => stream.length.unwrap_or(UNKNOWN_BYTES),
@@ -65,7 +66,7 @@ pub(crate) fn buffer_bytes_max() -> u64 {
     }
 }
 
-fn asked_bytes(request: &OriginRequest) -> u64 {
+fn requested_bytes(request: &OriginRequest) -> u64 {
     match request.headers.get(RANGE).map(|range| parse_range(range.as_bytes())) {
         Some(RangeForm::Single(SingleRange::FromTo { first, last })) => {
             last.saturating_sub(first).saturating_add(1)

@@ -42,12 +42,12 @@ fn complete(call: &Call, named: &[CompletedPart]) -> Outcome<OriginAnswer> {
     conditions.check_write_form()?;
     let bucket = call.bucket()?;
     let upload = Upload::open(&bucket, call)?;
-    let parts = chosen(&upload, named)?;
+    let parts = listed_parts(&upload, named)?;
     let received = join(&bucket, &upload, &parts)?;
     check_size(call, received.bytes)?;
     let sidecar = sidecar_of(&upload, &parts, &received)?;
     check_checksums(call, &sidecar)?;
-    let answer = completed(call, &sidecar);
+    let response = completed(call, &sidecar);
     let content = Content { file: received.file, sidecar };
     commit(&bucket, &call.key, content, &conditions, || upload.check_is_open())?;
     let _lock = bucket.lock()?;
@@ -56,14 +56,14 @@ fn complete(call: &Call, named: &[CompletedPart]) -> Outcome<OriginAnswer> {
         tracing::warn!(%error, upload = upload.id, "cannot remove the parts of a completed \
             multipart upload; the object is stored, but the parts still use disk space");
     }
-    Ok(answer)
+    Ok(response)
 }
 
-fn chosen(upload: &Upload, named: &[CompletedPart]) -> Outcome<Vec<Part>> {
-    let there = upload.parts()?;
+fn listed_parts(upload: &Upload, named: &[CompletedPart]) -> Outcome<Vec<Part>> {
+    let stored = upload.parts()?;
     check_part_order(named)?;
     let find = |wanted: &CompletedPart| {
-        let found = there.iter().find(|part| part.number == wanted.number && wanted.fits(part));
+        let found = stored.iter().find(|part| part.number == wanted.number && wanted.fits(part));
         found.cloned().ok_or_else(|| {
             let error = S3Error::new(Code::InvalidPart)
                 .with("PartNumber", wanted.number.to_string())
@@ -84,8 +84,12 @@ impl CompletedPart {
 }
 
 fn join(bucket: &Bucket, upload: &Upload, parts: &[Part]) -> Outcome<Received> {
-    let whole: Vec<Algorithm> =
-        upload.said.algorithm().into_iter().filter(|_| upload.said.is_full_object()).collect();
+    let whole: Vec<Algorithm> = upload
+        .parameters
+        .algorithm()
+        .into_iter()
+        .filter(|_| upload.parameters.is_full_object())
+        .collect();
     let mut writer = Writer::begin(bucket, &whole)?;
     for part in parts {
         let Some(file) = if_present(File::open(upload.folder.join(&part.file)))? else {
@@ -108,23 +112,23 @@ fn sidecar_of(upload: &Upload, parts: &[Part], received: &Received) -> Outcome<S
     for part in parts {
         tags.extend(hex::decode(&part.etag).map_err(std::io::Error::other)?);
     }
-    let checksums = match upload.said.algorithm() {
-        Some(algorithm) if !upload.said.is_full_object() => composite(algorithm, parts),
+    let checksums = match upload.parameters.algorithm() {
+        Some(algorithm) if !upload.parameters.is_full_object() => composite(algorithm, parts),
         _ => received.checksums.clone(),
     };
     Ok(Sidecar {
         etag: format!("{}-{}", checksum(Algorithm::Md5, &tags).hex(), parts.len()),
-        checksum_type: upload.said.checksum_type.clone().filter(|_| !checksums.is_empty()),
+        checksum_type: upload.parameters.checksum_type.clone().filter(|_| !checksums.is_empty()),
         checksums,
-        ..upload.said.sidecar.clone()
+        ..upload.parameters.sidecar.clone()
     })
 }
 
 fn composite(algorithm: Algorithm, parts: &[Part]) -> BTreeMap<String, String> {
     let mut all = Vec::with_capacity(algorithm.digest_bytes() * parts.len());
     for part in parts {
-        let said = part.checksum.as_deref().unwrap_or_default();
-        match Checksum::parse(algorithm, said.as_bytes()) {
+        let encoded = part.checksum.as_deref().unwrap_or_default();
+        match Checksum::parse(algorithm, encoded.as_bytes()) {
             Some(sum) => all.extend_from_slice(sum.bytes()),
             None => return BTreeMap::new(),
         }
@@ -137,8 +141,9 @@ fn check_checksums(call: &Call, sidecar: &Sidecar) -> Outcome<()> {
     for (name, value) in &sidecar.checksums {
         match call.header(name)? {
             // A composite checksum may be given without the number of parts.
-            Some(said)
-                if said != value && value.split_once('-').is_none_or(|(sum, _)| sum != said) =>
+            Some(announced)
+                if announced != value
+                    && value.split_once('-').is_none_or(|(sum, _)| sum != announced) =>
             {
                 return Err(refused(Code::BadDigest));
             }

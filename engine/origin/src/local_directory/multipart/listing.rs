@@ -36,15 +36,15 @@ pub(in super::super) fn list_parts(call: &Call) -> Outcome<OriginAnswer> {
         xml.text("IsTruncated", if is_truncated { "true" } else { "false" });
         write_owner(xml);
         xml.text("StorageClass", "STANDARD");
-        xml.optional("ChecksumAlgorithm", upload.said.algorithm.as_deref());
-        xml.optional("ChecksumType", upload.said.checksum_type.as_deref());
+        xml.optional("ChecksumAlgorithm", upload.parameters.algorithm.as_deref());
+        xml.optional("ChecksumType", upload.parameters.checksum_type.as_deref());
         for part in &parts {
             xml.group("Part", |xml| {
                 xml.text("PartNumber", &part.number.to_string());
                 xml.text("LastModified", &iso(UnixMillis(part.modified_ms)));
                 xml.text("ETag", &format!("\"{}\"", part.etag));
                 xml.text("Size", &part.bytes.to_string());
-                if let Some(algorithm) = upload.said.algorithm() {
+                if let Some(algorithm) = upload.parameters.algorithm() {
                     xml.optional(&xml_name(algorithm), part.checksum.as_deref());
                 }
             });
@@ -82,7 +82,7 @@ pub(in super::super) fn list_uploads(call: &Call) -> Outcome<OriginAnswer> {
         xml.text("KeyMarker", &encoded_name(marker.0, encodes));
         xml.text("UploadIdMarker", marker.1);
         if let Some(last) = uploads.last().filter(|_| is_truncated) {
-            xml.text("NextKeyMarker", &encoded_name(&last.said.key, encodes));
+            xml.text("NextKeyMarker", &encoded_name(&last.parameters.key, encodes));
             xml.text("NextUploadIdMarker", &last.id);
         }
         xml.text("Prefix", &encoded_name(call.parameter("prefix").unwrap_or_default(), encodes));
@@ -97,11 +97,11 @@ pub(in super::super) fn list_uploads(call: &Call) -> Outcome<OriginAnswer> {
 }
 
 fn write_upload(xml: &mut XmlWriter, upload: &Upload, encodes: bool) {
-    xml.text("Key", &encoded_name(&upload.said.key, encodes));
+    xml.text("Key", &encoded_name(&upload.parameters.key, encodes));
     xml.text("UploadId", &upload.id);
     write_owner(xml);
     xml.text("StorageClass", "STANDARD");
-    xml.text("Initiated", &iso(UnixMillis(upload.said.initiated_ms)));
+    xml.text("Initiated", &iso(UnixMillis(upload.parameters.initiated_ms)));
 }
 
 fn wanted_uploads(call: &Call, marker: (&str, &str)) -> Outcome<Vec<Upload>> {
@@ -113,10 +113,12 @@ fn wanted_uploads(call: &Call, marker: (&str, &str)) -> Outcome<Vec<Upload>> {
         uploads.extend(Upload::find(&bucket, &id)?);
     }
     let is_behind = |upload: &Upload| match marker {
-        (key, "") => upload.said.key.as_str() > key,
-        (key, id) => (upload.said.key.as_str(), upload.id.as_str()) > (key, id),
+        (key, "") => upload.parameters.key.as_str() > key,
+        (key, id) => (upload.parameters.key.as_str(), upload.id.as_str()) > (key, id),
     };
-    uploads.retain(|upload| upload.said.key.starts_with(prefix) && is_behind(upload));
-    uploads.sort_by(|one, other| (&one.said.key, &one.id).cmp(&(&other.said.key, &other.id)));
+    uploads.retain(|upload| upload.parameters.key.starts_with(prefix) && is_behind(upload));
+    uploads.sort_by(|one, other| {
+        (&one.parameters.key, &one.id).cmp(&(&other.parameters.key, &other.id))
+    });
     Ok(uploads)
 }

@@ -56,26 +56,26 @@ pub(in super::super) async fn upload_part(call: Call, body: RequestBody) -> Outc
         Ok((call, bucket, upload))
     })
     .await?;
-    let algorithm = upload.said.algorithm();
+    let algorithm = upload.parameters.algorithm();
     expected.also(algorithm);
     let received = receive(&bucket, body, expected).await?;
-    blocking(move || keep(&call, &bucket, &upload, received, number)).await
+    blocking(move || store_part(&call, &bucket, &upload, received, number)).await
 }
 
-fn keep(
+fn store_part(
     call: &Call,
     bucket: &Bucket,
     upload: &Upload,
     received: Received,
     number: u32,
 ) -> Outcome<OriginAnswer> {
-    let answer = received_answer(&received)?;
+    let response = part_response(&received)?;
     let part = Part {
         number,
         etag: received.md5.hex(),
         bytes: received.bytes,
         modified_ms: call.clock.wall().0,
-        checksum: checksum_of(&received, upload.said.algorithm()),
+        checksum: checksum_of(&received, upload.parameters.algorithm()),
         file: unique_name(),
     };
     let _lock = bucket.lock()?;
@@ -88,14 +88,14 @@ fn keep(
     if let Some(old) = old {
         if_present(fs::remove_file(upload.folder.join(old.file)))?;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 fn checksum_of(received: &Received, algorithm: Option<Algorithm>) -> Option<String> {
     received.checksums.get(algorithm?.header_name()).cloned()
 }
 
-fn received_answer(received: &Received) -> Outcome<OriginAnswer> {
+fn part_response(received: &Received) -> Outcome<OriginAnswer> {
     let mut headers = HeaderMap::new();
     headers.insert(ETAG, quoted(&received.md5.hex())?);
     for (name, value) in &received.checksums {

@@ -26,7 +26,7 @@ const UPLOAD_ID_BYTES: usize = 32;
 
 /// The parameters of CreateMultipartUpload, stored as `upload.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Said {
+pub(super) struct UploadParameters {
     pub(super) key: String,
     pub(super) initiated_ms: u64,
     pub(super) sidecar: Sidecar,
@@ -35,7 +35,7 @@ pub(super) struct Said {
     pub(super) checksum_type: Option<String>,
 }
 
-impl Said {
+impl UploadParameters {
     /// The algorithm of all parts' checksums.
     pub(super) fn algorithm(&self) -> Option<Algorithm> {
         self.algorithm.as_deref().and_then(algorithm_named)
@@ -52,7 +52,7 @@ impl Said {
 pub(super) struct Upload {
     pub(super) id: String,
     pub(super) folder: PathBuf,
-    pub(super) said: Said,
+    pub(super) parameters: UploadParameters,
 }
 
 impl Upload {
@@ -60,7 +60,7 @@ impl Upload {
     pub(super) fn open(bucket: &Bucket, call: &Call) -> Outcome<Upload> {
         let id = call.parameter("uploadId").unwrap_or_default();
         match Upload::find(bucket, id)? {
-            Some(upload) if upload.said.key == call.key => Ok(upload),
+            Some(upload) if upload.parameters.key == call.key => Ok(upload),
             _ => Err(refused(Code::NoSuchUpload)),
         }
     }
@@ -72,9 +72,11 @@ impl Upload {
             return Ok(None);
         }
         let folder = uploads_folder(bucket).join(id);
-        let Some(said) = if_present(fs::read(folder.join("upload.json")))? else { return Ok(None) };
-        let said = serde_json::from_slice(&said).map_err(io::Error::other)?;
-        Ok(Some(Upload { id: id.to_owned(), folder, said }))
+        let Some(parameters) = if_present(fs::read(folder.join("upload.json")))? else {
+            return Ok(None);
+        };
+        let parameters = serde_json::from_slice(&parameters).map_err(io::Error::other)?;
+        Ok(Some(Upload { id: id.to_owned(), folder, parameters }))
     }
 
     /// Fails if the upload has been completed or aborted. The result stays valid only under the
@@ -128,8 +130,8 @@ pub(in super::super) fn create_upload(call: &Call) -> Outcome<OriginAnswer> {
     call.allow_parameters(&["uploads"])?;
     call.allow_headers(&WRITE_HEADERS)?;
     let bucket = call.bucket()?;
-    let algorithm = asked_algorithm(call)?;
-    let said = Said {
+    let algorithm = requested_algorithm(call)?;
+    let parameters = UploadParameters {
         key: call.key.clone(),
         initiated_ms: call.clock.wall().0,
         sidecar: describe(call)?,
@@ -139,19 +141,19 @@ pub(in super::super) fn create_upload(call: &Call) -> Outcome<OriginAnswer> {
     let id = unique_name();
     let folder = uploads_folder(&bucket).join(&id);
     make_folders(bucket.folder(), &folder)?;
-    let text = serde_json::to_vec(&said).expect("strings and maps of them are always JSON");
+    let text = serde_json::to_vec(&parameters).expect("strings and maps of them are always JSON");
     bucket.write_whole(&folder.join("upload.json"), &text)?;
 
-    let mut answer = initiated(call, &id);
-    answer.headers.extend(checksum_headers(&said));
-    Ok(answer)
+    let mut response = initiated(call, &id);
+    response.headers.extend(checksum_headers(&parameters));
+    Ok(response)
 }
 
-fn checksum_headers(said: &Said) -> HeaderMap {
+fn checksum_headers(parameters: &UploadParameters) -> HeaderMap {
     let mut headers = HeaderMap::new();
     let pairs = [
-        ("x-amz-checksum-algorithm", &said.algorithm),
-        ("x-amz-checksum-type", &said.checksum_type),
+        ("x-amz-checksum-algorithm", &parameters.algorithm),
+        ("x-amz-checksum-type", &parameters.checksum_type),
     ];
     for (name, value) in pairs {
         if let Some(value) = value {
@@ -161,7 +163,7 @@ fn checksum_headers(said: &Said) -> HeaderMap {
     headers
 }
 
-fn asked_algorithm(call: &Call) -> Outcome<Option<Algorithm>> {
+fn requested_algorithm(call: &Call) -> Outcome<Option<Algorithm>> {
     let Some(name) = call.header("x-amz-checksum-algorithm")? else { return Ok(None) };
     algorithm_named(name).map(Some).ok_or_else(|| {
         let message = format!("unknown x-amz-checksum-algorithm {name:?}");

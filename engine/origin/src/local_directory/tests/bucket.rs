@@ -6,28 +6,28 @@ use nilas_base::Clock;
 
 use super::{LocalDirectory, Place};
 use crate::Origin;
-use crate::question::{ask, get, put};
+use crate::test_request::{ask, get, put};
 
 #[tokio::test]
 async fn buckets_are_made_listed_and_removed() {
     let place = Place::with_bucket().await;
     ask("HEAD", "/lake").expect(&place.origin, 200).await;
     ask("HEAD", "/none").expect(&place.origin, 404).await;
-    let told = ask("PUT", "/lake").expect(&place.origin, 409).await;
-    assert_eq!(told.element("Code"), "BucketAlreadyOwnedByYou");
+    let response = ask("PUT", "/lake").expect(&place.origin, 409).await;
+    assert_eq!(response.element("Code"), "BucketAlreadyOwnedByYou");
     for name in ["UPPER", "ab", ".nilas", "a..b", "1.2.3.4", "-ab", "under_score"] {
-        let told = ask("PUT", &format!("/{name}")).expect(&place.origin, 400).await;
-        assert_eq!(told.element("Code"), "InvalidBucketName", "{name}");
+        let response = ask("PUT", &format!("/{name}")).expect(&place.origin, 400).await;
+        assert_eq!(response.element("Code"), "InvalidBucketName", "{name}");
     }
     fs::write(place.folder.path().join("a-file"), "x").expect("written");
     ask("PUT", "/another").body("<CreateBucketConfiguration/>").expect(&place.origin, 200).await;
     assert_eq!(get("/").expect(&place.origin, 200).await.elements("Name"), ["another", "lake"]);
-    let told = get("/lake?location").expect(&place.origin, 200).await;
-    assert!(told.text().contains("LocationConstraint"));
+    let response = get("/lake?location").expect(&place.origin, 200).await;
+    assert!(response.text().contains("LocationConstraint"));
 
     put("/lake/a/b", "x").expect(&place.origin, 200).await;
-    let told = ask("DELETE", "/lake").expect(&place.origin, 409).await;
-    assert_eq!(told.element("Code"), "BucketNotEmpty");
+    let response = ask("DELETE", "/lake").expect(&place.origin, 409).await;
+    assert_eq!(response.element("Code"), "BucketNotEmpty");
     ask("DELETE", "/lake/a/b").expect(&place.origin, 204).await;
     ask("DELETE", "/lake").expect(&place.origin, 204).await;
     ask("DELETE", "/lake").expect(&place.origin, 404).await;
@@ -35,7 +35,7 @@ async fn buckets_are_made_listed_and_removed() {
 }
 
 #[tokio::test]
-async fn a_bucket_with_files_that_are_no_objects_is_not_removed() {
+async fn a_bucket_with_non_object_files_is_not_removed() {
     let place = Place::with_bucket().await;
     fs::create_dir_all(place.bucket_folder().join("x")).expect("made");
     fs::write(place.bucket_folder().join("x/bad^name"), "precious").expect("written");
@@ -44,7 +44,7 @@ async fn a_bucket_with_files_that_are_no_objects_is_not_removed() {
 }
 
 #[test]
-fn a_directory_that_cannot_be_used_is_refused_with_the_cure() {
+fn an_unusable_directory_is_refused_with_the_fix() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let open = |path: &std::path::Path| {
         LocalDirectory::open(path, Clock::system()).expect_err("it cannot be used")
@@ -59,7 +59,7 @@ fn a_directory_that_cannot_be_used_is_refused_with_the_cure() {
 }
 
 #[tokio::test]
-async fn a_probe_says_what_is_there() {
+async fn a_probe_reports_whether_the_bucket_exists() {
     let place = Place::with_bucket().await;
     let probe = |bucket: &str| std::sync::Arc::clone(&place.origin).probe(Some(bucket.to_owned()));
     assert!(probe("lake").await.expect("it is there").contains("contains the bucket"));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Place;
-use crate::question::{ask, get, put};
+use crate::test_request::{ask, get, put};
 
 const ETAG: &str = "\"9dd4e461268c8034f5c8564e155c67a6\"";
 
@@ -21,11 +21,11 @@ async fn conditional_reads_give_304_and_412() {
         ("if-modified-since", "Sat, 01 Jan 2000 00:00:00 GMT", 200),
         ("if-unmodified-since", "Sat, 01 Jan 2000 00:00:00 GMT", 412),
     ] {
-        let told = get("/lake/k").header(name, value).expect(&place.origin, status).await;
+        let response = get("/lake/k").header(name, value).expect(&place.origin, status).await;
         match status {
-            304 => assert_eq!((told.header("etag"), told.body.len()), (ETAG, 0)),
-            412 => assert_eq!(told.element("Code"), "PreconditionFailed"),
-            _ => assert_eq!(told.text(), "x"),
+            304 => assert_eq!((response.header("etag"), response.body.len()), (ETAG, 0)),
+            412 => assert_eq!(response.element("Code"), "PreconditionFailed"),
+            _ => assert_eq!(response.text(), "x"),
         }
         ask("HEAD", "/lake/k").header(name, value).expect(&place.origin, status).await;
     }
@@ -43,11 +43,12 @@ async fn if_range_gives_the_whole_of_another_version() {
 #[tokio::test]
 async fn conditional_writes_are_enforced() {
     let place = Place::with_bucket().await;
-    let told = put("/lake/k", "x").header("if-match", ETAG).expect(&place.origin, 404).await;
-    assert_eq!(told.element("Code"), "NoSuchKey");
+    let response = put("/lake/k", "x").header("if-match", ETAG).expect(&place.origin, 404).await;
+    assert_eq!(response.element("Code"), "NoSuchKey");
     put("/lake/k", "x").header("if-none-match", "*").expect(&place.origin, 200).await;
-    let told = put("/lake/k", "y").header("if-none-match", "*").expect(&place.origin, 412).await;
-    assert_eq!(told.element("Code"), "PreconditionFailed");
+    let response =
+        put("/lake/k", "y").header("if-none-match", "*").expect(&place.origin, 412).await;
+    assert_eq!(response.element("Code"), "PreconditionFailed");
     put("/lake/k", "y").header("if-match", "\"other\"").expect(&place.origin, 412).await;
     assert_eq!(get("/lake/k").expect(&place.origin, 200).await.text(), "x");
     ask("DELETE", "/lake/k").header("if-match", "\"other\"").expect(&place.origin, 412).await;
@@ -69,8 +70,8 @@ async fn of_racing_writers_exactly_one_creates_the_object() {
             let (origin, target) = (Arc::clone(origin), target.clone());
             racers.spawn(async move {
                 let body = format!("racer {racer}");
-                let question = put(&target, body.clone()).header("if-none-match", "*");
-                (body, question.tell(&origin).await.expect("an answer").status)
+                let test_request = put(&target, body.clone()).header("if-none-match", "*");
+                (body, test_request.fetch_whole(&origin).await.expect("an answer").status)
             });
         }
         let answers = racers.join_all().await;
@@ -83,7 +84,7 @@ async fn of_racing_writers_exactly_one_creates_the_object() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_never_sees_one_version_under_anothers_name() {
+async fn a_reader_never_sees_one_version_with_another_etag() {
     let place = Place::with_bucket().await;
     let write =
         |number: u32| put("/lake/k", vec![b'a' + (number % 26) as u8; 3000 + number as usize]);
@@ -99,9 +100,10 @@ async fn a_reader_never_sees_one_version_under_anothers_name() {
         })
     };
     while !writer.is_finished() {
-        let told = get("/lake/k").expect(&place.origin, 200).await;
-        let digest = nilas_net::checksum::checksum(nilas_net::checksum::Algorithm::Md5, &told.body);
-        assert_eq!(told.header("etag"), format!("\"{}\"", digest.hex()));
+        let response = get("/lake/k").expect(&place.origin, 200).await;
+        let digest =
+            nilas_net::checksum::checksum(nilas_net::checksum::Algorithm::Md5, &response.body);
+        assert_eq!(response.header("etag"), format!("\"{}\"", digest.hex()));
     }
     writer.await.expect("the writer went through");
 }

@@ -1,19 +1,19 @@
 //! CopyObject.
 
 use super::Place;
-use crate::question::{ask, get, put};
+use crate::test_request::{ask, get, put};
 
 #[tokio::test]
 async fn a_copy_has_the_bytes_and_the_metadata() {
     let place = Place::with_bucket().await;
     put("/lake/a%2Bb", "x").header("x-amz-meta-m", "1").expect(&place.origin, 200).await;
-    let told = ask("PUT", "/lake/copy")
+    let response = ask("PUT", "/lake/copy")
         .header("x-amz-copy-source", "/lake/a%2Bb")
         .expect(&place.origin, 200)
         .await;
-    assert_eq!(told.element("ETag"), "&quot;9dd4e461268c8034f5c8564e155c67a6&quot;");
-    let told = get("/lake/copy").expect(&place.origin, 200).await;
-    assert_eq!((told.text().as_str(), told.header("x-amz-meta-m")), ("x", "1"));
+    assert_eq!(response.element("ETag"), "&quot;9dd4e461268c8034f5c8564e155c67a6&quot;");
+    let response = get("/lake/copy").expect(&place.origin, 200).await;
+    assert_eq!((response.text().as_str(), response.header("x-amz-meta-m")), ("x", "1"));
 }
 
 #[tokio::test]
@@ -21,16 +21,16 @@ async fn metadata_is_replaced_on_request() {
     let place = Place::with_bucket().await;
     put("/lake/k", "x").header("x-amz-meta-m", "1").expect(&place.origin, 200).await;
     let onto_itself = || ask("PUT", "/lake/k").header("x-amz-copy-source", "lake/k");
-    let told = onto_itself().expect(&place.origin, 400).await;
-    assert_eq!(told.element("Code"), "InvalidRequest");
+    let response = onto_itself().expect(&place.origin, 400).await;
+    assert_eq!(response.element("Code"), "InvalidRequest");
     onto_itself()
         .header("x-amz-metadata-directive", "REPLACE")
         .header("x-amz-meta-n", "2")
         .expect(&place.origin, 200)
         .await;
-    let told = get("/lake/k").expect(&place.origin, 200).await;
-    assert_eq!((told.header("x-amz-meta-m"), told.header("x-amz-meta-n")), ("", "2"));
-    assert_eq!(told.text(), "x");
+    let response = get("/lake/k").expect(&place.origin, 200).await;
+    assert_eq!((response.header("x-amz-meta-m"), response.header("x-amz-meta-n")), ("", "2"));
+    assert_eq!(response.text(), "x");
 }
 
 #[tokio::test]
@@ -52,7 +52,7 @@ async fn conditions_on_the_source_are_enforced() {
 }
 
 #[tokio::test]
-async fn a_copy_of_nothing_is_refused() {
+async fn a_copy_of_a_missing_source_is_refused() {
     let place = Place::with_bucket().await;
     for (source, status, code) in [
         ("lake/none", 404, "NoSuchKey"),
@@ -61,9 +61,9 @@ async fn a_copy_of_nothing_is_refused() {
         ("../lake/k", 404, "NoSuchBucket"),
         ("lake/k?versionId=3", 501, "NotImplemented"),
     ] {
-        let told = ask("PUT", "/lake/copy")
+        let response = ask("PUT", "/lake/copy")
             .header("x-amz-copy-source", source)
             .expect(&place.origin, status);
-        assert_eq!(told.await.element("Code"), code, "{source}");
+        assert_eq!(response.await.element("Code"), code, "{source}");
     }
 }

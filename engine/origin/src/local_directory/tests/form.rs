@@ -3,7 +3,7 @@
 use nilas_net::form::{FormParsed, FormRewrite, LengthRange, parse_form};
 
 use super::Place;
-use crate::question::{Told, ask, get};
+use crate::test_request::{TestResponse, ask, get};
 use crate::{BodyFraming, BodyPart, OriginForm};
 
 /// A form with these fields, as the node forwards it.
@@ -21,7 +21,7 @@ fn form(fields: &[(&str, &str)]) -> OriginForm {
     OriginForm { form, rest_bytes: None }
 }
 
-async fn post(place: &Place, fields: &[(&str, &str)], status: u16) -> Told {
+async fn post(place: &Place, fields: &[(&str, &str)], status: u16) -> TestResponse {
     let framing = BodyFraming::Form(Box::new(form(fields)));
     let parts = vec![BodyPart::Data("hello".into()), BodyPart::End];
     ask("POST", "/lake").parts(None, framing, parts).expect(&place.origin, status).await
@@ -71,7 +71,7 @@ async fn a_form_is_answered_as_it_asks() {
 }
 
 #[tokio::test]
-async fn what_this_origin_does_not_do_is_said_and_nothing_is_written() {
+async fn an_unsupported_form_is_refused_and_writes_nothing() {
     let place = Place::with_bucket().await;
     for (name, value, status) in [
         ("tagging", "<Tagging/>", 501),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Place;
 use crate::Origin;
-use crate::question::{Told, get, put};
+use crate::test_request::{TestResponse, get, put};
 
 async fn filled(keys: &[&str]) -> Place {
     let place = Place::with_bucket().await;
@@ -14,7 +14,7 @@ async fn filled(keys: &[&str]) -> Place {
     place
 }
 
-async fn list(origin: &Arc<dyn Origin>, query: &str) -> Told {
+async fn list(origin: &Arc<dyn Origin>, query: &str) -> TestResponse {
     get(&format!("/lake?{query}")).expect(origin, 200).await
 }
 
@@ -25,10 +25,10 @@ async fn keys_come_in_the_order_of_their_bytes() {
     let place = filled(&TREE).await;
     assert_eq!(list(&place.origin, "").await.elements("Key"), TREE);
     assert_eq!(list(&place.origin, "list-type=2").await.elements("Key"), TREE);
-    let told = list(&place.origin, "prefix=a/2").await;
-    assert_eq!(told.elements("Key"), ["a/2/x", "a/2/y"]);
-    assert_eq!(told.elements("Size"), ["5", "5"]);
-    assert_eq!(told.elements("StorageClass"), ["STANDARD"; 2]);
+    let response = list(&place.origin, "prefix=a/2").await;
+    assert_eq!(response.elements("Key"), ["a/2/x", "a/2/y"]);
+    assert_eq!(response.elements("Size"), ["5", "5"]);
+    assert_eq!(response.elements("StorageClass"), ["STANDARD"; 2]);
 }
 
 #[tokio::test]
@@ -42,13 +42,17 @@ async fn a_delimiter_rolls_keys_up() {
         ("delimiter=2/", vec!["a", "a-b", "a/1", "b/1", "c", "c/"], vec!["a/2/"]),
         ("delimiter=/&prefix=none", vec![], vec![]),
     ] {
-        let told = list(&place.origin, query).await;
-        let found: Vec<String> = told
+        let response = list(&place.origin, query).await;
+        let found: Vec<String> = response
             .elements("CommonPrefixes")
             .iter()
             .map(|text| text.replace("<Prefix>", "").replace("</Prefix>", ""))
             .collect();
-        assert_eq!((told.elements("Key"), found), (strings(&keys), strings(&prefixes)), "{query}");
+        assert_eq!(
+            (response.elements("Key"), found),
+            (strings(&keys), strings(&prefixes)),
+            "{query}"
+        );
     }
 }
 
@@ -80,14 +84,14 @@ async fn read_v2(place: &Place, page_max: usize, delimiter: &str) -> Vec<String>
     let (mut entries, mut token) = (Vec::new(), String::new());
     loop {
         let query = format!("list-type=2&max-keys={page_max}{delimiter}{token}");
-        let told = list(&place.origin, &query).await;
-        let found = [told.elements("Key"), told.elements("CommonPrefixes")].concat();
+        let response = list(&place.origin, &query).await;
+        let found = [response.elements("Key"), response.elements("CommonPrefixes")].concat();
         assert!(found.len() <= page_max);
-        assert_eq!(told.element("KeyCount"), found.len().to_string());
+        assert_eq!(response.element("KeyCount"), found.len().to_string());
         entries.extend(found);
-        match told.element("IsTruncated").as_str() {
+        match response.element("IsTruncated").as_str() {
             "true" => {
-                token = format!("&continuation-token={}", told.element("NextContinuationToken"))
+                token = format!("&continuation-token={}", response.element("NextContinuationToken"))
             }
             _ => return entries,
         }
@@ -98,27 +102,30 @@ async fn read_v1(place: &Place, page_max: usize, delimiter: &str) -> Vec<String>
     let (mut entries, mut marker) = (Vec::new(), String::new());
     loop {
         let query = format!("max-keys={page_max}{delimiter}&marker={marker}");
-        let told = list(&place.origin, &query).await;
-        entries.extend([told.elements("Key"), told.elements("CommonPrefixes")].concat());
-        if told.element("IsTruncated") != "true" {
+        let response = list(&place.origin, &query).await;
+        entries.extend([response.elements("Key"), response.elements("CommonPrefixes")].concat());
+        if response.element("IsTruncated") != "true" {
             return entries;
         }
         // Without a delimiter, S3 returns no NextMarker, and the client continues from the last
         // key.
-        let last = || told.elements("Key").pop().expect("a page that is cut off is not empty");
-        marker = told.elements("NextMarker").pop().unwrap_or_else(last);
+        let last = || response.elements("Key").pop().expect("a page that is cut off is not empty");
+        marker = response.elements("NextMarker").pop().unwrap_or_else(last);
     }
 }
 
 #[tokio::test]
 async fn start_after_and_limits_are_kept() {
     let place = filled(&TREE).await;
-    let told = list(&place.origin, "list-type=2&start-after=a/2/x").await;
-    assert_eq!(told.elements("Key"), ["a/2/y", "b/1", "c", "c/"]);
-    let told = list(&place.origin, "max-keys=0").await;
-    assert_eq!((told.elements("Key").len(), told.element("IsTruncated").as_str()), (0, "false"));
-    let told = get("/lake?max-keys=many").expect(&place.origin, 400).await;
-    assert_eq!(told.element("Code"), "InvalidArgument");
+    let response = list(&place.origin, "list-type=2&start-after=a/2/x").await;
+    assert_eq!(response.elements("Key"), ["a/2/y", "b/1", "c", "c/"]);
+    let response = list(&place.origin, "max-keys=0").await;
+    assert_eq!(
+        (response.elements("Key").len(), response.element("IsTruncated").as_str()),
+        (0, "false")
+    );
+    let response = get("/lake?max-keys=many").expect(&place.origin, 400).await;
+    assert_eq!(response.element("Code"), "InvalidArgument");
     get("/lake?list-type=2&continuation-token=%21").expect(&place.origin, 400).await;
     get("/lake?list-type=3").expect(&place.origin, 400).await;
     get("/none").expect(&place.origin, 404).await;
@@ -127,13 +134,13 @@ async fn start_after_and_limits_are_kept() {
 #[tokio::test]
 async fn url_encoded_names_are_echoed_and_encoded_once() {
     let place = filled(&["a%20b%2Bc%25", "line%0Aend", "%E2%98%83"]).await;
-    let told = list(&place.origin, "encoding-type=url&prefix=a%20b").await;
-    assert_eq!(told.element("EncodingType"), "url");
+    let response = list(&place.origin, "encoding-type=url&prefix=a%20b").await;
+    assert_eq!(response.element("EncodingType"), "url");
     assert_eq!(
-        (told.element("Prefix").as_str(), told.element("Key").as_str()),
+        (response.element("Prefix").as_str(), response.element("Key").as_str()),
         ("a%20b", "a%20b%2Bc%25")
     );
-    let told = list(&place.origin, "").await;
-    assert_eq!(told.elements("Key"), ["a b+c%", "line&#xA;end", "\u{2603}"]);
-    assert!(told.elements("EncodingType").is_empty());
+    let response = list(&place.origin, "").await;
+    assert_eq!(response.elements("Key"), ["a b+c%", "line&#xA;end", "\u{2603}"]);
+    assert!(response.elements("EncodingType").is_empty());
 }

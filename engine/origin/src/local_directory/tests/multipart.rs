@@ -7,7 +7,7 @@ use nilas_net::checksum::{Algorithm, checksum};
 
 use super::super::key_path::HIDDEN_FOLDER;
 use super::{Place, visible};
-use crate::question::{Told, ask, get, put};
+use crate::test_request::{TestResponse, ask, get, put};
 
 const PART: usize = 5 * 1024 * 1024;
 
@@ -25,7 +25,7 @@ async fn part(place: &Place, target: &str, id: &str, number: u32, body: Vec<u8>)
     put(&target, body).expect(&place.origin, 200).await.header("etag").to_owned()
 }
 
-async fn complete(place: &Place, target: &str, parts: &[(u32, &str)], status: u16) -> Told {
+async fn complete(place: &Place, target: &str, parts: &[(u32, &str)], status: u16) -> TestResponse {
     ask("POST", target).body(list(parts)).expect(&place.origin, status).await
 }
 
@@ -46,27 +46,27 @@ async fn parts_become_one_object_with_s3s_etag() {
     let last = part(&place, "/lake/k", &id, 7, vec![b'z'; 9]).await;
     get("/lake/k").expect(&place.origin, 404).await;
 
-    let told = get(&format!("/lake/k?uploadId={id}")).expect(&place.origin, 200).await;
-    assert_eq!(told.elements("PartNumber"), ["1", "7"]);
-    assert_eq!(told.elements("Size"), [PART.to_string(), "9".to_owned()]);
+    let response = get(&format!("/lake/k?uploadId={id}")).expect(&place.origin, 200).await;
+    assert_eq!(response.elements("PartNumber"), ["1", "7"]);
+    assert_eq!(response.elements("Size"), [PART.to_string(), "9".to_owned()]);
     let target = format!("/lake/k?uploadId={id}");
-    let told = complete(&place, &target, &[(1, &first), (7, &stale)], 400).await;
-    assert_eq!(told.element("Code"), "InvalidPart");
-    let told = complete(&place, &target, &[(7, &last), (1, &first)], 400).await;
-    assert_eq!(told.element("Code"), "InvalidPartOrder");
+    let response = complete(&place, &target, &[(1, &first), (7, &stale)], 400).await;
+    assert_eq!(response.element("Code"), "InvalidPart");
+    let response = complete(&place, &target, &[(7, &last), (1, &first)], 400).await;
+    assert_eq!(response.element("Code"), "InvalidPartOrder");
 
     complete(&place, &target, &[(1, &first), (7, &last)], 200).await;
     let md5 = |body: &[u8]| checksum(Algorithm::Md5, body).bytes().to_vec();
     let sums = [md5(&vec![b'x'; PART]), md5(&[b'z'; 9])].concat();
     let etag = format!("\"{}-2\"", checksum(Algorithm::Md5, &sums).hex());
-    let told = get("/lake/k").expect(&place.origin, 200).await;
-    assert_eq!((told.header("etag"), told.header("x-amz-meta-m")), (&*etag, "1"));
-    assert_eq!(told.header("content-type"), "a/b");
-    assert_eq!(told.body.len(), PART + 9);
-    assert!(told.body.ends_with(b"xzzzzzzzzz"));
+    let response = get("/lake/k").expect(&place.origin, 200).await;
+    assert_eq!((response.header("etag"), response.header("x-amz-meta-m")), (&*etag, "1"));
+    assert_eq!(response.header("content-type"), "a/b");
+    assert_eq!(response.body.len(), PART + 9);
+    assert!(response.body.ends_with(b"xzzzzzzzzz"));
 
-    let told = complete(&place, &target, &[(1, &first)], 404).await;
-    assert_eq!(told.element("Code"), "NoSuchUpload");
+    let response = complete(&place, &target, &[(1, &first)], 404).await;
+    assert_eq!(response.element("Code"), "NoSuchUpload");
     assert_eq!(visible(&place.bucket_folder().join(".nilas/uploads")), [""; 0]);
     assert_eq!(visible(&place.bucket_folder().join(".nilas/temporary")), [""; 0]);
 }
@@ -78,8 +78,8 @@ async fn a_small_part_before_the_last_is_refused() {
     let one = part(&place, "/lake/k", &id, 1, b"small".to_vec()).await;
     let two = part(&place, "/lake/k", &id, 2, b"last".to_vec()).await;
     let target = format!("/lake/k?uploadId={id}");
-    let told = complete(&place, &target, &[(1, &one), (2, &two)], 400).await;
-    assert_eq!(told.element("Code"), "EntityTooSmall");
+    let response = complete(&place, &target, &[(1, &one), (2, &two)], 400).await;
+    assert_eq!(response.element("Code"), "EntityTooSmall");
     complete(&place, &target, &[(2, &two)], 200).await;
     assert_eq!(get("/lake/k").expect(&place.origin, 200).await.text(), "last");
 }
@@ -92,12 +92,13 @@ async fn an_aborted_upload_is_gone() {
     let target = format!("/lake/k?uploadId={id}");
     ask("DELETE", &target).expect(&place.origin, 204).await;
     ask("DELETE", &target).expect(&place.origin, 404).await;
-    let told = put(&format!("/lake/k?partNumber=1&uploadId={id}"), "x").expect(&place.origin, 404);
-    assert_eq!(told.await.element("Code"), "NoSuchUpload");
+    let response =
+        put(&format!("/lake/k?partNumber=1&uploadId={id}"), "x").expect(&place.origin, 404);
+    assert_eq!(response.await.element("Code"), "NoSuchUpload");
     for odd in ["", "..", "../../x", "zz", &"a".repeat(300)] {
-        let told =
+        let response =
             put(&format!("/lake/k?partNumber=1&uploadId={odd}"), "x").expect(&place.origin, 404);
-        assert_eq!(told.await.element("Code"), "NoSuchUpload", "{odd:?}");
+        assert_eq!(response.await.element("Code"), "NoSuchUpload", "{odd:?}");
     }
     let other = create(&place, "/lake/k").await;
     put(&format!("/lake/other?partNumber=1&uploadId={other}"), "x")
@@ -124,17 +125,17 @@ async fn uploads_under_way_are_listed_in_pages() {
     let mut marker = String::new();
     loop {
         let target = format!("/lake?uploads&max-uploads=1{marker}");
-        let told = get(&target).expect(&place.origin, 200).await;
-        found.extend(told.elements("Key").into_iter().zip(told.elements("UploadId")));
-        if told.element("IsTruncated") != "true" {
+        let response = get(&target).expect(&place.origin, 200).await;
+        found.extend(response.elements("Key").into_iter().zip(response.elements("UploadId")));
+        if response.element("IsTruncated") != "true" {
             break;
         }
-        let (key, id) = (told.element("NextKeyMarker"), told.element("NextUploadIdMarker"));
+        let (key, id) = (response.element("NextKeyMarker"), response.element("NextUploadIdMarker"));
         marker = format!("&key-marker={key}&upload-id-marker={id}");
     }
     assert_eq!(found, made);
-    let told = get("/lake?uploads&prefix=a/").expect(&place.origin, 200).await;
-    assert_eq!(told.elements("Key"), ["a/1", "a/1"]);
+    let response = get("/lake?uploads&prefix=a/").expect(&place.origin, 200).await;
+    assert_eq!(response.elements("Key"), ["a/1", "a/1"]);
 }
 
 #[tokio::test]
@@ -144,8 +145,8 @@ async fn a_conditional_completion_is_enforced() {
     let etag = part(&place, "/lake/k", &id, 1, b"x".to_vec()).await;
     put("/lake/k", "first").expect(&place.origin, 200).await;
     let target = format!("/lake/k?uploadId={id}");
-    let question = ask("POST", &target).header("if-none-match", "*").body(list(&[(1, &etag)]));
-    assert_eq!(question.expect(&place.origin, 412).await.element("Code"), "PreconditionFailed");
+    let test_request = ask("POST", &target).header("if-none-match", "*").body(list(&[(1, &etag)]));
+    assert_eq!(test_request.expect(&place.origin, 412).await.element("Code"), "PreconditionFailed");
     complete(&place, &target, &[(1, &etag)], 200).await;
     assert_eq!(get("/lake/k").expect(&place.origin, 200).await.text(), "x");
 }
@@ -169,7 +170,7 @@ async fn checksums_of_parts_make_that_of_the_whole() {
         let first = part(&place, "/lake/k", &id, 1, one.clone()).await;
         let second = part(&place, "/lake/k", &id, 2, two.clone()).await;
         let target = format!("/lake/k?uploadId={id}");
-        let told = complete(&place, &target, &[(1, &first), (2, &second)], 200).await;
+        let response = complete(&place, &target, &[(1, &first), (2, &second)], 200).await;
         let whole = [one.clone(), two.clone()].concat();
         let sums = [checksum(algorithm, &one), checksum(algorithm, &two)];
         let sums: Vec<u8> = sums.iter().flat_map(|sum| sum.bytes().to_vec()).collect();
@@ -177,12 +178,12 @@ async fn checksums_of_parts_make_that_of_the_whole() {
             "COMPOSITE" => format!("{}-2", checksum(algorithm, &sums).base64()),
             _ => checksum(algorithm, &whole).base64(),
         };
-        assert_eq!(told.element(&format!("Checksum{}", algorithm.name())), expected, "{kind}");
-        let told =
+        assert_eq!(response.element(&format!("Checksum{}", algorithm.name())), expected, "{kind}");
+        let response =
             get("/lake/k").header("x-amz-checksum-mode", "enabled").expect(&place.origin, 200);
-        let told = told.await;
-        assert_eq!(told.header(algorithm.header_name()), expected);
-        assert_eq!(told.header("x-amz-checksum-type"), kind);
+        let response = response.await;
+        assert_eq!(response.header(algorithm.header_name()), expected);
+        assert_eq!(response.header("x-amz-checksum-type"), kind);
     }
     for (algorithm, kind) in [("CRC64NVME", "COMPOSITE"), ("SHA1", "FULL_OBJECT")] {
         let create = ask("POST", "/lake/k?uploads").header("x-amz-checksum-algorithm", algorithm);

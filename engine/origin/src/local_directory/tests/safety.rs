@@ -8,7 +8,7 @@ use nilas_net::percent::encode_path;
 use proptest::prelude::*;
 
 use super::{Place, visible};
-use crate::question::{ask, get, put};
+use crate::test_request::{ask, get, put};
 
 fn target(key: &str) -> String {
     let mut target = b"/lake/".to_vec();
@@ -56,10 +56,10 @@ async fn any_key_is_an_object_of_its_own() {
         put(&target(key), key).expect(&place.origin, 200).await;
     }
     for key in keys {
-        let told = get(&target(key)).expect(&place.origin, 200).await;
-        assert_eq!(told.text(), key, "{key:?}");
+        let response = get(&target(key)).expect(&place.origin, 200).await;
+        assert_eq!(response.text(), key, "{key:?}");
     }
-    let told = get("/lake?encoding-type=url").expect(&place.origin, 200).await;
+    let response = get("/lake?encoding-type=url").expect(&place.origin, 200).await;
     let mut expected: Vec<String> = keys.iter().map(|key| target(key)[6..].to_owned()).collect();
     expected.sort_by_key(|encoded| {
         let mut key = Vec::new();
@@ -67,7 +67,7 @@ async fn any_key_is_an_object_of_its_own() {
             .expect("encoded by us");
         key
     });
-    assert_eq!(told.elements("Key"), expected);
+    assert_eq!(response.elements("Key"), expected);
     assert_eq!(visible(place.folder.path()), ["lake"], "nothing is outside of the bucket");
     for key in keys {
         ask("DELETE", &target(key)).expect(&place.origin, 204).await;
@@ -82,8 +82,8 @@ async fn an_object_beside_its_folder_keeps_its_metadata() {
     let place = Place::with_bucket().await;
     put("/lake/a", "file").header("x-amz-meta-m", "1").expect(&place.origin, 200).await;
     put("/lake/a/b", "below").expect(&place.origin, 200).await;
-    let told = get("/lake/a").expect(&place.origin, 200).await;
-    assert_eq!((told.text().as_str(), told.header("x-amz-meta-m")), ("file", "1"));
+    let response = get("/lake/a").expect(&place.origin, 200).await;
+    assert_eq!((response.text().as_str(), response.header("x-amz-meta-m")), ("file", "1"));
     put("/lake/a", "new").expect(&place.origin, 200).await;
     ask("DELETE", "/lake/a/b").expect(&place.origin, 204).await;
     assert_eq!(get("/lake/a").expect(&place.origin, 200).await.text(), "new");
@@ -100,27 +100,27 @@ async fn a_file_put_there_by_hand_is_an_object() {
     let file = place.bucket_folder().join("db/x.parquet");
     fs::create_dir_all(file.parent().expect("in the bucket")).expect("made");
     fs::write(&file, "one").expect("written");
-    let told = get("/lake/db/x.parquet").expect(&place.origin, 200).await;
-    let etag = told.header("etag").to_owned();
-    assert_eq!((told.text().as_str(), etag.len()), ("one", 34));
+    let response = get("/lake/db/x.parquet").expect(&place.origin, 200).await;
+    let etag = response.header("etag").to_owned();
+    assert_eq!((response.text().as_str(), etag.len()), ("one", 34));
     assert_eq!(
         ask("HEAD", "/lake/db/x.parquet").expect(&place.origin, 200).await.header("etag"),
         etag
     );
     fs::write(&file, "three").expect("written");
-    let told = get("/lake/db/x.parquet").expect(&place.origin, 200).await;
-    assert_ne!(told.header("etag"), etag, "another version has another ETag");
-    assert_eq!(told.text(), "three");
+    let response = get("/lake/db/x.parquet").expect(&place.origin, 200).await;
+    assert_ne!(response.header("etag"), etag, "another version has another ETag");
+    assert_eq!(response.text(), "three");
 }
 
 #[tokio::test]
-async fn a_file_changed_by_hand_loses_what_was_said_of_the_old_one() {
+async fn a_file_changed_by_hand_loses_its_old_metadata() {
     let place = Place::with_bucket().await;
     put("/lake/k", "old").header("x-amz-meta-m", "1").expect(&place.origin, 200).await;
     fs::write(place.bucket_folder().join("k"), "other").expect("written");
-    let told = get("/lake/k").expect(&place.origin, 200).await;
-    assert_eq!((told.text().as_str(), told.header("x-amz-meta-m")), ("other", ""));
-    assert_ne!(told.header("etag"), "\"149603e6c03516362a8da23f624db945\"");
+    let response = get("/lake/k").expect(&place.origin, 200).await;
+    assert_eq!((response.text().as_str(), response.header("x-amz-meta-m")), ("other", ""));
+    assert_ne!(response.header("etag"), "\"149603e6c03516362a8da23f624db945\"");
 }
 
 #[tokio::test]
@@ -141,21 +141,23 @@ async fn no_symbolic_link_is_followed() {
     assert_eq!(get("/lake").expect(&place.origin, 200).await.elements("Key"), [""; 0]);
     assert_eq!(get("/").expect(&place.origin, 200).await.elements("Name"), ["lake"]);
 
-    let told = put("/lake/dir/new", "x").expect(&place.origin, 403).await;
-    assert_eq!(told.element("Code"), "AccessDenied");
+    let response = put("/lake/dir/new", "x").expect(&place.origin, 403).await;
+    assert_eq!(response.element("Code"), "AccessDenied");
     put("/lake/file", "mine").expect(&place.origin, 200).await;
     assert_eq!(fs::read(outside.path().join("secret")).expect("still there"), b"s");
     assert_eq!(visible(outside.path()), ["secret"]);
 }
 
 #[tokio::test]
-async fn names_of_buckets_lead_nowhere() {
+async fn bucket_names_cannot_escape_the_root() {
     let place = Place::with_bucket().await;
     for name in ["..", ".", ".nilas", "lake%2F..", "a%00b"] {
         for method in ["GET", "PUT", "DELETE"] {
-            let told =
-                ask(method, &format!("/{name}/k")).tell(&place.origin).await.expect("an answer");
-            assert_eq!(told.status, 404, "{method} {name}");
+            let response = ask(method, &format!("/{name}/k"))
+                .fetch_whole(&place.origin)
+                .await
+                .expect("an answer");
+            assert_eq!(response.status, 404, "{method} {name}");
         }
     }
     assert_eq!(visible(place.folder.path()), ["lake"]);
@@ -171,8 +173,8 @@ async fn pipes_and_damaged_sidecars_do_no_harm() {
             fs::write(sidecar.expect("readable").path(), "{not json").expect("written");
         }
     }
-    let told = get("/lake/k").expect(&place.origin, 200).await;
-    assert_eq!((told.text().as_str(), told.header("etag").len()), ("x", 34));
+    let response = get("/lake/k").expect(&place.origin, 200).await;
+    assert_eq!((response.text().as_str(), response.header("etag").len()), ("x", 34));
 }
 
 proptest! {

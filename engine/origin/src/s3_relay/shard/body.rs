@@ -11,7 +11,7 @@ use nilas_net::incoming::{BodyReader, ResponseError};
 use nilas_shards::Buffer;
 use tokio::sync::mpsc;
 
-use super::stream::{filled, is_silence, unfilled};
+use super::stream::{filled, is_receive_timeout, unfilled};
 use super::{Connection, ShardPool};
 use crate::answer::{Demand, Supply};
 use crate::scheduler::buffer_bytes_max;
@@ -106,12 +106,12 @@ impl Download {
     }
 
     async fn supply(&mut self, into: Option<(Vec<Buffer>, Duration)>, limit: Duration) -> Supply {
-        let is_lent = into.is_some();
-        let (mut rooms, limit) = into.unwrap_or_else(|| (vec![self.own_room()], limit));
+        let has_reader_buffers = into.is_some();
+        let (mut rooms, limit) = into.unwrap_or_else(|| (vec![self.own_buffer()], limit));
         self.connection.stream.reactor().pace(unfilled(&rooms) as u64).await;
         let mut result = self.fill(&mut rooms, limit).await;
         if result.is_ok()
-            && is_lent
+            && has_reader_buffers
             && self.can_bypass_input()
             && unfilled(&rooms) >= TOP_UP_BYTES_MIN
         {
@@ -124,7 +124,7 @@ impl Download {
         if self.reader.remaining_bytes().is_none() {
             self.size_bytes += filled(&rooms) as u64;
         }
-        let bytes = match rooms.pop_if(|_| !is_lent) {
+        let bytes = match rooms.pop_if(|_| !has_reader_buffers) {
             None => Bytes::new(),
             Some(room) if room.len() >= room.room() => room.into_bytes(),
             // A few bytes must not keep a large allocation alive.
@@ -145,7 +145,7 @@ impl Download {
         (self.size_bytes / 4).clamp(BUFFER_BYTES_MIN, self.buffer_bytes_max) as usize
     }
 
-    fn own_room(&mut self) -> Buffer {
+    fn own_buffer(&mut self) -> Buffer {
         let wanted = self.buffer_bytes();
         let spare = self.spare.take().filter(|spare| 2 * spare.room() > wanted);
         spare.unwrap_or_else(|| Buffer::with_capacity(wanted))
@@ -182,7 +182,7 @@ impl Download {
             match received {
                 Ok(true) => has_received = true,
                 Ok(false) => self.reader.end_of_stream().map_err(io::Error::other)?,
-                Err(error) if filled_bytes > 0 && is_silence(&error) => return Ok(()),
+                Err(error) if filled_bytes > 0 && is_receive_timeout(&error) => return Ok(()),
                 Err(error) => return Err(error),
             }
         }
@@ -223,7 +223,7 @@ impl Download {
 
     /// Discards the rest of a short body. Returns whether the connection can be used again.
     async fn drain(&mut self) -> bool {
-        let mut rooms = vec![self.own_room()];
+        let mut rooms = vec![self.own_buffer()];
         let mut drained_bytes = 0;
         while !self.reader.is_done() && drained_bytes <= DRAIN_BYTES_MAX {
             if self.fill(&mut rooms, DRAIN_TIME_MAX).await.is_err() {
@@ -236,7 +236,7 @@ impl Download {
     }
 
     fn explain(&self, error: &io::Error, limit: Duration) -> OriginError {
-        match is_silence(error) {
+        match is_receive_timeout(error) {
             true => self.connection.endpoint.body_timed_out(limit),
             false => self.connection.endpoint.interrupted(error),
         }

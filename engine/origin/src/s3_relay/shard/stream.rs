@@ -145,7 +145,7 @@ impl Stream {
             is_raised = true;
             match self.receive(rooms, Some(deadline.since(now))).await {
                 Ok(true) => {}
-                Err(error) if !is_silence(&error) => return Err(error),
+                Err(error) if !is_receive_timeout(&error) => return Err(error),
                 // The next receive finds the end of the stream again.
                 Ok(false) | Err(_) => break,
             }
@@ -222,7 +222,7 @@ fn decrypt_rooms(
 
 /// Whether a receive reached its own time limit, as opposed to the kernel timing out the
 /// connection.
-pub(super) fn is_silence(error: &io::Error) -> bool {
+pub(super) fn is_receive_timeout(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::TimedOut && error.raw_os_error().is_none()
 }
 

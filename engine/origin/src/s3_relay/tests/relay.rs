@@ -8,49 +8,49 @@ use nilas_base::Clock;
 use nilas_net::checksum::{Algorithm, checksum};
 use sha2::{Digest, Sha256};
 
-use super::stand_in::{Fault, StandIn};
+use super::stand_in::{Fault, MockS3};
 use super::transport::{Via, on_every_transport};
 use super::{connected, keys, relay_with, settings};
-use crate::question::{ask, get, put};
+use crate::test_request::{ask, get, put};
 use crate::{
     Addressing, BodyFraming, BodyPart, CredentialSource, Origin, OriginError, PayloadHash,
     SigningKey, VendedKey, VendedKeys,
 };
 
 on_every_transport! {
-    a_wrong_secret_is_the_origins_to_refuse
+    the_origin_rejects_a_wrong_secret
     targets_are_relayed_byte_for_byte
     headers_are_relayed_untouched_and_nothing_is_added
-    what_is_read_in_the_nodes_name_is_signed_with_what_is_lent_for_it
-    what_is_lent_and_good_for_nothing_costs_one_request
+    the_nodes_own_reads_are_signed_with_the_matching_vended_key
+    a_rejected_vended_key_costs_one_request
     an_expired_vended_key_falls_back_to_the_nodes_own
 }
 
 #[tokio::test]
 async fn objects_pass_both_ways_under_the_origins_signature() {
-    let stand_in = StandIn::start().await;
+    let stand_in = MockS3::start().await;
     let resting = super::impatient(&settings(&stand_in, keys("origin-secret")));
     let relay: Arc<dyn Origin> = resting.clone();
     let body: Vec<u8> = (0..700_000_u32).map(|number| (number % 253) as u8).collect();
     put("/lake/db/x", body.clone()).header("x-amz-meta-m", "1").expect(&relay, 200).await;
     super::rest(&resting).await;
-    let told = get("/lake/db/x").expect(&relay, 200).await;
+    let response = get("/lake/db/x").expect(&relay, 200).await;
     super::rest(&resting).await;
-    assert_eq!((told.body, told.length), (body.clone(), Some(700_000)));
-    let told = get("/lake/db/x").header("range", "bytes=5-9").expect(&relay, 206).await;
+    assert_eq!((response.body, response.length), (body.clone(), Some(700_000)));
+    let response = get("/lake/db/x").header("range", "bytes=5-9").expect(&relay, 206).await;
     assert_eq!(stand_in.connections(), 1, "one after the other on one connection");
-    assert_eq!(told.body, body[5..10]);
-    let told = ask("HEAD", "/lake/db/x").expect(&relay, 200).await;
-    assert_eq!((told.length, told.header("content-length")), (Some(700_000), "700000"));
+    assert_eq!(response.body, body[5..10]);
+    let response = ask("HEAD", "/lake/db/x").expect(&relay, 200).await;
+    assert_eq!((response.length, response.header("content-length")), (Some(700_000), "700000"));
     ask("DELETE", "/lake/db/x").expect(&relay, 204).await;
     assert_eq!(get("/lake/db/x").expect(&relay, 404).await.element("Code"), "NoSuchKey");
 }
 
-async fn a_wrong_secret_is_the_origins_to_refuse(via: Via) {
-    let stand_in = StandIn::start().await;
+async fn the_origin_rejects_a_wrong_secret(via: Via) {
+    let stand_in = MockS3::start().await;
     let relay = via.relay(&settings(&stand_in, keys("wrong")));
-    let told = get("/lake/k").expect(&relay, 403).await;
-    assert_eq!(told.element("Code"), "SignatureDoesNotMatch");
+    let response = get("/lake/k").expect(&relay, 403).await;
+    assert_eq!(response.element("Code"), "SignatureDoesNotMatch");
     let said = std::sync::Arc::clone(&relay).probe(Some("lake".to_owned())).await;
     let said = said.expect_err("the secret is wrong");
     assert!(
@@ -73,8 +73,8 @@ async fn targets_are_relayed_byte_for_byte(via: Via) {
         ("/lake/", "/lake/"),
         ("/", "/"),
     ] {
-        let told = get(target).tell(&relay).await.expect("an answer");
-        assert_ne!(told.status, 403, "{target}: {}", told.text());
+        let response = get(target).fetch_whole(&relay).await.expect("an answer");
+        assert_ne!(response.status, 403, "{target}: {}", response.text());
         let head = stand_in.last_head();
         assert_eq!(head.split(' ').nth(1), Some(sent), "{target}");
     }
@@ -83,7 +83,7 @@ async fn targets_are_relayed_byte_for_byte(via: Via) {
 async fn headers_are_relayed_untouched_and_nothing_is_added(via: Via) {
     let (stand_in, relay) = via.connected().await;
     put("/lake/k", "x").expect(&relay, 200).await;
-    let told = get("/lake/k")
+    let response = get("/lake/k")
         .header("user-agent", "engine/1.0")
         .header("accept-encoding", "identity;q=1")
         .header("x-amz-checksum-mode", "ENABLED")
@@ -95,7 +95,7 @@ async fn headers_are_relayed_untouched_and_nothing_is_added(via: Via) {
         .header("te", "trailers")
         .header("authorization", "AWS4 client's own")
         .header("x-amz-security-token", "the client's")
-        .tell(&relay)
+        .fetch_whole(&relay)
         .await
         .expect("an answer");
     let head = stand_in.last_head();
@@ -123,8 +123,8 @@ async fn headers_are_relayed_untouched_and_nothing_is_added(via: Via) {
     );
     assert!(head.contains("engine/1.0") && head.contains("identity;q=1"));
     assert!(head.contains("Credential=origin-key/") && !head.contains("client's"), "{head}");
-    assert_eq!(told.header("x-odd"), "kept");
-    assert_eq!(told.header("keep-alive"), "", "hop-by-hop headers end here");
+    assert_eq!(response.header("x-odd"), "kept");
+    assert_eq!(response.header("keep-alive"), "", "hop-by-hop headers end here");
 }
 
 #[tokio::test]
@@ -142,7 +142,7 @@ async fn a_plain_body_keeps_its_signed_digest() {
 }
 
 #[tokio::test]
-async fn chunked_bodies_are_framed_anew_with_their_trailer() {
+async fn chunked_bodies_are_reencoded_with_their_trailer() {
     let (stand_in, relay) = connected().await;
     let body: Vec<u8> = (0..200_000_u32).map(|number| (number % 7) as u8).collect();
     let name = Algorithm::Crc64Nvme.header_name().to_owned();
@@ -171,11 +171,11 @@ async fn chunked_bodies_are_framed_anew_with_their_trailer() {
         assert!(head.contains(&format!("x-amz-content-sha256: {payload}\r\n")), "{head}");
         assert!(head.contains("x-amz-decoded-content-length: 200000"));
         assert!(head.contains("content-length: ") && !head.contains("transfer-encoding"), "{head}");
-        let told =
+        let response =
             get("/lake/k").header("x-amz-checksum-mode", "ENABLED").expect(&relay, 200).await;
-        assert_eq!(told.body, body);
-        assert_eq!(told.header("content-encoding"), "gzip");
-        assert_eq!(told.header(&name), if with_trailer { &*value } else { "" });
+        assert_eq!(response.body, body);
+        assert_eq!(response.header("content-encoding"), "gzip");
+        assert_eq!(response.header(&name), if with_trailer { &*value } else { "" });
     }
 }
 
@@ -208,7 +208,7 @@ async fn a_body_of_unknown_length_is_sent_in_http_chunks() {
 }
 
 #[tokio::test]
-async fn an_upload_that_breaks_off_commits_nothing() {
+async fn an_aborted_upload_commits_nothing() {
     let (stand_in, relay) = connected().await;
     put("/lake/k", "old").expect(&relay, 200).await;
     let trailer_names = vec![Algorithm::Crc32.header_name().to_owned()];
@@ -220,8 +220,8 @@ async fn an_upload_that_breaks_off_commits_nothing() {
         // All bytes are sent. Only `End`, which confirms that all checks have passed, is missing.
         let large = Bytes::from(vec![b'n'; 100_000]);
         let parts = vec![BodyPart::Data(large), BodyPart::Data(Bytes::from_static(b"w"))];
-        let question = ask("PUT", "/lake/k").parts(Some(100_001), framing.clone(), parts);
-        let error = question.tell(&relay).await.expect_err("it broke off");
+        let test_request = ask("PUT", "/lake/k").parts(Some(100_001), framing.clone(), parts);
+        let error = test_request.fetch_whole(&relay).await.expect_err("it broke off");
         assert_eq!(error, OriginError::BodyAborted, "{framing:?}");
     }
     // The relay returns before the mock server has seen the connection end. Only one connection
@@ -234,15 +234,15 @@ async fn an_upload_that_breaks_off_commits_nothing() {
 
 #[tokio::test]
 async fn a_virtual_host_names_the_bucket() {
-    let stand_in = StandIn::start().await;
+    let stand_in = MockS3::start().await;
     let mut settings = settings(&stand_in, keys("origin-secret"));
     // Names below `localhost` are this machine (RFC 6761); where the resolver does not know that,
     // there is nothing to test.
     settings.endpoint = format!("http://localhost:{}", stand_in.address.port());
     settings.addressing = Addressing::VirtualHost;
     let relay = relay_with(&settings);
-    match put("/lake/a/b", "x").tell(&relay).await {
-        Ok(told) => assert_eq!(told.status, 200, "{}", told.text()),
+    match put("/lake/a/b", "x").fetch_whole(&relay).await {
+        Ok(response) => assert_eq!(response.status, 200, "{}", response.text()),
         Err(OriginError::Unreachable { .. }) => return,
         Err(error) => panic!("{error}"),
     }
@@ -252,7 +252,7 @@ async fn a_virtual_host_names_the_bucket() {
 
 #[tokio::test]
 async fn an_anonymous_relay_signs_nothing() {
-    let stand_in = StandIn::start().await;
+    let stand_in = MockS3::start().await;
     let relay = relay_with(&settings(&stand_in, CredentialSource::Anonymous));
     put("/lake/k", "x").expect(&relay, 200).await;
     let head = stand_in.last_head();
@@ -301,7 +301,7 @@ fn ids_tell_origins_apart_and_not_credentials() {
     assert!(!format!("{relay:?}{:?}", settings("http://a", "hush")).contains("hush"));
 }
 
-fn lent(prefix: &str, secret_key: &str) -> VendedKeys {
+fn vended_keys(prefix: &str, secret_key: &str) -> VendedKeys {
     let key = SigningKey {
         access_key: "origin-key".to_owned(),
         secret_key: secret_key.to_owned(),
@@ -314,14 +314,20 @@ fn lent(prefix: &str, secret_key: &str) -> VendedKeys {
 }
 
 /// A relay with its own secret key and with vended keys.
-fn lending(via: Via, stand_in: &StandIn, own: &str, keys: VendedKeys) -> Arc<dyn Origin> {
+fn relay_with_vended_keys(
+    via: Via,
+    stand_in: &MockS3,
+    own: &str,
+    keys: VendedKeys,
+) -> Arc<dyn Origin> {
     let relay = super::S3Relay::new(&settings(stand_in, super::keys(own)), Clock::system());
     via.of(Arc::new(relay.expect("well-formed settings").with_lent(keys)))
 }
 
-async fn what_is_read_in_the_nodes_name_is_signed_with_what_is_lent_for_it(via: Via) {
-    let stand_in = StandIn::start().await;
-    let relay = lending(via, &stand_in, "wrong", lent("db/t", "origin-secret"));
+async fn the_nodes_own_reads_are_signed_with_the_matching_vended_key(via: Via) {
+    let stand_in = MockS3::start().await;
+    let relay =
+        relay_with_vended_keys(via, &stand_in, "wrong", vended_keys("db/t", "origin-secret"));
     put("/lake/db/t/x", b"lent".to_vec()).expect(stand_in.directory(), 200).await;
     assert_eq!(get("/lake/db/t/x").expect(&relay, 200).await.body, b"lent");
     assert!(stand_in.last_head().contains("x-amz-security-token: lent-token"));
@@ -332,15 +338,17 @@ async fn what_is_read_in_the_nodes_name_is_signed_with_what_is_lent_for_it(via: 
     assert!(!stand_in.last_head().contains("lent-token"), "nothing is written with it");
 }
 
-async fn what_is_lent_and_good_for_nothing_costs_one_request(via: Via) {
-    let stand_in = StandIn::start().await;
-    let relay = lending(via, &stand_in, "origin-secret", lent("db/t", "wrong"));
+async fn a_rejected_vended_key_costs_one_request(via: Via) {
+    let stand_in = MockS3::start().await;
+    let relay =
+        relay_with_vended_keys(via, &stand_in, "origin-secret", vended_keys("db/t", "wrong"));
     put("/lake/db/t/x", b"own".to_vec()).expect(stand_in.directory(), 200).await;
     for requests in [2, 3] {
         assert_eq!(get("/lake/db/t/x").expect(&relay, 200).await.body, b"own");
         assert_eq!(stand_in.heads().len(), requests);
     }
-    let neither = lending(via, &stand_in, "wrong", lent("db/t", "wrong, too"));
+    let neither =
+        relay_with_vended_keys(via, &stand_in, "wrong", vended_keys("db/t", "wrong, too"));
     for requests in [5, 7] {
         get("/lake/db/t/x").expect(&neither, 403).await;
         assert_eq!(stand_in.heads().len(), requests, "it may be good for another object");
@@ -348,7 +356,7 @@ async fn what_is_lent_and_good_for_nothing_costs_one_request(via: Via) {
 }
 
 async fn an_expired_vended_key_falls_back_to_the_nodes_own(via: Via) {
-    let stand_in = StandIn::start().await;
+    let stand_in = MockS3::start().await;
     put("/lake/db/t/x", b"own".to_vec()).expect(stand_in.directory(), 200).await;
     for (method, code, status) in [
         ("GET", "ExpiredToken", 200),
@@ -357,7 +365,12 @@ async fn an_expired_vended_key_falls_back_to_the_nodes_own(via: Via) {
         ("HEAD", "ExpiredToken", 200),
         ("GET", "InvalidArgument", 400),
     ] {
-        let relay = lending(via, &stand_in, "origin-secret", lent("db/t", "origin-secret"));
+        let relay = relay_with_vended_keys(
+            via,
+            &stand_in,
+            "origin-secret",
+            vended_keys("db/t", "origin-secret"),
+        );
         stand_in.fail(&[Fault::Reject(400, code)]);
         let first = ask(method, "/lake/db/t/x").expect(&relay, status).await;
         assert_eq!(first.text().contains(code), status == 400);
@@ -368,8 +381,9 @@ async fn an_expired_vended_key_falls_back_to_the_nodes_own(via: Via) {
 
 #[tokio::test]
 async fn an_origin_that_throttles_the_probe_is_reachable() {
-    let stand_in = StandIn::start().await;
-    let relay = lending(Via::Control, &stand_in, "origin-secret", VendedKeys::default());
+    let stand_in = MockS3::start().await;
+    let relay =
+        relay_with_vended_keys(Via::Control, &stand_in, "origin-secret", VendedKeys::default());
     for (code, is_reachable) in [("SlowDown", true), ("ServiceUnavailable", false)] {
         stand_in.fail(&[Fault::Reject(503, code)]);
         assert_eq!(Arc::clone(&relay).probe(None).await.is_ok(), is_reachable, "{code}");

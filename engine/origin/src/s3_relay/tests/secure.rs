@@ -17,7 +17,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::keys;
 use super::transport::{Via, on_every_transport, on_shards};
-use crate::question::get;
+use crate::test_request::get;
 use crate::{Addressing, OriginError, S3Settings};
 
 on_every_transport! {
@@ -29,8 +29,8 @@ mod rooms {
     use super::*;
 
     on_shards! {
-        a_body_is_decrypted_into_rooms_of_any_size
-        a_changed_cut_or_stalled_record_leaves_only_authentic_bytes_in_the_rooms
+        a_body_is_decrypted_into_buffers_of_any_size
+        a_changed_cut_or_stalled_record_leaves_only_authentic_bytes_in_the_buffers
     }
 }
 
@@ -92,7 +92,7 @@ async fn an_origin_of_the_bundles_authority_is_trusted(via: Via) {
 
 async fn an_origin_of_an_unknown_authority_is_not(via: Via) {
     let relay = via.relay(&settings(server().await, None));
-    let error = get("/lake/k").tell(&relay).await.expect_err("nobody vouches for it");
+    let error = get("/lake/k").fetch_whole(&relay).await.expect_err("nobody vouches for it");
     assert!(matches!(error, OriginError::Unreachable { .. }), "{error}");
     assert!(error.to_string().contains("certificate"), "{error}");
 }
@@ -157,7 +157,7 @@ async fn download(
     (received.len(), result)
 }
 
-async fn a_body_is_decrypted_into_rooms_of_any_size(via: Via) {
+async fn a_body_is_decrypted_into_buffers_of_any_size(via: Via) {
     for record_bytes in [1300, 16_384] {
         for sizes in [[1, 3000, 2], [4096; 3], [100, 65_536, 20_000], [1 << 20; 3]] {
             assert_eq!(download(via, record_bytes, sizes, None).await, (BODY_BYTES, Ok(())));
@@ -165,7 +165,7 @@ async fn a_body_is_decrypted_into_rooms_of_any_size(via: Via) {
     }
 }
 
-async fn a_changed_cut_or_stalled_record_leaves_only_authentic_bytes_in_the_rooms(via: Via) {
+async fn a_changed_cut_or_stalled_record_leaves_only_authentic_bytes_in_the_buffers(via: Via) {
     for at in [40_000, 70_000, 100_000, BODY_BYTES] {
         for fault in [Fault::Changed(at), Fault::Cut(at), Fault::Stalled(at)] {
             let (bytes, result) = download(via, 16_384, [35_000; 3], Some(fault)).await;
@@ -175,7 +175,7 @@ async fn a_changed_cut_or_stalled_record_leaves_only_authentic_bytes_in_the_room
 }
 
 #[test]
-fn a_bundle_that_is_none_is_refused_with_its_path() {
+fn an_invalid_bundle_is_refused_with_its_path() {
     for bundle in [made("none.pem"), made("key.pem")] {
         let refused =
             super::S3Relay::new(&settings(1, Some(bundle.clone())), nilas_base::Clock::system());

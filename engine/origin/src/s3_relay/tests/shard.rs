@@ -8,16 +8,16 @@ use nilas_shards::Buffer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-use super::stand_in::StandIn;
+use super::stand_in::MockS3;
 use super::transport::{Via, on_shards};
 use super::{keys, patient, settings};
-use crate::question::{get, put};
+use crate::test_request::{get, put};
 use crate::{Endpoint, Origin, OriginAnswer, OriginError, PortLimits, S3Settings};
 
 on_shards! {
-    every_framing_is_received_into_rooms_of_any_size
-    a_timeout_gives_the_rooms_back
-    a_large_room_holds_back_neither_a_trickle_nor_the_end
+    every_framing_is_received_into_buffers_of_any_size
+    a_timeout_returns_the_buffers
+    a_large_buffer_delays_neither_a_trickle_nor_the_end
     a_connection_takes_a_short_response_after_a_long_one_in_pieces
     bytes_that_no_request_asked_for_close_the_connection
     connections_are_spread_over_the_addresses_that_accept_them
@@ -31,7 +31,7 @@ const NEVER: Duration = Duration::from_secs(600);
 async fn begin(via: Via, first: &str) -> (Arc<dyn Origin>, TcpStream, OriginAnswer) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
-    let relay = via.relay(&S3Settings { endpoint, ..settings(&StandIn::start().await, keys("")) });
+    let relay = via.relay(&S3Settings { endpoint, ..settings(&MockS3::start().await, keys("")) });
     let server = async {
         let (mut stream, _) = listener.accept().await.unwrap();
         let mut request = Vec::new();
@@ -45,7 +45,7 @@ async fn begin(via: Via, first: &str) -> (Arc<dyn Origin>, TcpStream, OriginAnsw
     (relay, stream, answer.unwrap())
 }
 
-async fn every_framing_is_received_into_rooms_of_any_size(via: Via) {
+async fn every_framing_is_received_into_buffers_of_any_size(via: Via) {
     let body: String = (0..6000).map(|number| format!("{number:05}")).collect();
     let (start, rest) = body.split_at(7);
     for (first, second) in [
@@ -80,7 +80,7 @@ async fn every_framing_is_received_into_rooms_of_any_size(via: Via) {
     }
 }
 
-async fn a_timeout_gives_the_rooms_back(via: Via) {
+async fn a_timeout_returns_the_buffers(via: Via) {
     let (_relay, _stream, mut answer) =
         begin(via, "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf").await;
     let room = || vec![Buffer::with_capacity(9)];
@@ -116,7 +116,7 @@ async fn pass(stream: &mut TcpStream, answer: &mut OriginAnswer, piece: &[u8]) {
     tokio::join!(server, reader);
 }
 
-async fn a_large_room_holds_back_neither_a_trickle_nor_the_end(via: Via) {
+async fn a_large_buffer_delays_neither_a_trickle_nor_the_end(via: Via) {
     let (_relay, mut stream, mut answer) = begin(via, LONG_HEAD).await;
     for length in [1, 30_000, 2, 7000] {
         let piece: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
@@ -154,13 +154,13 @@ async fn bytes_that_no_request_asked_for_close_the_connection(via: Via) {
             assert_eq!(stream.read(&mut [0; 1]).await.unwrap_or(0), 0);
         }
         // The listener is gone, so only the surplus could have been taken for a response.
-        let error = get("/lake/k").tell(&relay).await.unwrap_err();
+        let error = get("/lake/k").fetch_whole(&relay).await.unwrap_err();
         assert!(matches!(error, OriginError::Unreachable { .. }), "{error}");
     }
 }
 
 async fn connections_are_spread_over_the_addresses_that_accept_them(via: Via) {
-    let servers = [StandIn::start().await, StandIn::start().await];
+    let servers = [MockS3::start().await, MockS3::start().await];
     for server in &servers {
         put("/lake/k", vec![7; 100_000]).expect(server.directory(), 200).await;
     }
@@ -182,13 +182,13 @@ async fn connections_are_spread_over_the_addresses_that_accept_them(via: Via) {
 }
 
 async fn reads_wait_for_the_ports_limit_and_are_refused_beyond_its_queue(via: Via) {
-    let server = StandIn::start().await;
+    let server = MockS3::start().await;
     put("/lake/k", vec![7; 100_000]).expect(server.directory(), 200).await;
     let limits = PortLimits { queue_max: 1, in_flight_max: 1, ..PortLimits::default() };
     let relay = via.limited(patient(&settings(&server, keys("origin-secret"))), limits);
     let first = get("/lake/k").begin(&relay).await.unwrap();
     let third = async {
-        assert_eq!(get("/lake/k").tell(&relay).await.unwrap_err(), OriginError::Busy);
+        assert_eq!(get("/lake/k").fetch_whole(&relay).await.unwrap_err(), OriginError::Busy);
         assert_eq!(server.heads().len(), 1, "the second waits for the first one's body");
         drop(first);
     };

@@ -17,7 +17,7 @@ use nilas_net::sigv4::{Credential, Credentials, PayloadHash, Presented, Verifier
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::question::{Told, ask};
+use crate::test_request::{TestResponse, ask};
 use crate::{BodyFraming, BodyPart, LocalDirectory, Origin};
 
 /// A fault to inject into one response.
@@ -35,7 +35,7 @@ pub(super) enum Fault {
     /// The response is complete, and then the connection is closed without notice.
     CloseAfter,
     /// The response is sent before the request body is read.
-    EarlyAnswer,
+    EarlyResponse,
     /// The response is an error with this status and S3 code.
     Reject(u16, &'static str),
 }
@@ -51,13 +51,13 @@ struct Shared {
 }
 
 /// The mock server, which stops when it is dropped.
-pub(super) struct StandIn {
+pub(super) struct MockS3 {
     pub(super) address: SocketAddr,
     shared: Arc<Shared>,
     task: tokio::task::JoinHandle<()>,
 }
 
-impl Drop for StandIn {
+impl Drop for MockS3 {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -71,9 +71,9 @@ impl Credentials for OneKey {
     }
 }
 
-impl StandIn {
+impl MockS3 {
     /// Starts a server with the empty bucket `lake`.
-    pub(super) async fn start() -> StandIn {
+    pub(super) async fn start() -> MockS3 {
         let folder = tempfile::tempdir().expect("a temporary folder");
         std::fs::create_dir(folder.path().join("lake")).expect("made");
         let directory = LocalDirectory::open(folder.path(), Clock::system()).expect("usable");
@@ -88,7 +88,7 @@ impl StandIn {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("it is bound");
         let task = tokio::spawn(accept(listener, Arc::clone(&shared)));
-        StandIn { address, shared, task }
+        MockS3 { address, shared, task }
     }
 
     /// Sets the faults of the next responses, in order.
@@ -147,7 +147,7 @@ async fn serve_one(stream: &mut TcpStream, received: &mut Vec<u8>, shared: &Shar
     let Ok(Parsed::Whole(head, _)) = parse_head(&raw) else { panic!("it was whole before") };
     let fault = shared.faults.lock().expect("no test panics with it").pop_front();
     let fault = fault.unwrap_or(Fault::None);
-    if fault == Fault::EarlyAnswer {
+    if fault == Fault::EarlyResponse {
         let early = "HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
         return stream.write_all(early.as_bytes()).await.is_err();
     }
@@ -164,11 +164,11 @@ async fn serve_one(stream: &mut TcpStream, received: &mut Vec<u8>, shared: &Shar
         }
         _ => {}
     }
-    let told = match prove(&head, &body) {
+    let response = match prove(&head, &body) {
         Ok(proved) => answer(&head, proved, shared).await,
         Err(error) => refuse(&error),
     };
-    send(stream, &told, &head, fault).await
+    send(stream, &response, &head, fault).await
 }
 
 async fn read_head(stream: &mut TcpStream, received: &mut Vec<u8>) -> Option<Vec<u8>> {
@@ -257,17 +257,17 @@ fn prove(head: &RequestHead<'_>, body: &[u8]) -> Result<Proved, S3Error> {
     })
 }
 
-async fn answer(head: &RequestHead<'_>, proved: Proved, shared: &Shared) -> Told {
+async fn answer(head: &RequestHead<'_>, proved: Proved, shared: &Shared) -> TestResponse {
     let target = match head.query_raw() {
         "" => head.path_raw().to_owned(),
         query => format!("{}?{query}", head.path_raw()),
     };
     let bucket_host = head.host().strip_prefix("lake.");
     let target = if bucket_host.is_some() { format!("/lake{target}") } else { target };
-    let mut question = ask(head.method().name(), &target);
+    let mut test_request = ask(head.method().name(), &target);
     for (name, value) in head.headers() {
         let value = std::str::from_utf8(value).expect("a test's header is UTF-8");
-        question = question.header(name, value);
+        test_request = test_request.header(name, value);
     }
     if head.body() != BodyLength::None {
         let mut parts = vec![BodyPart::Data(Bytes::from(proved.body.clone()))];
@@ -276,25 +276,30 @@ async fn answer(head: &RequestHead<'_>, proved: Proved, shared: &Shared) -> Told
         }
         parts.push(BodyPart::End);
         let length = Some(proved.body.len() as u64);
-        question = question.parts(length, proved.framing, parts);
+        test_request = test_request.parts(length, proved.framing, parts);
     }
-    question.tell(&shared.directory).await.expect("the directory answers")
+    test_request.fetch_whole(&shared.directory).await.expect("the directory answers")
 }
 
-fn refuse(error: &S3Error) -> Told {
+fn refuse(error: &S3Error) -> TestResponse {
     let mut body = Vec::new();
     error.write_xml("", "", &mut body);
     let mut headers = HeaderMap::new();
     headers.insert("content-length", HeaderValue::from(body.len()));
-    Told { status: error.status(), headers, length: Some(body.len() as u64), body }
+    TestResponse { status: error.status(), headers, length: Some(body.len() as u64), body }
 }
 
-async fn send(stream: &mut TcpStream, told: &Told, head: &RequestHead<'_>, fault: Fault) -> bool {
+async fn send(
+    stream: &mut TcpStream,
+    response: &TestResponse,
+    head: &RequestHead<'_>,
+    fault: Fault,
+) -> bool {
     let mut text =
-        format!("HTTP/1.1 {} Said\r\nKeep-Alive: timeout=5\r\nX-Odd: kept\r\n", told.status);
-    let mut headers = told.headers.clone();
-    if told.status != 304 && head.method().name() != "HEAD" {
-        headers.insert("content-length", HeaderValue::from(told.body.len()));
+        format!("HTTP/1.1 {} Said\r\nKeep-Alive: timeout=5\r\nX-Odd: kept\r\n", response.status);
+    let mut headers = response.headers.clone();
+    if response.status != 304 && head.method().name() != "HEAD" {
+        headers.insert("content-length", HeaderValue::from(response.body.len()));
     }
     for (name, value) in &headers {
         let (name, value): (&HeaderName, &HeaderValue) = (name, value);
@@ -305,9 +310,9 @@ async fn send(stream: &mut TcpStream, told: &Told, head: &RequestHead<'_>, fault
         return false;
     }
     let (sent, goes_on) = match fault {
-        Fault::CutBody(bytes) | Fault::StallBody(bytes) => (&told.body[..bytes], false),
-        Fault::CloseAfter => (&told.body[..], false),
-        _ => (&told.body[..], true),
+        Fault::CutBody(bytes) | Fault::StallBody(bytes) => (&response.body[..bytes], false),
+        Fault::CloseAfter => (&response.body[..], false),
+        _ => (&response.body[..], true),
     };
     if stream.write_all(sent).await.is_err() {
         return false;

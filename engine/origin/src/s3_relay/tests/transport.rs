@@ -9,7 +9,7 @@ use nilas_base::Clock;
 use nilas_shards::{Reactor, RingBody, RingOptions, open_ring};
 use tokio::runtime::Handle;
 
-use super::stand_in::StandIn;
+use super::stand_in::MockS3;
 use super::{S3Relay, impatient, keys, patient, settings};
 use crate::{
     BoxFuture, Origin, OriginPort, OriginQueue, OriginRequest, OriginResult, PortLimits,
@@ -72,15 +72,15 @@ impl Via {
     }
 
     /// A mock server with the bucket `lake`, and a relay to it.
-    pub(super) async fn connected(self) -> (StandIn, Arc<dyn Origin>) {
-        let stand_in = StandIn::start().await;
+    pub(super) async fn connected(self) -> (MockS3, Arc<dyn Origin>) {
+        let stand_in = MockS3::start().await;
         let relay = self.relay(&settings(&stand_in, keys("origin-secret")));
         (stand_in, relay)
     }
 
     /// Like `connected`, with short timeouts.
-    pub(super) async fn impatient(self) -> (StandIn, Arc<dyn Origin>) {
-        let stand_in = StandIn::start().await;
+    pub(super) async fn impatient(self) -> (MockS3, Arc<dyn Origin>) {
+        let stand_in = MockS3::start().await;
         let relay = self.of(impatient(&settings(&stand_in, keys("origin-secret"))));
         (stand_in, relay)
     }

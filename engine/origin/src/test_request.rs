@@ -13,14 +13,14 @@ use super::{
 };
 
 /// A request builder.
-pub(super) struct Question {
+pub(super) struct TestRequest {
     request: OriginRequest,
     parts: Option<(BodySender, Vec<BodyPart>)>,
 }
 
 /// A response with its whole body.
 #[derive(Debug)]
-pub(super) struct Told {
+pub(super) struct TestResponse {
     pub(super) status: u16,
     pub(super) headers: HeaderMap,
     pub(super) length: Option<u64>,
@@ -28,7 +28,7 @@ pub(super) struct Told {
 }
 
 /// Starts a request from a method and a percent-encoded target, `/bucket/key?query`.
-pub(super) fn ask(method: &str, target: &str) -> Question {
+pub(super) fn ask(method: &str, target: &str) -> TestRequest {
     let (path_raw, query_raw) = target.split_once('?').unwrap_or((target, ""));
     let (bucket, key_raw) = path_raw[1..].split_once('/').unwrap_or((&path_raw[1..], ""));
     let mut key = Vec::new();
@@ -44,20 +44,20 @@ pub(super) fn ask(method: &str, target: &str) -> Question {
         headers: HeaderMap::new(),
         body: RequestBody::Empty,
     };
-    Question { request, parts: None }
+    TestRequest { request, parts: None }
 }
 
-pub(super) fn get(target: &str) -> Question {
+pub(super) fn get(target: &str) -> TestRequest {
     ask("GET", target)
 }
 
 /// A PUT with this body.
-pub(super) fn put(target: &str, body: impl Into<Vec<u8>>) -> Question {
+pub(super) fn put(target: &str, body: impl Into<Vec<u8>>) -> TestRequest {
     ask("PUT", target).body(body)
 }
 
-impl Question {
-    pub(super) fn header(mut self, name: &str, value: &str) -> Question {
+impl TestRequest {
+    pub(super) fn header(mut self, name: &str, value: &str) -> TestRequest {
         let name = HeaderName::from_bytes(name.as_bytes()).expect("a test's header has a name");
         let value = HeaderValue::from_str(value).expect("a test's header has a value");
         self.request.headers.append(name, value);
@@ -65,7 +65,7 @@ impl Question {
     }
 
     /// A plain body of known length.
-    pub(super) fn body(self, body: impl Into<Vec<u8>>) -> Question {
+    pub(super) fn body(self, body: impl Into<Vec<u8>>) -> TestRequest {
         let body = body.into();
         let length = Some(body.len() as u64);
         let framing = BodyFraming::Plain { payload_sha256: PayloadHash::Unsigned };
@@ -78,7 +78,7 @@ impl Question {
         length: Option<u64>,
         framing: BodyFraming,
         parts: Vec<BodyPart>,
-    ) -> Question {
+    ) -> TestRequest {
         let (sender, stream) = BodyStream::channel(length, framing);
         self.request.body = RequestBody::Stream(stream);
         self.parts = Some((sender, parts));
@@ -108,11 +108,14 @@ impl Question {
     }
 
     /// Sends the request and reads the whole response.
-    pub(super) async fn tell(self, origin: &Arc<dyn Origin>) -> Result<Told, OriginError> {
-        let answer = self.begin(origin).await?;
-        let body = answer.body.collect(usize::MAX).await?;
-        let (status, headers, length) = (answer.status, answer.headers, answer.length);
-        Ok(Told { status, headers, length, body })
+    pub(super) async fn fetch_whole(
+        self,
+        origin: &Arc<dyn Origin>,
+    ) -> Result<TestResponse, OriginError> {
+        let response = self.begin(origin).await?;
+        let body = response.body.collect(usize::MAX).await?;
+        let (status, headers, length) = (response.status, response.headers, response.length);
+        Ok(TestResponse { status, headers, length, body })
     }
 
     /// Sends the request and asserts the response's status.
@@ -121,19 +124,19 @@ impl Question {
         self,
         origin: &Arc<dyn Origin>,
         status: u16,
-    ) -> impl Future<Output = Told> + use<> {
+    ) -> impl Future<Output = TestResponse> + use<> {
         let what = format!("{} {}", self.request.method, self.request.path_raw);
         let place = std::panic::Location::caller();
         let origin = Arc::clone(origin);
         async move {
-            let told = self.tell(&origin).await.expect("an answer");
+            let told = self.fetch_whole(&origin).await.expect("an answer");
             assert_eq!(told.status, status, "{what} at {place}: {}", told.text());
             told
         }
     }
 }
 
-impl Told {
+impl TestResponse {
     pub(super) fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
