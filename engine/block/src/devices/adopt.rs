@@ -9,7 +9,7 @@
 //! 2. An owner with clients or dirty data looks for that object regularly, and when its first client connects. It objects
 //!    by deleting the object, and then by writing the head again (`device::objection`).
 //! 3. If the object is still there after two such intervals, the adopter replaces the head that it had read. That fails if
-//!    an objection has come since, or a checkpoint, which is the only sign of life that earlier releases give.
+//!    an objection or a checkpoint has come since.
 
 use std::rc::Rc;
 use std::time::Duration;

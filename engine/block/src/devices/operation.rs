@@ -22,7 +22,7 @@ const FORWARD_TIME_MAX: Duration = Duration::from_secs(5);
 /// See the module. It travels between nodes, so variants are only added at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Operation {
-    /// Only release 28b3ed13 sends this one.
+    /// Retired, and refused. It keeps its place, because variants are sent by number.
     CreateEmpty(u64, Durability),
     Grow(u64),
     Delete,
@@ -133,10 +133,10 @@ impl Devices {
         self.check_snapshot_clients(name, &operation).await?;
         let device = self.load(name, entry);
         match operation {
-            Operation::CreateEmpty(size_bytes, durability) => {
-                let creation = Creation::empty(size_bytes, Some(durability), Writers::default());
-                self.create(name, entry, creation).await
-            }
+            Operation::CreateEmpty(..) => Err(Error::new(
+                ErrorKind::Invalid,
+                "the requesting node is older than 0.3.0; upgrade it",
+            )),
             Operation::Create(creation) => self.create(name, entry, creation).await,
             Operation::Hold(hold) => device.await?.hold(hold).await,
             Operation::SetWriters(writers) => device.await?.set_writers(writers).await,

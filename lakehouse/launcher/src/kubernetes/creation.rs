@@ -1,7 +1,6 @@
 //! Creates the objects of a Pod and waits for its container. Each step can be repeated after a lost response.
 //! A full quota or cluster is waited for, since other Pods end and autoscalers add nodes. A failed pull is not.
 
-use std::sync::Once;
 use std::time::Duration;
 
 use http::Method;
@@ -107,26 +106,14 @@ impl<'a> Creation<'a> {
         if matches!(found, Err(Error { kind: ErrorKind::Exists, .. })) {
             found = api.get(&path).await;
         }
-        match found {
-            Ok(owner) => Ok(json!([{
-                "apiVersion": "v1",
-                "kind": "ConfigMap",
-                "name": name,
-                "uid": owner["metadata"]["uid"],
-                "controller": true,
-            }])),
-            // The Role of an earlier release must keep working.
-            Err(Error { kind: ErrorKind::Refused, message }) => {
-                static WARNING: Once = Once::new();
-                WARNING.call_once(|| {
-                    tracing::warn!(
-                        "`kubectl drain` needs --force until the Role is updated: {message}"
-                    );
-                });
-                Ok(Value::Null)
-            }
-            Err(error) => Err(error),
-        }
+        let owner = found?;
+        Ok(json!([{
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "name": name,
+            "uid": owner["metadata"]["uid"],
+            "controller": true,
+        }]))
     }
 
     async fn create_claim(&self, claim: &Value) -> api::Result<()> {
