@@ -1,5 +1,8 @@
-//! Asks a catalog: a question of the protocol becomes a call with its proof, and a refused proof is replaced
-//! once. What an answer means is the asker's.
+//! The client of one catalog. It turns protocol requests into authenticated HTTP calls, and retries
+//! once with new credentials if the catalog rejects them. The caller interprets the responses.
+//!
+//! The `iceberg-catalog-rest` crate is not used, because it lacks OAuth2 renewal, request signing,
+//! ETags and credentials by prefix.
 
 use std::fmt;
 use std::sync::atomic::Ordering;
@@ -19,16 +22,16 @@ use super::settings::CatalogSettings;
 use super::transport::{Bounds, Call, Transport};
 use super::trouble::Trouble;
 
-/// A place below which everything of a server lies.
+/// A server's base URL.
 #[derive(Clone, Debug)]
 pub struct Root {
     pub endpoint: Endpoint,
-    /// Without its last slash; empty of a host alone.
+    /// Has no trailing slash, and is empty if the URL has only a host.
     path: String,
 }
 
 impl Root {
-    /// Reads `http(s)://host[:port][/path]`.
+    /// Parses `http(s)://host[:port][/path]`.
     pub fn parse(url: &str) -> Result<Root, String> {
         let scheme_end = url.find("://").map_or(0, |at| at + 3);
         let path_at = url[scheme_end..].find('/').map_or(url.len(), |at| scheme_end + at);
@@ -40,19 +43,19 @@ impl Root {
         Ok(Root { endpoint, path })
     }
 
-    /// A place below this one.
+    /// Returns this URL with `path` appended.
     pub fn below(&self, path: &str) -> Root {
         Root { endpoint: self.endpoint.clone(), path: format!("{}{path}", self.path) }
     }
 
-    /// Where the routes lie if `/v1/config` of this root has the override `uri`. Another scheme, host or port is not
-    /// followed, because credentials would go there.
+    /// Returns the base URL of the routes, given the `uri` override from `/v1/config`. An override with another scheme,
+    /// host or port is ignored, because credentials would be sent there.
     pub fn moved_to(&self, uri: Option<&str>) -> Root {
         let moved = uri.and_then(|uri| Root::parse(uri).ok());
         moved.filter(|moved| moved.endpoint == self.endpoint).unwrap_or_else(|| self.clone())
     }
 
-    /// What a request to a path below it asks for.
+    /// Returns the request target (path and query) for a path under this URL.
     pub fn target(&self, path: &str, query: &str) -> String {
         let mark = if query.is_empty() { "" } else { "?" };
         let target = format!("{}{path}{mark}{query}", self.path);
@@ -66,11 +69,11 @@ impl fmt::Display for Root {
     }
 }
 
-/// Asks one catalog.
+/// Sends requests to one catalog.
 pub struct Client {
     /// The configured URL, which serves `/v1/config`.
     root: Root,
-    /// What serves all other routes, by the latest `/v1/config`.
+    /// The base URL of all other routes, according to the latest `/v1/config`.
     routes_root: Mutex<Root>,
     wants_credentials: bool,
     /// The configured headers, merged with those of the latest `/v1/config`.
@@ -81,7 +84,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client of the catalog that `settings` describe; the error says what is wrong with them. Nothing is asked yet.
+    /// Creates a client without sending a request. The error says which setting is invalid.
     pub fn new(
         settings: &CatalogSettings,
         counts: Arc<RequestCounts>,
@@ -98,7 +101,7 @@ impl Client {
         Ok(Client { root, routes_root, wants_credentials, headers, transport, proof, counts })
     }
 
-    /// A client for the owner of `token`, on the same connections. It asks for vended credentials.
+    /// Returns a client that authenticates with `token`, shares these connections, and requests vended credentials.
     pub fn with_token(&self, token: Secret) -> Client {
         Client {
             root: self.root.clone(),
@@ -116,7 +119,7 @@ impl Client {
         Client { headers: Mutex::new(self.headers().clone()), ..self.with_token(token) }
     }
 
-    /// Asks the server where it has things.
+    /// Fetches `/v1/config`, applies its headers and `uri` override, and returns the catalog's routes.
     pub async fn routes(&self, settings: &CatalogSettings) -> Result<Routes, Trouble> {
         let call = self.call_at(&self.root, &Routes::config(settings.warehouse.as_deref()))?;
         // Without the headers of an earlier response, which may be outdated.
@@ -135,7 +138,7 @@ impl Client {
         Ok(Routes::of(&config, settings.prefix.as_deref()))
     }
 
-    /// What serves the routes that [`Client::routes`] gave last.
+    /// The base URL of the routes that [`Client::routes`] last returned.
     pub fn routes_root(&self) -> Root {
         self.routes_root.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -144,7 +147,7 @@ impl Client {
         self.headers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks.
+    /// Sends a GET.
     pub async fn ask(&self, question: &Question) -> Result<Answer, Trouble> {
         self.send(self.call(question)?).await
     }
@@ -159,7 +162,7 @@ impl Client {
         self.send(call).await
     }
 
-    /// Sends JSON to where a question would go. It may arrive twice.
+    /// POSTs JSON to the path of `to`. The request is sent again if the catalog rejects the credentials.
     pub async fn post(&self, to: &Question, body: Bytes) -> Result<Answer, Trouble> {
         let mut call = Call { method: Method::POST, body, ..self.call(to)? };
         call.set(http::header::CONTENT_TYPE, "application/json")?;
@@ -171,7 +174,7 @@ impl Client {
         self.send(Call { method: Method::DELETE, ..self.call(to)? }).await
     }
 
-    /// Sends a call, a second time where the catalog refuses the proof and there is another.
+    /// Sends a call, and retries once if the catalog rejects the credentials and others may be available.
     async fn send(&self, call: Call) -> Result<Answer, Trouble> {
         match self.send_once(call.clone()).await? {
             (_, true) => Ok(self.send_once(call).await?.0),
@@ -179,7 +182,7 @@ impl Client {
         }
     }
 
-    /// Sends, and says whether to send again with another proof.
+    /// Returns the response, and whether to retry with new credentials.
     async fn send_once(&self, mut call: Call) -> Result<(Answer, bool), Trouble> {
         let proved = self.proof.prove(&mut call, &self.transport, &self.counts).await?;
         self.counts.requests.fetch_add(1, Ordering::Relaxed);
@@ -195,7 +198,7 @@ impl Client {
     fn call_at(&self, root: &Root, question: &Question) -> Result<Call, Trouble> {
         let target = root.target(&question.path, &question.query);
         if target.parse::<Uri>().is_err() {
-            // Of a name or a prefix beyond what an HTTP request may hold.
+            // For example, a name or prefix is too long for an HTTP request.
             let cause = format!(
                 "the request path ({} bytes) is too long or not a valid URL path",
                 target.len()

@@ -6,8 +6,8 @@ use std::sync::atomic::AtomicU64;
 /// Requests to one catalog.
 #[derive(Default)]
 pub struct RequestCounts {
-    /// All but those for tokens.
+    /// All requests except token requests.
     pub requests: AtomicU64,
-    /// Those for tokens.
+    /// OAuth2 token requests.
     pub token_requests: AtomicU64,
 }

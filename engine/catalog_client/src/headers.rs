@@ -67,8 +67,8 @@ impl RequestHeaders {
         self.0.clone()
     }
 
-    /// These and the `header.*` properties of `/v1/config`. As in Iceberg's clients, an override wins over a configured
-    /// header, which wins over a default. Invalid and reserved headers are ignored.
+    /// Merges these headers with the `header.*` properties of `/v1/config`. As in Iceberg's clients, an override wins
+    /// over a configured header, which wins over a default. Invalid and reserved headers are ignored.
     pub(super) fn with_server_config(&self, config: &ServerConfig) -> HeaderMap {
         let valid = |(name, value): (&str, &str)| validate(name, value).ok();
         let defaults = config.default_headers().filter_map(valid).take(HEADERS_MAX);
@@ -81,7 +81,7 @@ impl RequestHeaders {
         headers
     }
 
-    /// Those that select a tenant and grant nothing.
+    /// Returns only the headers that select a tenant and grant no access.
     pub(super) fn tenant_only(&self) -> RequestHeaders {
         let mut headers = HeaderMap::new();
         self.add_tenant_defaults(&mut headers);
@@ -126,7 +126,7 @@ fn reserved(name: &str) -> Option<&'static str> {
     is_protocol.then_some("the node controls it; remove it")
 }
 
-/// The names, in the syntax of a flag.
+/// Shows the header names in command-line syntax, with their values hidden.
 impl fmt::Display for RequestHeaders {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let pairs: Vec<String> = self.0.keys().map(|name| format!("{name}={HIDDEN}")).collect();

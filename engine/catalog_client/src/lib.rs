@@ -1,5 +1,8 @@
-//! A client of Iceberg REST catalogs: connections, authentication and errors. What the protocol says is in `nilas-iceberg`.
-//! Programs use [`CatalogSession`]. The hidden modules are for the node's watchers and proxy, and are not a stable interface.
+//! A client for Iceberg REST catalogs: connections, authentication and errors. The protocol's
+//! messages are defined in `nilas-iceberg`.
+//!
+//! Programs use [`CatalogSession`]. The hidden modules are for the node's watchers and proxy, and
+//! are not a stable interface.
 
 pub mod client;
 pub mod counts;

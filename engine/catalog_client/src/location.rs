@@ -1,4 +1,4 @@
-//! From the texts by which tables name their files to the buckets and keys of the origin.
+//! Maps the file locations in table metadata to buckets and keys at the origin.
 
 use std::path::PathBuf;
 
@@ -10,12 +10,12 @@ use nilas_iceberg::location::{Location, Scheme};
 pub struct Locations {
     /// The buckets that are served.
     pub buckets: Vec<Glob>,
-    /// Where the buckets lie, if they are directories of this machine.
+    /// The directory that contains the buckets, if the origin is a local file system.
     pub directory: Option<PathBuf>,
 }
 
 impl Locations {
-    /// Bucket and key of an object that is served from here; `None` of one that lies elsewhere.
+    /// Returns the bucket and key of a location, or `None` if this node does not serve it.
     pub fn object<'a>(&self, location: &'a str) -> Option<(&'a str, &'a str)> {
         let Location { scheme, bucket, key, .. } = Location::parse(location).ok()?;
         let (bucket, key) = match scheme {
@@ -26,7 +26,7 @@ impl Locations {
         (is_served && !key.is_empty()).then_some((bucket, key))
     }
 
-    /// The same of a folder: its key ends with a slash, or is empty.
+    /// Like [`Locations::object`], for a folder. The key is empty or ends with a slash.
     pub fn folder(&self, location: &str) -> Option<(Box<str>, Box<str>)> {
         let location = format!("{}/", location.trim_end_matches('/'));
         let with_any_file = format!("{location}x");
@@ -34,7 +34,7 @@ impl Locations {
         Some((bucket.into(), key[..key.len() - 1].into()))
     }
 
-    /// Bucket and key that all locations which begin with a text have in common; the key may be empty.
+    /// Returns the bucket and key prefix of a location prefix. The key prefix may be empty.
     pub fn prefix(&self, text: &str) -> Option<(Box<str>, Box<str>)> {
         let Location { scheme, bucket, key, .. } = Location::parse(text).ok()?;
         let is_served = self.buckets.iter().any(|glob| glob.matches(bucket));

@@ -1,5 +1,5 @@
-//! How requests prove who asks, now: a token that is fixed, that a file holds, or that a server gives and
-//! that is renewed before it ends; or a signature. A refused proof is replaced once, if there is another.
+//! Authenticates catalog requests with a fixed token, a token file, an OAuth2 token that is renewed
+//! before it expires, or a SigV4 signature. Rejected credentials are replaced once, if possible.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -20,12 +20,12 @@ use super::sigv4;
 use super::transport::{Call, Transport};
 use super::trouble::{NO_CREDENTIALS, Trouble};
 
-/// How long a token is taken for good whose server does not say it.
+/// The lifetime assumed for a token without `expires_in`, as in Iceberg's clients.
 const TOKEN_LIFE_ASSUMED: Duration = Duration::from_secs(3600);
-/// How long before its end a token is renewed; of a short one, a quarter of its life.
+/// How long before its expiry a token is renewed, capped at a quarter of its lifetime.
 const RENEWAL_BEFORE_END: Duration = Duration::from_secs(60);
 
-/// Proves who asks.
+/// An authentication method and its cached credentials.
 pub(super) enum Proof {
     None,
     Fixed(Secret),
@@ -47,7 +47,7 @@ impl Proved {
         matches!(self, Proved::Token(sent) if sent == token)
     }
 
-    /// Whether the response rejects it as expired or invalid.
+    /// Whether the response rejects these credentials as expired or invalid.
     pub(super) fn is_rejected_by(&self, response: &Answer) -> bool {
         matches!(response.status, 401 | 419)
             || (matches!(self, Proved::Key(_)) && sigv4::is_token_error(response))
@@ -83,7 +83,7 @@ impl Proof {
         })
     }
 
-    /// Adds the proof to a call.
+    /// Adds credentials to a call, and returns the ones that it used.
     pub(super) async fn prove(
         &self,
         call: &mut Call,
@@ -107,7 +107,7 @@ impl Proof {
         Ok(Proved::Token(token))
     }
 
-    /// Says that the catalog refused a proof. True where there may be another.
+    /// Handles a rejection of credentials by the catalog. Returns true if a retry may use different ones.
     pub(super) async fn refused(&self, proved: &Proved) -> bool {
         match self {
             Proof::None | Proof::Fixed(_) => false,
@@ -129,7 +129,7 @@ pub(super) struct TokenFile {
     kept: Mutex<Option<(Option<Facts>, Secret)>>,
 }
 
-/// What tells that a file has changed: a new one in its place, too.
+/// A file's inode, length and modification time. The inode reveals a file that was replaced.
 type Facts = (u64, u64, SystemTime);
 
 impl TokenFile {
@@ -137,7 +137,7 @@ impl TokenFile {
         TokenFile { path, kept: Mutex::default() }
     }
 
-    /// The token of now. While a file is being replaced, and cannot be read, it is the last one.
+    /// Returns the current token, or the last one if the file is unreadable, as it may be during a replacement.
     pub(super) fn token(&self, is_refused: bool) -> Result<Secret, Trouble> {
         let now = facts(&self.path);
         let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
@@ -173,7 +173,7 @@ fn read_token(path: &Path) -> Result<Secret, String> {
     }
 }
 
-/// Tokens that a server gives for a client's credentials.
+/// Obtains and caches tokens with the OAuth2 client credentials grant.
 pub(super) struct Tokens {
     /// The catalog's name, for the log.
     catalog: String,
@@ -181,14 +181,14 @@ pub(super) struct Tokens {
     server: Root,
     headers: HeaderMap,
     clock: Clock,
-    /// Held while a token is asked for, so that many requests ask for one.
+    /// Locked during a token request, so that concurrent callers share one request.
     kept: tokio::sync::Mutex<Option<Kept>>,
 }
 
 struct Kept {
     token: Secret,
     renewed_at: Monotonic,
-    /// Until when it is good, if that is known.
+    /// The token's expiry, if the server stated it.
     ends_at: Option<Monotonic>,
     /// Whether a failure to renew it was logged. Every request retries, so only the first one is.
     has_warned: bool,
@@ -276,7 +276,7 @@ impl Tokens {
         Ok(Kept { token: Secret::new(token.text), renewed_at, ends_at, has_warned: false })
     }
 
-    /// Forgets a token that was refused, unless another has taken its place already.
+    /// Discards a rejected token, unless it has already been replaced.
     async fn forget(&self, proved: &Proved) {
         let mut kept = self.kept.lock().await;
         if kept.as_ref().is_some_and(|known| proved.is_token(&known.token)) {

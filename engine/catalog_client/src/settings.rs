@@ -1,5 +1,5 @@
-//! Which catalog is watched, how it is reached, and by what requests prove who asks; what configuration is
-//! turned into.
+//! The validated configuration of a watched catalog: its address, its authentication, which tables
+//! to watch, and its proxy.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -11,51 +11,51 @@ use nilas_origin::CredentialSource;
 
 use super::headers::RequestHeaders;
 
-/// A catalog that is watched.
+/// The settings of a watched catalog.
 #[derive(Clone, Debug)]
 pub struct CatalogSettings {
-    /// What it is called here.
+    /// The catalog's name in Nilas.
     pub name: String,
-    /// Its address, without `/v1`.
+    /// The base URL, without `/v1`.
     pub url: String,
-    /// The warehouse that it is asked for.
+    /// The `warehouse` parameter for `/v1/config`.
     pub warehouse: Option<String>,
-    /// What its paths begin with after `/v1`, where it does not say that itself.
+    /// The path prefix after `/v1`, for a catalog that does not state one.
     pub prefix: Option<String>,
     /// Additional headers for every request, token requests included.
     pub headers: RequestHeaders,
-    /// Tables that are watched; all where there is none.
+    /// Patterns of the tables to watch. An empty list matches all tables.
     pub include: Vec<Glob>,
-    /// Tables that are not, all the same.
+    /// Patterns of the tables to ignore, even if `include` matches them.
     pub exclude: Vec<Glob>,
-    /// How often each table is asked for.
+    /// How often each table is polled.
     pub poll_interval: Duration,
     /// How often all tables are listed.
     pub listing_interval: Duration,
-    /// Tables that are watched at most.
+    /// The maximum number of watched tables.
     pub tables_max: usize,
-    /// Requests under way.
+    /// The maximum number of concurrent requests.
     pub requests_in_flight_max: usize,
     /// How long a request may take.
     pub request_timeout: Duration,
-    /// How long an answer may be.
+    /// The maximum size of a response body.
     pub answer_bytes_max: usize,
-    /// Whether it is asked to lend credentials.
+    /// Whether to request vended credentials.
     pub vended_credentials: bool,
-    /// How requests prove who asks.
+    /// How requests are authenticated.
     pub proof: ProofSource,
     /// A PEM file of certificates to trust.
     pub ca_bundle: Option<PathBuf>,
-    /// What commit hints are signed with.
+    /// The secret that commit hints are signed with.
     pub hint_secret: Option<Secret>,
-    /// Its proxy, if enabled.
+    /// The catalog proxy, if enabled.
     pub proxy: Option<ProxySettings>,
 }
 
 /// The proxy of a catalog.
 #[derive(Clone, Debug)]
 pub struct ProxySettings {
-    /// Where it listens.
+    /// The listen address.
     pub listen: SocketAddr,
     /// How long a response is served without revalidation.
     pub ttl: Duration,
@@ -65,42 +65,42 @@ pub struct ProxySettings {
     pub s3_endpoint: Option<String>,
 }
 
-/// How requests prove who asks.
+/// How catalog requests are authenticated.
 #[derive(Clone, Debug)]
 pub enum ProofSource {
-    /// Not at all.
+    /// No authentication.
     None,
-    /// By a token.
+    /// A fixed bearer token.
     Token(Secret),
-    /// By the token that a file holds at the moment.
+    /// A bearer token in a file, which is read again when it changes.
     TokenFile(PathBuf),
-    /// By tokens that a server gives for a client's credentials.
+    /// Bearer tokens from the OAuth2 client credentials grant.
     OAuth2(OAuth2Settings),
-    /// By Signature Version 4.
+    /// AWS Signature Version 4.
     SigV4(SigV4Settings),
 }
 
-/// OAuth2's client credentials.
+/// OAuth2 client credentials.
 #[derive(Clone, Debug)]
 pub struct OAuth2Settings {
-    /// The client; empty if the secret alone identifies it.
+    /// Empty if the secret alone identifies the client.
     pub client_id: String,
-    /// Its secret.
+    /// The client secret.
     pub client_secret: Secret,
-    /// The scope that is asked for.
+    /// The scope to request.
     pub scope: String,
-    /// Where; below the catalog's address where nothing is said.
+    /// The token endpoint. Defaults to `/v1/oauth/tokens` under the catalog's URL.
     pub server_url: Option<String>,
 }
 
-/// What signatures name, and with what they are made.
+/// The scope and credentials of SigV4 signatures.
 #[derive(Clone, Debug)]
 pub struct SigV4Settings {
-    /// The region.
+    /// The signing region.
     pub region: String,
-    /// The service.
+    /// The signing name of the service, such as `glue`.
     pub service: String,
-    /// The keys.
+    /// The source of the signing keys.
     pub credentials: CredentialSource,
 }
 

@@ -1,6 +1,7 @@
-//! Signature Version 4 as services other than S3 have it: the path, which is percent-encoded already, is
-//! encoded once more (AWS General Reference, "Create a signed AWS API request"). For a service named `s3` it is
-//! not, as some catalogs beside an object store prove requests as the store does.
+//! Signature Version 4 for catalog requests. This is separate from the S3 signer, because other
+//! services encode the already percent-encoded path a second time (AWS General Reference, "Create a
+//! signed AWS API request"). For a service named `s3` the path is encoded only once, because some
+//! catalogs that are part of an object store verify requests as the store does.
 
 use std::fmt::Write;
 
@@ -19,7 +20,7 @@ use super::trouble::Trouble;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
-/// Signs a call: adds what proves it.
+/// Adds the SigV4 headers to a call.
 pub fn sign(
     call: &mut Call,
     key: &SigningKey,
@@ -87,7 +88,7 @@ fn canonical(call: &Call, service: &str, payload: &str) -> (String, String) {
     (text, names)
 }
 
-/// Sorted by name, then value. Names and values are encoded already, in the one way that a signature knows.
+/// Sorts the parameters by name, then value. They must already be in SigV4's canonical encoding.
 fn canonical_query(query: &str) -> String {
     let mut pairs: Vec<(&str, &str)> = query
         .split('&')

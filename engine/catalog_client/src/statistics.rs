@@ -33,7 +33,7 @@ pub struct BlobEntry {
 }
 
 impl BlobEntry {
-    /// Its place in the file.
+    /// The blob's byte range in the file.
     pub fn range(&self) -> Range<u64> {
         self.offset..self.offset.saturating_add(self.length)
     }

@@ -1,5 +1,5 @@
-//! HTTP to a catalog: one request, one whole answer, bounded in time and length. Nothing is followed, and
-//! nothing of a request is logged: it holds the proof of who asks.
+//! HTTP transport for catalog requests, with limits on time and response size. Redirects are not
+//! followed. Requests are never logged, because they contain credentials.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -15,11 +15,11 @@ use nilas_origin::{Connector, Endpoint, OriginError, SendError};
 
 use super::trouble::Trouble;
 
-/// Idle connections that are kept.
+/// The maximum number of pooled idle connections.
 const IDLE_CONNECTIONS_MAX: usize = 16;
-/// How long one is kept; many servers close theirs after 15 s or more.
+/// How long an idle connection stays in the pool. Many servers close theirs after 15 s or more.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(8);
-/// The longest time that a catalog is left alone for because it asks for that.
+/// The upper limit on a catalog's `Retry-After`.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
 
 const AWS_ERROR_TYPE: HeaderName = HeaderName::from_static("x-amzn-errortype");
@@ -37,19 +37,19 @@ fn iceberg_error(kind: &str, body: &[u8]) -> Option<Bytes> {
     Some(serde_json::json!({"error": {"type": kind, "message": message}}).to_string().into())
 }
 
-/// A request.
+/// An HTTP request.
 #[derive(Clone)]
 pub struct Call {
     pub method: Method,
     pub endpoint: Endpoint,
-    /// Path and query, as they go out.
+    /// The encoded path and query.
     pub target: String,
     pub headers: HeaderMap,
     pub body: Bytes,
 }
 
 impl Call {
-    /// A header of this call.
+    /// Sets a header and marks it as sensitive.
     pub fn set(&mut self, name: HeaderName, value: &str) -> Result<(), Trouble> {
         let mut value = HeaderValue::from_str(value).map_err(|_| Trouble::Proof {
             cause: format!("the value for the {name} header contains invalid characters"),
@@ -60,7 +60,7 @@ impl Call {
     }
 }
 
-/// How much an exchange may take.
+/// Limits on the duration of a request and the size of its response.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     pub time_max: Duration,
@@ -69,7 +69,7 @@ pub struct Bounds {
 
 type Sender = nilas_origin::Sender<Full<Bytes>>;
 
-/// Sends calls.
+/// Sends calls over pooled connections.
 pub struct Transport {
     connector: Connector,
     bounds: Bounds,
@@ -82,7 +82,7 @@ impl Transport {
         Transport { connector, bounds, clock, idle: Mutex::default() }
     }
 
-    /// Sends a call and reads its answer to the end.
+    /// Sends a call and reads the whole response.
     pub async fn send(&self, call: &Call) -> Result<Answer, Trouble> {
         let waited = self.bounds.time_max;
         match tokio::time::timeout(waited, self.exchange(call)).await {
@@ -105,7 +105,7 @@ impl Transport {
         {
             return Ok((response, sender));
         }
-        // A connection that was idle may have been closed just now: a new one decides.
+        // The server may just have closed the idle connection, so only a failure on a new one is reported.
         let connecting = self.connector.open::<Full<Bytes>>(&call.endpoint).await;
         let mut sender = connecting.map_err(|error| not_connected(&call.endpoint, error))?;
         match sender.send_request(request(call)).await {
@@ -156,7 +156,7 @@ impl Transport {
         Ok(whole.freeze())
     }
 
-    /// Seconds, or a date.
+    /// Parses `Retry-After`, which is a number of seconds or an HTTP date.
     fn retry_after(&self, text: &str) -> Option<Duration> {
         let seconds = text.trim().parse().ok().or_else(|| {
             let date = nilas_net::date::parse_http_date(text.trim().as_bytes())?;
@@ -176,7 +176,7 @@ impl Transport {
         Some(idle.remove(at).1)
     }
 
-    /// Keeps a connection whose response was read to the end.
+    /// Returns a connection to the pool. Its response must have been read to the end.
     pub fn keep(&self, call: &Call, sender: Sender) {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         if idle.len() < IDLE_CONNECTIONS_MAX {
@@ -185,7 +185,7 @@ impl Transport {
     }
 }
 
-/// The connector's own text would call the server an origin.
+/// Rewords a connection error, because the connector's message would call the catalog an origin.
 fn not_connected(endpoint: &Endpoint, error: OriginError) -> Trouble {
     let cause = match error {
         OriginError::Unreachable { cause, .. } => cause,

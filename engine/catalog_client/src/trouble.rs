@@ -1,5 +1,5 @@
-//! Why a catalog was asked in vain, and whether that says something of the table or of the catalog. No
-//! secret is in it.
+//! Errors of catalog requests, and whether they affect one table or the whole catalog. They never
+//! contain secrets.
 
 use std::time::Duration;
 
@@ -14,46 +14,46 @@ pub fn is_login_failure(cause: &str) -> bool {
     cause.starts_with(NO_CREDENTIALS) || cause.starts_with("authentication failed")
 }
 
-/// Why there is no answer, or none of use.
+/// Why a catalog request failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Trouble {
-    /// No connection.
+    /// No connection could be established.
     #[error("the server cannot be reached: {cause}")]
     Unreachable {
-        /// Why.
+        /// The connection error.
         cause: String,
     },
-    /// No answer in time.
+    /// The request timed out.
     #[error("timed out after {} without a complete response", human_duration(*.waited))]
     Slow {
-        /// How long was waited.
+        /// The timeout that elapsed.
         waited: Duration,
     },
-    /// An answer that broke off.
+    /// The request or its response was interrupted.
     #[error("the request was interrupted: {cause}")]
     Broken {
-        /// How.
+        /// The underlying error.
         cause: String,
     },
-    /// More of an answer than is taken.
+    /// The response exceeds the size limit.
     #[error("the response is longer than {bytes_max} bytes; raise catalog.answer_bytes_max")]
     TooLong {
-        /// How much is taken.
+        /// The limit.
         bytes_max: usize,
     },
-    /// Nothing to prove with who asks.
+    /// No credentials could be obtained.
     #[error("{NO_CREDENTIALS}: {cause}")]
     Proof {
-        /// Why.
+        /// The underlying error.
         cause: String,
     },
-    /// An answer, but not the one that was wanted.
+    /// The catalog returned an error or an unusable response.
     #[error(transparent)]
     Answered(#[from] CatalogError),
 }
 
 impl Trouble {
-    /// Whether every other question would meet it too.
+    /// Whether the error affects the whole catalog, so that other requests would fail too.
     pub fn is_of_catalog(&self) -> bool {
         match self {
             Trouble::Unreachable { .. } | Trouble::Proof { .. } => true,
@@ -64,7 +64,7 @@ impl Trouble {
         }
     }
 
-    /// Whether it may pass by itself.
+    /// Whether the error may be transient.
     pub fn may_pass(&self) -> bool {
         !matches!(
             self,
@@ -72,12 +72,12 @@ impl Trouble {
         )
     }
 
-    /// Whether what was asked for is not there.
+    /// Whether the requested resource does not exist.
     pub fn is_missing(&self) -> bool {
         matches!(self, Trouble::Answered(CatalogError::Missing { .. }))
     }
 
-    /// For how long the catalog asks to be left alone.
+    /// The delay that the catalog requested with `Retry-After`.
     pub fn retry_after(&self) -> Option<Duration> {
         match self {
             Trouble::Answered(CatalogError::Busy { retry_after, .. }) => *retry_after,

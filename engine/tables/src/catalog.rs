@@ -1,7 +1,11 @@
-//! Iceberg catalogs, watched: which tables there are and what each is now, told as [`CatalogEvent`]s. What the
-//! protocol says is `nilas-iceberg`'s, and `nilas-catalog-client` sends the requests.
-//! A catalog that is down, slow or wrong costs freshness: nothing that serves waits for anything here.
-//! `catalog/watcher` is the story, `catalog/schedule` says what is asked when, `catalog/status` what is shown.
+//! Watches Iceberg catalogs, and reports their tables and commits as [`CatalogEvent`]s.
+//! `nilas-iceberg` defines the protocol, and `nilas-catalog-client` sends the requests.
+//!
+//! A catalog that is down, slow or faulty only delays updates: the S3 serving path never waits for
+//! a watcher.
+//!
+//! Start with `catalog/watcher`, the main loop. `catalog/schedule` decides when each request is
+//! sent, and `catalog/status` holds what the admin pages show.
 
 mod commit;
 mod discovery;

@@ -1,5 +1,6 @@
-//! The one way in which the node changes a catalog in its own name: an update of a table, on an operator's order.
-//! It has a client of its own, so that the watcher's schedule knows nothing of it.
+//! Commits a table update on an operator's command, which is the only change that the node makes to
+//! a catalog with its own credentials. It uses a separate client, independent of the watcher's
+//! schedule.
 
 use bytes::Bytes;
 use nilas_catalog_client::CatalogSettings;
@@ -9,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::client::Client;
 
-/// A table at its catalog. Errors are sentences for the operator.
+/// A handle for loading and updating one table. Errors are messages for the operator.
 pub struct OpenTable {
     client: Client,
     question: Question,
@@ -26,7 +27,7 @@ impl OpenTable {
         Ok(OpenTable { client, question })
     }
 
-    /// What the catalog says of it now, and the document that says so.
+    /// Returns the table's current metadata, both parsed and as JSON.
     pub async fn load(&self) -> Result<(TableMetadata, Bytes), String> {
         let answer = self.client.ask(&self.question).await.map_err(of_catalog)?;
         let TableAnswer::Loaded(table) = TableAnswer::read(&answer, false).map_err(of_catalog)?
@@ -37,7 +38,7 @@ impl OpenTable {
         Ok((TableMetadata::parse(&location, &table.metadata).map_err(of_catalog)?, table.metadata))
     }
 
-    /// Commits an update, if the name is still that of the table which was loaded.
+    /// Commits an update, provided that the table still has the UUID of `loaded`.
     pub async fn commit(&self, loaded: &TableMetadata, update: Value) -> Result<(), String> {
         let same = loaded.uuid.iter().map(|it| json!({"type": "assert-table-uuid", "uuid": it}));
         let body = json!({"requirements": same.collect::<Value>(), "updates": [update]});

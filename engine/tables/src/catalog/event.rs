@@ -1,15 +1,15 @@
-//! What the watchers tell: plain facts, in the order in which they were seen. Whoever acts on them is
-//! elsewhere.
+//! The events that catalog watchers emit, in the order in which they were observed. Other modules
+//! act on them.
 
 use bytes::Bytes;
 use nilas_iceberg::catalog::{StorageCredentials, TableName};
 
 use std::sync::Arc;
 
-/// Something that was seen of a catalog.
+/// A change or error that a watcher has observed.
 #[derive(Clone, Debug)]
 pub enum CatalogEvent {
-    /// A table for the first time, or with other metadata than before.
+    /// A table was loaded for the first time, or its metadata has changed.
     TableSeen(Box<TableSeen>),
     /// New credentials for a table whose metadata is the same.
     CredentialsRenewed {
@@ -17,40 +17,40 @@ pub enum CatalogEvent {
         catalog: Arc<str>,
         /// The table.
         table: TableName,
-        /// All that are lent for it now.
+        /// All current vended credentials of the table.
         credentials: StorageCredentials,
     },
-    /// A table that was seen, and is not there any more.
+    /// A previously loaded table no longer exists.
     TableGone {
         /// The catalog's name.
         catalog: Arc<str>,
         /// The table.
         table: TableName,
     },
-    /// A question in vain: what is known stays what it was.
+    /// A request failed. The last known state remains in effect.
     CatalogTrouble {
         /// The catalog's name.
         catalog: Arc<str>,
-        /// The table, where it was one's.
+        /// The table, if the request was for one.
         table: Option<TableName>,
-        /// What went wrong, for people.
+        /// A human-readable error message.
         cause: String,
     },
 }
 
-/// What a catalog says of a table.
+/// A table as the catalog returned it.
 #[derive(Clone, Debug)]
 pub struct TableSeen {
     /// The catalog's name.
     pub catalog: Arc<str>,
     /// The table.
     pub table: TableName,
-    /// The answer's ETag.
+    /// The response's ETag.
     pub etag: Option<String>,
-    /// Where its metadata lies, as it was written.
+    /// The location of the metadata file, exactly as the catalog stated it.
     pub metadata_location: Option<String>,
     /// The metadata's JSON, byte for byte.
     pub metadata: Bytes,
-    /// What its files may be read with.
+    /// The vended credentials for the table's files.
     pub credentials: StorageCredentials,
 }

@@ -1,5 +1,6 @@
-//! Hints: somebody says that a table has changed, and it is asked for at once. A hint that waits already is
-//! the same hint; one too many is dropped and counted. A lost one costs freshness alone.
+//! The queue of commit hints. A hint says that a table has changed, and makes the watcher poll it
+//! immediately. Duplicate hints are merged, and hints that overflow the queue are dropped and
+//! counted. A lost hint only delays the update.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -9,32 +10,32 @@ use tokio::sync::mpsc;
 
 use super::status::{CatalogCount, CatalogStatus};
 
-/// Hints that wait for one catalog's watcher.
+/// The capacity of one catalog's hint queue.
 pub(super) const HINTS_WAITING_MAX: usize = 1024;
 
-/// What became of a hint.
+/// The outcome of submitting a hint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HintEnd {
-    /// The table is asked for at once.
+    /// The hint was queued.
     Taken,
-    /// The same hint waits already.
+    /// A hint for the same table is already queued.
     Repeated,
     /// The table is not watched.
     Unwatched,
-    /// Too many wait.
+    /// The queue is full.
     Dropped,
 }
 
 type Waiting = Arc<Mutex<HashSet<TableName>>>;
 
-/// Where hints go in; clones are the same door.
+/// The sending side of the queue. Clones share the queue.
 #[derive(Clone)]
 pub(super) struct HintPort {
     sender: mpsc::Sender<TableName>,
     waiting: Waiting,
 }
 
-/// Where they come out.
+/// The receiving side of the queue.
 pub(super) struct HintQueue {
     receiver: mpsc::Receiver<TableName>,
     waiting: Waiting,
@@ -47,7 +48,7 @@ impl HintPort {
         (HintPort { sender, waiting: Arc::clone(&waiting) }, HintQueue { receiver, waiting })
     }
 
-    /// Passes a hint on.
+    /// Queues a hint without blocking, and counts the outcome.
     pub(super) fn hint(&self, table: TableName, status: &CatalogStatus) -> HintEnd {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         if !waiting.insert(table.clone()) {
@@ -69,7 +70,7 @@ impl HintPort {
 }
 
 impl HintQueue {
-    /// The next hint; `None` when there will be none.
+    /// Returns the next hint, or `None` once all senders have been dropped.
     pub(super) async fn next(&mut self) -> Option<TableName> {
         let table = self.receiver.recv().await?;
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&table);

@@ -1,5 +1,5 @@
-//! The latest facts of each table, kept from the watchers' events for the pages. What follows from them is
-//! others' to find.
+//! Records the latest catalog response for each table from the watchers' events, for display on the
+//! admin pages.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,20 +11,20 @@ use tokio::sync::mpsc;
 
 use super::event::{CatalogEvent, TableSeen};
 
-/// What a catalog last said of a table.
+/// A summary of the catalog's latest response for a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableFacts {
-    /// The answer's ETag.
+    /// The response's ETag.
     pub etag: Option<String>,
-    /// Where its metadata lies.
+    /// The location of the metadata file.
     pub metadata_location: Option<String>,
-    /// How long that is.
+    /// The size of the metadata JSON.
     pub metadata_bytes: usize,
-    /// When it was seen.
+    /// When this metadata was first seen.
     pub seen_at: UnixMillis,
-    /// How often it was seen with new metadata.
+    /// How many versions of the metadata have been seen.
     pub changes: u64,
-    /// What is lent for its files; secrets are never shown.
+    /// The vended credentials for the table's files. Secrets are never displayed.
     pub credentials: StorageCredentials,
 }
 
@@ -35,8 +35,8 @@ type Facts = BTreeMap<(Arc<str>, TableName), TableFacts>;
 pub(super) struct Latest(Arc<Mutex<Facts>>);
 
 impl Latest {
-    /// Takes events until there are no more watchers, and tells them on. Commits and troubles give way to clients; meanwhile
-    /// the watchers wait, so that a flood of them becomes a few.
+    /// Records and forwards events until all watchers have stopped. Commits and errors yield to client traffic. The
+    /// watchers block meanwhile, so a burst of commits collapses into a few events.
     pub(super) async fn follow(
         self,
         mut events: mpsc::Receiver<CatalogEvent>,
@@ -92,7 +92,6 @@ impl Latest {
         }
     }
 
-    /// What is known of a table.
     pub(super) fn of(&self, catalog: &Arc<str>, table: &TableName) -> Option<TableFacts> {
         let facts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         facts.get(&(Arc::clone(catalog), table.clone())).cloned()

@@ -1,7 +1,9 @@
-//! The catalog proxy: one request of an engine, from its head to its response. The catalog is asked with the caller's
-//! credentials, never with the watcher's. Reads may come from `cache`; mutations are written through, once.
-//! `server` is the listener, `message` the HTTP rules, `delegation` how keys are asked for, and `rewrite` what is changed in
-//! responses.
+//! The catalog proxy's request handler. Requests are forwarded with the caller's credentials, never
+//! with the watcher's. Reads may be served from `cache`. Mutations are written through and never
+//! retried.
+//!
+//! `server` is the listener, `message` has the HTTP rules, `delegation` requests vended keys, and
+//! `rewrite` changes the responses.
 
 mod barrier;
 mod budget;
@@ -48,7 +50,7 @@ const REQUEST_BYTES_MAX: usize = 16 << 20;
 pub struct ProxyContext {
     /// Which buckets are the default origin's, the only one that sessions are good for.
     pub routes: nilas_origin::Routes,
-    /// The watchers, which are told of commits.
+    /// The watchers, which are notified of commits.
     pub catalogs: Catalogs,
     /// Issues credentials for the S3 port.
     pub issuer: SessionIssuer,
@@ -77,7 +79,7 @@ struct Proxy {
     budget: Budget,
     cache: Mutex<Cache>,
     ttl: Duration,
-    /// The `namespace-separator` that clients were last told. Only hints depend on it.
+    /// The `namespace-separator` that was last returned to clients. Only hints depend on it.
     separator: Mutex<Option<String>>,
     clock: Clock,
 }
@@ -104,7 +106,7 @@ impl Proxy {
             places: context.places.clone(),
             budget: Budget::new(own.memory_bytes),
             cache: Mutex::new(Cache::new(own.memory_bytes / 2)),
-            // So that a commit beside the proxy is seen within one poll even if the table is not watched.
+            // A commit that bypasses the proxy is then seen within one poll interval, even if the table is not watched.
             ttl: own.ttl.min(settings.poll_interval),
             separator: Mutex::default(),
             catalogs: context.catalogs.clone(),
@@ -175,7 +177,7 @@ impl Proxy {
         resource: &Resource,
     ) -> Result<(Entry, ProxyOutcome), ProxyError> {
         let key = cache::key(&call, self.issuer.rotations());
-        // Taken before the catalog is asked: a response that a commit overtakes is stale when it is stored.
+        // Read before the request is sent, so that a response that races with a commit is stored as stale.
         let (epoch, now) = (self.status.proxy.epoch(resource), self.clock.now());
         let fresh_until = now.after(self.ttl);
         let is_usable =
@@ -192,7 +194,7 @@ impl Proxy {
         if call.headers.remove(IF_NONE_MATCH).is_some()
             && reply.status() == StatusCode::NOT_MODIFIED
         {
-            // Checked again: credentials age while the catalog answers.
+            // Check again, because the credentials have aged during the request.
             if let Some(entry) = cached.filter(is_usable) {
                 let entry = Entry { epoch, fresh_until, ..entry };
                 lock(&self.cache).insert(key, entry.clone());
@@ -273,8 +275,8 @@ impl Proxy {
         wait(CommitFiles::in_folders(folders)).await.map(|_| true)
     }
 
-    /// Invalidates before the client hears of the outcome, and after failures too: a conflict shows that the cached
-    /// table is stale, and after a time-out the commit may have happened.
+    /// Invalidates before the client gets the response, and after failures too: a conflict shows that the cached table
+    /// is stale, and after a timeout the commit may have happened.
     async fn write_through(&self, call: &Call, resource: &Resource) -> Served {
         let sent = self.send_preferring_keys(call, resource).await;
         let status = sent.as_ref().ok().map(Reply::status);
@@ -295,7 +297,7 @@ impl Proxy {
         }
     }
 
-    /// The catalog's response as the client gets it.
+    /// Rewrites the catalog's response for the client.
     async fn adapt(
         &self,
         call: &Call,
@@ -344,7 +346,7 @@ impl Proxy {
         Ok(reply)
     }
 
-    /// The folders of a table, as the caller of `call` is shown them.
+    /// Loads a table with the credentials of `call`, and returns its folders.
     async fn locate(&self, call: &Call, table_path: &str) -> Result<TableFolders, ProxyError> {
         let target = self.routes_root().target(table_path, "snapshots=refs");
         let load = Call { method: Method::GET, target, body: Bytes::new(), ..call.clone() };

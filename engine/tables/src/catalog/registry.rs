@@ -1,5 +1,5 @@
-//! The catalogs of a node: their watchers are started here, and this is what pages, metrics and hints hold of
-//! them.
+//! The node's catalogs. This module starts their watchers, and provides the handle that the admin
+//! pages, metrics and hints use.
 
 use std::sync::{Arc, OnceLock};
 
@@ -21,16 +21,16 @@ use super::proxy::{ProxyContext, ProxyServer};
 use super::status::{CatalogSnapshot, CatalogStatus};
 use super::watcher::{Watcher, WatcherParts};
 
-/// Events that wait for whoever acts on them. Few: each may hold a table's whole metadata.
+/// The capacity of the event queue. It is small because each event may hold a table's whole metadata.
 pub const EVENTS_WAITING_MAX: usize = 4;
 
-/// The catalogs that are watched; clones are the same. Watching ends with the last of them.
+/// A shared handle to the watched catalogs. The watchers stop when the last clone is dropped.
 #[derive(Clone, Default)]
 pub struct Catalogs {
     watched: Arc<[Watched]>,
     latest: Latest,
     completed: Arc<Notify>,
-    /// Whose members hints are passed on to.
+    /// The cluster to whose members hints are forwarded.
     cluster: Arc<OnceLock<Cluster>>,
 }
 
@@ -41,8 +41,8 @@ struct Watched {
 }
 
 impl Catalogs {
-    /// Starts to watch, keeps the latest facts of each table, and tells every event on, to one who does not wait. The error says which settings cannot be used;
-    /// whether a catalog answers is seen later.
+    /// Starts the watchers, records the latest facts of each table, and passes every event to a callback, which must
+    /// not block. The error says which settings are invalid. Connection errors are reported later, as events.
     pub fn start(
         settings: &[CatalogSettings],
         runtime: &Handle,
@@ -56,7 +56,7 @@ impl Catalogs {
         Ok(catalogs)
     }
 
-    /// The same, telling the events to somebody else.
+    /// Starts the watchers and sends their events to `events`, without recording facts.
     pub fn start_telling(
         settings: &[CatalogSettings],
         runtime: &Handle,
@@ -87,7 +87,7 @@ impl Catalogs {
         Ok(Catalogs { watched: watched.into(), completed, ..Catalogs::default() })
     }
 
-    /// Starts the proxies that are configured; inside a tokio runtime.
+    /// Starts the configured proxies. Must be called within a Tokio runtime.
     pub fn start_proxies(&self, context: &ProxyContext) -> Result<Vec<ProxyServer>, String> {
         let start = |Watched { settings, status, .. }: &Watched| {
             let own = settings.proxy.as_ref()?;
@@ -96,18 +96,18 @@ impl Catalogs {
         self.watched.iter().filter_map(start).collect()
     }
 
-    /// What is shown of each, in the order of the configuration.
+    /// Returns the status of each catalog, in configuration order.
     pub fn snapshots(&self) -> Vec<CatalogSnapshot> {
         self.watched.iter().map(|one| one.status.snapshot()).collect()
     }
 
-    /// Waits until all tables may be known although none has changed: a listing has become complete, or a table that
-    /// was expected does not exist. For one caller.
+    /// Waits until all tables may be known although none has changed: a listing has become complete, or an expected
+    /// table does not exist. Supports only one waiter.
     pub(crate) async fn may_be_complete(&self) {
         self.completed.notified().await;
     }
 
-    /// What a catalog last said of a table, where the facts are kept here.
+    /// Returns the latest facts of a table. Only [`Catalogs::start`] records them.
     pub fn facts(&self, catalog: &Arc<str>, table: &TableName) -> Option<TableFacts> {
         self.latest.of(catalog, table)
     }
@@ -121,7 +121,7 @@ impl Catalogs {
         }
     }
 
-    /// Has a table asked for at once, by all members of a cluster. `None` where there is no such catalog.
+    /// Makes all members of the cluster poll a table immediately. Returns `None` if this node has no such catalog.
     pub fn hint(&self, catalog: &str, table: TableName) -> Option<HintEnd> {
         if let Some(cluster) = self.cluster.get() {
             peers::send(cluster, catalog, &table);
@@ -138,7 +138,7 @@ impl Catalogs {
         Some(watched.hints.hint(table, &watched.status))
     }
 
-    /// A table at its catalog, to be changed there.
+    /// Opens a table for an update.
     pub async fn open(
         &self,
         catalog: &str,
@@ -151,7 +151,7 @@ impl Catalogs {
         OpenTable::new(client, settings, table).await
     }
 
-    /// The catalogs that take hints, each with the secret that these are signed with.
+    /// The catalogs that accept hints, each with the secret that its hints are signed with.
     pub fn hint_secrets(&self) -> impl Iterator<Item = (&str, &Secret)> {
         self.watched.iter().filter_map(|one| {
             Some((one.settings.name.as_str(), one.settings.hint_secret.as_ref()?))

@@ -1,6 +1,10 @@
-//! What is asked when: each task has a time of its own, by chance a little early or late; one that fails waits
-//! twice as long each time, up to a bound. A catalog that fails as a whole is left alone, and then tried with one
-//! request. Knows no clock: time goes in, tasks come out.
+//! Decides when each catalog request is sent. The schedule does no I/O and reads no clock: the
+//! caller passes in the time and gets back the tasks that are due.
+//!
+//! Each task has its own due time, with jitter. A failed task backs off exponentially, so an error
+//! delays only the table that got it. Some errors point to the whole catalog instead: a failed
+//! authentication or connection, a 429, a 503, or the eighth error in a row. All tasks then pause,
+//! and afterwards run one at a time until the catalog has recovered.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,26 +12,26 @@ use std::time::Duration;
 use nilas_base::{HashMap, Monotonic, Rng, doubled};
 use nilas_iceberg::catalog::TableName;
 
-/// The longest wait of a task that fails, where its interval is no longer.
+/// The longest backoff of a failing task, unless its regular interval is longer.
 const BACK_OFF_MAX: Duration = Duration::from_secs(15 * 60);
-/// The first pause of a catalog that fails as a whole, and the longest.
+/// The first and the longest pause after the whole catalog has failed.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
-/// Failures in a row, whoever's, that say that it is the catalog which fails.
+/// After this many consecutive failures of any tasks, the whole catalog is considered to have failed.
 const FAILURES_IN_A_ROW_MAX: u32 = 8;
-/// How soon after its last answer a hinted table is asked for again.
+/// The minimum time between a table's last response and a poll that a hint triggers.
 const HINT_INTERVAL_MIN: Duration = Duration::from_millis(250);
-/// Jitter: a wait is longer or shorter by up to one part in so many.
+/// Jitter lengthens or shortens a wait by up to `1 / JITTER_PART`.
 const JITTER_PART: u64 = 10;
 
-/// Something that is asked.
+/// A unit of work for the watcher.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Task {
-    /// What the server says of itself, and all its tables.
+    /// Fetch `/v1/config` and list all tables.
     List,
-    /// A table.
+    /// Poll a table.
     Load(TableName),
-    /// New credentials of a table.
+    /// Renew a table's vended credentials.
     Renew(TableName),
 }
 
@@ -35,11 +39,11 @@ pub(super) enum Task {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ended {
     Well,
-    /// It failed, for a reason of its own.
+    /// The task failed, possibly for a transient reason.
     Badly,
-    /// It failed by a decision, which says that the catalog is well.
+    /// The catalog refused the request, which shows that the catalog itself is healthy.
     Refused,
-    /// It failed because of the catalog, which asks to be left alone for so long.
+    /// The whole catalog has failed. Holds its `Retry-After`, if any.
     ForAll(Option<Duration>),
 }
 
@@ -47,9 +51,9 @@ pub(super) enum Ended {
 enum When {
     At(Monotonic),
     UnderWay {
-        /// It was asked for again meanwhile.
+        /// The task was scheduled again while it was running.
         is_wanted_again: bool,
-        /// It was dropped meanwhile.
+        /// The task was removed while it was running.
         is_forgotten: bool,
     },
 }
@@ -75,7 +79,7 @@ pub(super) struct Schedule {
     rng: Rng,
     tasks: HashMap<Task, Entry>,
     due: BTreeSet<(Monotonic, Task)>,
-    /// Tasks that were hastened and have not begun since. They take turns with the others, however overdue those are.
+    /// Expedited tasks that have not started yet. They alternate with the other tasks, however overdue those are.
     hastened: BTreeSet<Task>,
     was_last_hastened: bool,
     in_flight: usize,
@@ -103,7 +107,7 @@ impl Schedule {
         schedule
     }
 
-    /// The next task to begin; `None` where there is none now.
+    /// Returns the next task to start, or `None` if no task may start now.
     pub(super) fn next(&mut self, now: Monotonic) -> Option<Task> {
         if self.pause(now).is_some() || self.in_flight >= self.room() {
             return None;
@@ -126,7 +130,7 @@ impl Schedule {
         })
     }
 
-    /// When [`Schedule::next`] is to be asked again, if nothing ends before.
+    /// When to call [`Schedule::next`] again, unless a task finishes first.
     pub(super) fn wake_at(&self) -> Option<Monotonic> {
         if self.in_flight >= self.room() {
             return None;
@@ -135,24 +139,24 @@ impl Schedule {
         Some(self.paused_until.map_or(*due, |until| until.max(*due)))
     }
 
-    /// A catalog that fails is tried with one request at a time.
+    /// The limit on requests in flight, which is one while the catalog is failing.
     fn room(&self) -> usize {
         if self.pauses > 0 { 1 } else { self.intervals.in_flight_max }
     }
 
-    /// How long the catalog is still left alone.
+    /// The remaining time of the catalog's pause, if it is paused.
     pub(super) fn pause(&self, now: Monotonic) -> Option<Duration> {
         self.paused_until.filter(|until| now < *until).map(|until| until.since(now))
     }
 
-    /// Whether a task is known.
+    /// Whether a task is scheduled or running, and has not been removed.
     pub(super) fn has(&self, task: &Task) -> bool {
         let is_kept =
             |entry: &Entry| !matches!(entry.when, When::UnderWay { is_forgotten: true, .. });
         self.tasks.get(task).is_some_and(is_kept)
     }
 
-    /// Plans a task for a time; one that is under way is done again afterwards.
+    /// Schedules a task. If the task is running, it runs again after it has finished.
     pub(super) fn set(&mut self, task: Task, at: Monotonic) {
         let new = Entry { when: When::At(at), failures: 0, ended: None };
         let entry = self.tasks.entry(task.clone()).or_insert(new);
@@ -169,7 +173,7 @@ impl Schedule {
         self.due.insert((at, task));
     }
 
-    /// Does a task as soon as may be, though not too soon after its last time.
+    /// Schedules a task as soon as possible, but no sooner than `HINT_INTERVAL_MIN` after its last run.
     pub(super) fn hasten(&mut self, task: Task, now: Monotonic) {
         self.hastened.insert(task.clone());
         let entry = self.tasks.get(&task);
@@ -181,7 +185,7 @@ impl Schedule {
         }
     }
 
-    /// Drops a task; one that is under way ends without consequence.
+    /// Removes a task. If the task is running, it finishes and is not rescheduled.
     pub(super) fn forget(&mut self, task: &Task) {
         self.hastened.remove(task);
         let Some(entry) = self.tasks.get_mut(task) else { return };
@@ -194,7 +198,7 @@ impl Schedule {
         }
     }
 
-    /// A task has ended. One that renews has no next time until one is set.
+    /// Records a task's result and reschedules it. After a successful renewal, the caller schedules the next one.
     pub(super) fn done(&mut self, task: &Task, ended: Ended, now: Monotonic) {
         self.in_flight -= 1;
         self.judge_catalog(ended, now);
@@ -232,7 +236,7 @@ impl Schedule {
         let retry_after = match ended {
             Ended::Well | Ended::Refused => {
                 self.failures_in_a_row = 0;
-                // What was under way when the pause began says nothing of it.
+                // A request that was in flight when the pause began does not show that the catalog has recovered.
                 if !is_paused {
                     (self.pauses, self.paused_until) = (0, None);
                 }
@@ -297,7 +301,7 @@ mod tests {
         Monotonic(0).after(after)
     }
 
-    /// Takes what is due until nothing is, in order.
+    /// Starts all tasks that are due, and returns them in order.
     fn drain(schedule: &mut Schedule, now: Monotonic) -> Vec<Task> {
         std::iter::from_fn(|| schedule.next(now)).collect()
     }

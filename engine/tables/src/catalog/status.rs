@@ -1,5 +1,5 @@
-//! What is shown of a catalog: counts, the last success and the last error, and the same of each table. Written
-//! by its watcher, read by whoever asks.
+//! The status of a catalog and each of its tables: counters, the last success and the last error.
+//! The watcher writes it, and the admin pages and metrics read it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,37 +12,37 @@ use nilas_iceberg::catalog::TableName;
 use super::proxy::{ProxyStats, ProxyStatus};
 use super::trouble::is_login_failure;
 
-/// What is counted.
+/// The counters of a catalog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CatalogCount {
-    /// Requests to the catalog, those for tokens not among them.
+    /// Requests to the catalog, excluding token requests.
     Requests,
     /// Requests for tokens.
     TokenRequests,
-    /// Tables asked for.
+    /// Polls of a table.
     Polls,
-    /// Answers that a table is what it was.
+    /// Polls that the catalog responded to with 304.
     PollsUnchanged,
-    /// Questions in vain: of lists, of tables, of credentials.
+    /// Failed listings, polls and credential renewals.
     Failures,
-    /// Listings of all tables that came to an end.
+    /// Finished listings, including partial ones.
     Listings,
     /// Tables seen with new metadata.
     TablesSeen,
-    /// Tables that went.
+    /// Tables that have disappeared from the catalog.
     TablesGone,
-    /// Credentials that were lent anew.
+    /// Renewals that returned different credentials.
     CredentialsRenewed,
-    /// Hints that made a table be asked for.
+    /// Hints that were queued.
     HintsTaken,
-    /// Hints that waited already.
+    /// Hints for a table that was already queued.
     HintsRepeated,
-    /// Hints that were one too many.
+    /// Hints that were dropped because the queue was full.
     HintsDropped,
 }
 
 impl CatalogCount {
-    /// Each of them, in order.
+    /// All counters, in declaration order.
     pub const ALL: [CatalogCount; 12] = [
         CatalogCount::Requests,
         CatalogCount::TokenRequests,
@@ -58,7 +58,7 @@ impl CatalogCount {
         CatalogCount::HintsDropped,
     ];
 
-    /// Its name on the pages.
+    /// The counter's name on the admin pages.
     pub fn label(self) -> &'static str {
         match self {
             CatalogCount::Requests => "requests",
@@ -77,49 +77,49 @@ impl CatalogCount {
     }
 }
 
-/// What went wrong last, and when.
+/// The time and message of the last error.
 pub type LastError = Option<(UnixMillis, String)>;
 
-/// What is shown of a table.
+/// The status of one table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableStatus {
-    /// When it was last asked for well.
+    /// The time of the last successful request.
     pub last_success: Option<UnixMillis>,
-    /// What went wrong since then.
+    /// The last error since that success.
     pub last_error: LastError,
-    /// How often in a row.
+    /// The number of consecutive failures.
     pub failures: u64,
 }
 
-/// What is shown of a catalog, at one moment.
+/// The status of a catalog at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct CatalogSnapshot {
-    /// Its name.
+    /// The catalog's name.
     pub name: Arc<str>,
-    /// Its address.
+    /// The catalog's base URL.
     pub url: Arc<str>,
     /// Counters, in the order of [`CatalogCount::ALL`].
     pub counts: [u64; CatalogCount::ALL.len()],
-    /// When it last answered well.
+    /// The time of the last successful request.
     pub last_success: Option<UnixMillis>,
-    /// What went wrong since then.
+    /// The last error since that success.
     pub last_error: LastError,
-    /// When its tables were last listed, whole or in part.
+    /// The time of the last listing, complete or partial.
     pub listed_at: Option<UnixMillis>,
-    /// Namespaces that were found then.
+    /// The number of namespaces in the last listing.
     pub namespaces: usize,
-    /// Views that were found then.
+    /// The number of views in the last listing.
     pub views: usize,
-    /// What could not be listed then.
+    /// The errors of the last listing.
     pub listing_troubles: Vec<String>,
-    /// Each table that is watched.
+    /// The status of each watched table.
     pub tables: BTreeMap<TableName, TableStatus>,
     /// Its proxy's counters, if it has one.
     pub proxy: Option<ProxyStats>,
 }
 
 impl CatalogSnapshot {
-    /// One of the counts.
+    /// Returns one counter.
     pub fn count(&self, what: CatalogCount) -> u64 {
         self.counts[what as usize]
     }
@@ -154,12 +154,12 @@ impl CatalogStatus {
         self.counts[what as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// What is shown, to be changed.
+    /// Locks the status for an update.
     pub(super) fn shown(&self) -> MutexGuard<'_, CatalogSnapshot> {
         self.shown.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The catalog answered well.
+    /// Records a successful request.
     pub(super) fn succeeded(&self, table: Option<&TableName>, now: UnixMillis) {
         let mut shown = self.shown();
         (shown.last_success, shown.last_error) = (Some(now), None);
@@ -186,7 +186,7 @@ impl CatalogStatus {
         is_first
     }
 
-    /// Everything, now.
+    /// Returns a copy of the status, with current counters.
     pub(super) fn snapshot(&self) -> CatalogSnapshot {
         let mut snapshot = self.shown().clone();
         snapshot.proxy = self.proxy.stats();

@@ -1,5 +1,5 @@
-//! A catalog that says what a test tells it to, over real connections, and keeps a record of what it was asked.
-//! It knows nothing of the protocol but the few sound answers of `lake`.
+//! A scripted catalog for tests, which serves real connections and records every request. Its only
+//! knowledge of the protocol is the few valid responses in `lake`.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,11 +10,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-/// A request as it came.
+/// A received request.
 #[derive(Clone, Debug)]
 pub(super) struct Asked {
     pub(super) method: String,
-    /// As it was sent, nothing decoded.
+    /// Not percent-decoded.
     pub(super) path: String,
     pub(super) query: String,
     pub(super) headers: Vec<(String, String)>,
@@ -32,7 +32,7 @@ impl Asked {
     }
 }
 
-/// What it is answered.
+/// A scripted response.
 #[derive(Clone, Debug)]
 pub(super) struct Reply {
     pub(super) status: u16,
@@ -67,7 +67,7 @@ impl Reply {
 
 type Script = Arc<dyn Fn(&Asked) -> Reply + Send + Sync>;
 
-/// The server; it ends when this is dropped.
+/// The server, which stops accepting connections when it is dropped.
 pub(super) struct Stub {
     pub(super) address: SocketAddr,
     asked: Arc<Mutex<Vec<Asked>>>,
@@ -94,7 +94,7 @@ impl Stub {
             while let Ok((stream, _)) = listener.accept().await {
                 let (script, record) = (Arc::clone(&script), Arc::clone(&record));
                 tokio::spawn(async move {
-                    // A client that leaves ends its connection.
+                    // `None` only means that the connection has ended.
                     let _: Option<()> = converse(stream, script, record).await;
                 });
             }
@@ -106,12 +106,12 @@ impl Stub {
         format!("http://{}", self.address)
     }
 
-    /// Everything that was asked so far.
+    /// All requests received so far.
     pub(super) fn asked(&self) -> Vec<Asked> {
         self.asked.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// How often something was asked below this path.
+    /// The number of requests whose path starts with `path`.
     pub(super) fn count(&self, path: &str) -> usize {
         self.asked().iter().filter(|asked| asked.path.starts_with(path)).count()
     }
@@ -171,7 +171,7 @@ async fn receive(stream: &mut TcpStream, ahead: &mut Vec<u8>) -> Option<Asked> {
     Some(Asked { method, path: path.to_owned(), query: query.to_owned(), headers, body })
 }
 
-/// The answers of a sound catalog with these tables, full names to metadata locations.
+/// Responds like a healthy catalog with these tables, given as pairs of full name and metadata location.
 pub(super) fn lake(tables: &[(&str, &str)], asked: &Asked) -> Reply {
     let names: Vec<(Vec<&str>, &str, &str)> = tables
         .iter()

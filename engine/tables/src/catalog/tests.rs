@@ -1,4 +1,5 @@
-//! Watchers before a scripted catalog: what they tell, what they ask, and what they make of bad answers.
+//! Tests watchers against a scripted catalog: the events that they emit, the requests that they
+//! send, and how they handle bad responses.
 
 mod barrier;
 mod discovery;
@@ -22,7 +23,7 @@ use tokio::sync::mpsc;
 use super::stub::{Asked, Reply, Stub, lake};
 use super::*;
 
-/// How long a test waits for what must come.
+/// The timeout for anything that a test expects to happen.
 const PATIENCE: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(20);
 const NEVER: Duration = Duration::from_secs(3600);
@@ -50,7 +51,7 @@ fn settings(stub: &Stub) -> CatalogSettings {
     }
 }
 
-/// A watcher, and what it tells.
+/// A watcher and its events.
 struct Watch {
     catalogs: Catalogs,
     events: mpsc::Receiver<CatalogEvent>,
@@ -69,7 +70,7 @@ impl Watch {
         next.expect("an event comes").expect("the watcher goes on")
     }
 
-    /// The next table that is seen; troubles on the way are passed over.
+    /// Returns the next loaded table, skipping error events.
     async fn seen(&mut self) -> TableSeen {
         loop {
             match self.next().await {
@@ -80,7 +81,7 @@ impl Watch {
         }
     }
 
-    /// The names of so many tables that are seen, in order.
+    /// Returns the sorted names of the next `count` loaded tables.
     async fn names(&mut self, count: usize) -> Vec<String> {
         let mut names = Vec::new();
         for _ in 0..count {
@@ -102,7 +103,7 @@ impl Watch {
         self.catalogs.snapshots()[0].count(what)
     }
 
-    /// Waits until something holds. Events must have been taken.
+    /// Waits until a condition holds. Pending events must have been consumed, or the watcher may block.
     async fn until(&mut self, what: &str, holds: impl Fn(&Watch) -> bool) {
         let waited = tokio::time::timeout(PATIENCE, async {
             while !holds(self) {
@@ -117,7 +118,7 @@ fn table(name: &str) -> TableName {
     TableName::from_dotted(name).expect("a full name")
 }
 
-/// The answers of `lake`, but where the script has its own.
+/// Starts a stub that responds like `lake`, except where the script returns a response.
 async fn lake_but(
     tables: &'static [(&str, &str)],
     script: impl Fn(&Asked) -> Option<Reply> + Send + Sync + 'static,
@@ -233,7 +234,7 @@ async fn what_is_excluded_or_not_included_is_never_asked_for() {
     assert_eq!(stub.count("/v1/namespaces/raw/tables/c"), 0);
 }
 
-/// What it is called, the answer, and what is told of it.
+/// The name of a case, its response, and part of the expected error message.
 type BadAnswer = (&'static str, fn() -> Reply, &'static str);
 
 #[tokio::test]
@@ -322,7 +323,7 @@ async fn a_catalog_that_asks_to_be_left_alone_is() {
     assert!(of.is_none() && cause.contains("throttling requests or unavailable (429)"), "{cause}");
     watch.names(2).await;
     assert!(clock.now().since(began) >= Duration::from_secs(1));
-    // Tables in flight are not asked for in the pause either.
+    // Tables are not polled during the pause either.
     is_busy.store(true, Ordering::SeqCst);
     watch.trouble().await;
     let asked = stub.asked().len();
@@ -363,7 +364,7 @@ async fn a_hint_has_a_table_asked_for_at_once_a_new_one_too() {
     assert_eq!(watch.seen().await.table, table("a.new"));
     assert_eq!(watch.catalogs.hint("lake", table("a.secret")), Some(HintEnd::Unwatched));
     assert_eq!(watch.catalogs.hint("other", table("a.one")), None);
-    // One that is not there is asked for once, and leaves nothing behind.
+    // A table that does not exist is polled once, and leaves no state behind.
     assert_eq!(watch.catalogs.hint("lake", table("a.absent")), Some(HintEnd::Taken));
     watch.until("it is asked for", |_| stub.count("/v1/namespaces/a/tables/absent") == 1).await;
     watch.until("it is dropped", |it| it.catalogs.snapshots()[0].tables.len() == 2).await;

@@ -1,5 +1,9 @@
-//! The story of one catalog: list its tables, ask for each again and again, tell what is new. Questions run
-//! beside each other, up to a bound; everything is decided here, one end of a question at a time.
+//! The main loop for one catalog: it lists the tables, polls each of them, and emits an event for
+//! every change. Requests run concurrently, up to a limit, and this loop handles their results one
+//! at a time.
+//!
+//! Incomplete information removes nothing: a table is dropped only after a 404, or after a complete
+//! listing that lacks it.
 
 mod request;
 
@@ -27,21 +31,21 @@ use super::status::{CatalogCount, CatalogStatus, TableStatus};
 use super::trouble::{Trouble, is_login_failure};
 use request::{Found, Outcome, list, load, renew};
 
-/// How long lent credentials are taken for good that do not say when they end: the shortest that AWS lends any for.
+/// The lifetime assumed for vended credentials that state no expiry. It is the minimum that AWS issues.
 const CREDENTIALS_LIFE_ASSUMED: Duration = Duration::from_secs(15 * 60);
-/// How long before their end credentials are renewed; of a short life, a third.
+/// How long before their expiry credentials are renewed, capped at a third of their lifetime.
 const RENEWAL_BEFORE_END: Duration = Duration::from_secs(5 * 60);
-/// The shortest time between two renewals where polls are no closer, whatever a catalog says of their end.
+/// The minimum time between two renewals, whatever expiry the catalog states, unless the poll interval is shorter.
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// How long a watcher sleeps that has nothing planned, and at least before it looks again.
+/// How long the watcher sleeps when nothing is scheduled, and its shortest sleep.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 const SLEEP_MIN: Duration = Duration::from_millis(1);
 
-/// What is known of a table.
+/// The last known state of a table.
 #[derive(Default)]
 struct Known {
     etag: Option<String>,
-    /// What tells its metadata from other metadata; `None` before it was seen.
+    /// Identifies the version of the metadata. `None` until the table has been loaded.
     state: Option<State>,
     credentials: StorageCredentials,
 }
@@ -49,11 +53,11 @@ struct Known {
 #[derive(PartialEq, Eq)]
 enum State {
     At(String),
-    /// Of metadata that lies nowhere yet.
+    /// The hash of metadata that has no location yet.
     Hash(u64),
 }
 
-/// What a watcher is made from.
+/// The arguments of [`Watcher::new`].
 pub(super) struct WatcherParts {
     pub(super) settings: Arc<CatalogSettings>,
     pub(super) client: Client,
@@ -89,7 +93,7 @@ pub(super) struct Watcher {
     tasks: HashMap<Id, Task>,
 }
 
-/// Nobody takes events any more.
+/// The event receiver or all hint senders have been dropped, so the watcher must stop.
 struct NobodyListens;
 
 impl Watcher {
@@ -120,7 +124,7 @@ impl Watcher {
         }
     }
 
-    /// Watches until nobody takes events or gives hints any more.
+    /// Runs until the event receiver or all hint senders are dropped.
     pub(super) async fn run(mut self) {
         loop {
             while let Some(task) = self.schedule.next(self.clock.now()) {
@@ -176,7 +180,7 @@ impl Watcher {
     async fn end(&mut self, ended: Result<(Id, Outcome), JoinError>) -> Result<(), NobodyListens> {
         let (id, outcome) = match ended {
             Ok((id, outcome)) => (id, outcome),
-            // A panic is a bug, and has been told; the next time may be better.
+            // The panic hook has already reported this bug. A retry may succeed.
             Err(error) => {
                 let cause = "its task panicked; please report this bug".to_owned();
                 (error.id(), Err(Trouble::Broken { cause }))
@@ -235,7 +239,7 @@ impl Watcher {
 
     /// Polls the named tables whose existence may have changed: a listing can hide a table that loads.
     fn recheck_named(&mut self, listed: &Listed) {
-        // A level or a name with a dot of its own: the listing knows better where the namespace ends.
+        // If a level or name contains a dot, the listing shows where the namespace really ends.
         let unlisted = self.named.iter().filter(|name| !listed.tables.contains(name));
         let unlisted: BTreeSet<String> = unlisted.map(ToString::to_string).collect();
         let misread =
@@ -284,7 +288,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Watches a table from now on, unless it is watched or one too many.
+    /// Starts to watch a table, unless it is already watched. Returns false if `tables_max` does not allow it.
     fn adopt(&mut self, table: TableName, now: Monotonic) -> bool {
         let task = Task::Load(table.clone());
         if self.schedule.has(&task) {
@@ -316,7 +320,7 @@ impl Watcher {
     async fn loaded(&mut self, table: TableName, loaded: LoadedTable) -> Result<(), NobodyListens> {
         let Some(known) = self.known.get_mut(&table) else { return Ok(()) };
         let LoadedTable { etag, metadata_location, metadata, credentials, .. } = loaded;
-        // Some lend to everybody, and the operator has not said that it is to be used.
+        // Some catalogs vend credentials unrequested. Use them only if the operator has enabled that.
         let credentials = match self.settings.vended_credentials {
             true => credentials,
             false => StorageCredentials::default(),
@@ -342,7 +346,7 @@ impl Watcher {
         self.tell(CatalogEvent::TableSeen(Box::new(seen))).await
     }
 
-    /// Takes new credentials for a table whose metadata is the same.
+    /// Stores the credentials of a table whose metadata is unchanged, and emits an event if they are new.
     async fn lent(
         &mut self,
         table: TableName,
@@ -360,7 +364,7 @@ impl Watcher {
         self.tell(CatalogEvent::CredentialsRenewed { catalog, table, credentials }).await
     }
 
-    /// Plans for new credentials ahead of the end of these.
+    /// Schedules a renewal before these credentials expire.
     fn plan_renewal(&mut self, table: &TableName, credentials: &StorageCredentials) {
         let task = Task::Renew(table.clone());
         if credentials.is_empty() {
@@ -387,7 +391,8 @@ impl Watcher {
             Task::List => None,
         };
         if let (true, Some(table)) = (trouble.is_missing(), &table) {
-            // It was dropped since it was listed, or is no table: the next listing tells.
+            // The table was dropped after it was listed, or is not a table. The next listing adds it again if it
+            // exists.
             self.schedule.done(&task, Ended::Well, now);
             return self.drop_table(table.clone()).await;
         }
@@ -447,7 +452,7 @@ impl Watcher {
         self.tell(CatalogEvent::CatalogTrouble { catalog, table, cause }).await
     }
 
-    /// Waits while whoever acts on events is behind: that costs freshness, and loses nothing.
+    /// Sends an event, and waits while the queue is full. That delays updates but loses none.
     async fn tell(&self, event: CatalogEvent) -> Result<(), NobodyListens> {
         self.events.send(event).await.map_err(|_| NobodyListens)
     }

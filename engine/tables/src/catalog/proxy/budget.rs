@@ -19,7 +19,7 @@ pub(super) enum BodyError {
     Incomplete,
 }
 
-/// One permit a byte.
+/// Has one semaphore permit per byte.
 pub(super) struct Budget(Arc<Semaphore>);
 
 struct Reserved {

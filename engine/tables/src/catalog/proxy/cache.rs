@@ -15,7 +15,8 @@ use crate::catalog::transport::Call;
 /// Charged for an entry, and for each of its headers, on top of their text.
 const ENTRY_OVERHEAD_BYTES: usize = 1024;
 const HEADER_OVERHEAD_BYTES: usize = 256;
-/// Headers known not to select a response. Any other may carry an identity or a tenant.
+/// Headers that are known not to affect a response. All others are part of the key, because they may carry an identity
+/// or select a tenant.
 const UNKEYED_HEADERS: [&str; 5] =
     ["cache-control", "traceparent", "tracestate", "x-amzn-trace-id", "x-request-id"];
 /// Parts of the names of table properties that hold a secret.
@@ -27,10 +28,10 @@ pub(super) type Key = [u8; 32];
 pub(super) struct Entry {
     pub(super) reply: Reply,
     pub(super) upstream_etag: Option<HeaderValue>,
-    /// Its resource's epoch when the catalog was asked.
+    /// The resource's epoch when the request was sent.
     pub(super) epoch: u64,
     pub(super) fresh_until: Monotonic,
-    /// Of a response with credentials: after this it is not served, even if the catalog says 304.
+    /// Set for a response with credentials. After this time it is not served, even if the catalog returns 304.
     pub(super) usable_until: Option<UnixMillis>,
 }
 

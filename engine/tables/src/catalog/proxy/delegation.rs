@@ -1,5 +1,9 @@
-//! Gets vended keys for clients that did not ask for them, so that they read through the node. Where the catalog has no
-//! key to give, the client gets the response to its own request, so that whatever works without the proxy still does.
+//! Requests vended keys on behalf of clients that did not ask for them, so that they read through
+//! the node. If the catalog vends no key, the client gets the response to its original request, so
+//! whatever works without the proxy still works.
+//!
+//! Making clients ask for keys would break them on catalogs that cannot vend any. Never asking
+//! would break the clients that have no key of their own.
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
@@ -20,7 +24,7 @@ pub(super) const DEFAULT_HEADER: &str = "X-Nilas-Access-Delegation";
 pub(super) const DEFAULT_VALUE: &str = "prefer-vended-credentials";
 
 impl Proxy {
-    /// Sends a client's request. One that changes the catalog is sent once, as it came.
+    /// Forwards a client's request. A request that changes the catalog is sent once, unmodified.
     pub(super) async fn send_preferring_keys(
         &self,
         call: &Call,
@@ -48,7 +52,7 @@ impl Proxy {
         }
     }
 
-    /// Asks for keys, and sends the request again as it came if that brings none.
+    /// Requests vended keys, and resends the original request if the response has none.
     async fn send_twice(&self, call: &Call) -> Result<Reply, ProxyError> {
         let first = match self.ask_for_keys(call.clone()).await {
             Some(reply)

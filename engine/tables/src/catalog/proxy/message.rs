@@ -13,8 +13,8 @@ use super::ProxyOutcome;
 use super::budget::BodyError;
 use crate::catalog::trouble::Trouble;
 
-/// Beginnings of the request headers that the proxy sets or evaluates itself, and of those that a catalog might
-/// believe because they come from this node.
+/// Name prefixes of the request headers that the proxy sets or evaluates itself, and of those that a catalog might
+/// trust because they come from this node.
 const NOT_FORWARDED: [&str; 10] = [
     "accept",
     "content-length",
@@ -61,7 +61,8 @@ pub(super) enum ProxyError {
 }
 
 impl ProxyError {
-    /// Once the catalog was asked, the status is 502 or 504: to Iceberg clients, "commit state unknown".
+    /// After a request has been forwarded, the status is 502 or 504, which Iceberg clients treat as "commit state
+    /// unknown".
     pub(super) fn reply(&self) -> (Reply, ProxyOutcome) {
         use ProxyOutcome::{Failed, Rejected};
         let (status, outcome) = match self {
@@ -123,8 +124,8 @@ pub(super) fn has_directive(headers: &HeaderMap, directive: &str) -> bool {
     directives.any(|it| it.eq_ignore_ascii_case(directive.as_bytes()))
 }
 
-/// The same for create, commit and load, whichever of them the catalog tags. `snapshots=refs` is another
-/// representation.
+/// Computes an ETag that is the same for create, commit and load responses, whichever of them the catalog tags.
+/// `snapshots=refs` is a different representation, and gets a different ETag.
 pub(super) fn table_etag(version: &str, target: &str) -> HeaderValue {
     let snapshots =
         target.split_once('?').and_then(|(_, text)| query::find(text, "snapshots")?.value);

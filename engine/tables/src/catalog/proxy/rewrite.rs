@@ -1,5 +1,8 @@
-//! Rewrites returned configuration so that engines come to this node. A session is only ever issued in exchange for a
-//! key that the catalog vended to the same caller. A table's location, which callers can choose, grants nothing.
+//! Rewrites the configuration in catalog responses, so that engines read through this node.
+//!
+//! A session is issued only in exchange for a key that the catalog vended to the same caller. It
+//! wraps that key and never the node's own, because callers can choose a table's location. Session
+//! tokens are sealed, so nodes have no session table to replicate.
 
 use std::time::Duration;
 
@@ -16,9 +19,9 @@ use super::delegation::{DEFAULT_HEADER, DEFAULT_VALUE};
 /// Lifetime of a session whose vended key states none: the longest of an AWS role session.
 const SESSION_LIFETIME_DEFAULT: Duration = Duration::from_secs(12 * 3600);
 const REFRESH_ENDPOINT: &str = "client.refresh-credentials-endpoint";
-/// Beginnings of the properties of remote signing.
+/// Name prefixes of the remote signing properties.
 const SIGNER_PROPERTIES: [&str; 3] = ["s3.remote-signing", "s3.signer", "signer."];
-/// Beginnings of the properties that address the object store in ways that the node does not offer.
+/// Name prefixes of the properties for addressing modes that the node does not support.
 const ADDRESSING_PROPERTIES: [&str; 4] = [
     "s3.access-points.",
     "s3.acceleration-enabled",

@@ -26,7 +26,8 @@ const BUFFER_BYTES_MAX: usize = 64 << 10;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this a connection ends with its current request, so that a client that never reads cannot keep it.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(300);
-/// When a new connection has waited so long for a slot, the oldest ends with its current request, if it is so old.
+/// If a new connection has waited this long for a slot, the oldest connection closes after its current request,
+/// provided that it is at least `CONNECTION_AGE_MIN` old.
 const SLOT_WAIT: Duration = Duration::from_millis(5);
 const CONNECTION_AGE_MIN: Duration = Duration::from_secs(1);
 /// Steps of a request that may each take `request_timeout`: its body, two exchanges, its response.
@@ -38,14 +39,14 @@ const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub struct ProxyServer {
     /// The catalog's name.
     pub catalog: String,
-    /// Where it listens.
+    /// The listen address.
     pub address: SocketAddr,
     slots: Arc<Semaphore>,
     draining: watch::Sender<()>,
 }
 
 impl ProxyServer {
-    /// Listens and serves; inside a tokio runtime.
+    /// Starts the listener. Must be called within a Tokio runtime.
     pub(in crate::catalog) fn start(
         settings: &Arc<CatalogSettings>,
         own: &ProxySettings,
@@ -120,7 +121,7 @@ async fn serve(
     mut draining: watch::Receiver<()>,
     crowded: Arc<Notify>,
 ) {
-    // Without it responses are only slower.
+    // A failure only makes responses slower.
     let _ = stream.set_nodelay(true);
     let barrier_time = proxy.barrier.as_ref().map_or(Duration::ZERO, |_| barrier::TIME_MAX);
     let grace = proxy.settings.request_timeout * STEPS_MAX + barrier_time;

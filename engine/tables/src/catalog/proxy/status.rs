@@ -12,18 +12,18 @@ use crate::catalog::client::Root;
 /// Tables share this many epochs; a collision costs a revalidation.
 const TABLE_EPOCHS: usize = 1024;
 
-/// How a request was answered.
+/// How a request was handled.
 #[derive(Clone, Copy, Debug)]
 pub enum ProxyOutcome {
-    /// From the cache, without asking the catalog.
+    /// Served from the cache, without a catalog request.
     Hit,
-    /// From the cache, after the catalog said 304.
+    /// Served from the cache, after the catalog returned 304.
     Revalidated,
-    /// A cacheable read, by the catalog.
+    /// A cacheable read that the catalog served.
     Miss,
-    /// A mutation or another uncacheable request, by the catalog.
+    /// A mutation or other uncacheable request that the catalog served.
     Forwarded,
-    /// Refused without asking the catalog.
+    /// Rejected without being forwarded.
     Rejected,
     /// The catalog gave no usable response.
     Failed,
@@ -50,8 +50,8 @@ pub(in crate::catalog) struct ProxyStatus {
     catalog_epoch: AtomicU64,
     listing_epoch: AtomicU64,
     table_epochs: [AtomicU64; TABLE_EPOCHS],
-    /// What serves the routes other than `/v1/config`. Engines ask for that only once, so after a restart the proxy
-    /// learns it from the watcher.
+    /// The base URL of the routes other than `/v1/config`. Engines request the configuration only once, so after a
+    /// restart the proxy learns this URL from the watcher.
     pub(in crate::catalog) routes_root: Mutex<Option<Root>>,
 }
 
@@ -87,8 +87,8 @@ impl ProxyStatus {
         own.load(Ordering::SeqCst) + self.catalog_epoch.load(Ordering::SeqCst)
     }
 
-    /// By the letters and digits of the name alone: clients differ in prefix, namespace separator, case and the
-    /// encoding of a space.
+    /// Hashes only the letters and digits of the table's name, because clients differ in prefix, namespace separator,
+    /// case and the encoding of a space.
     fn table_epoch(&self, table: &TableName) -> &AtomicU64 {
         let mut name = table.name.to_lowercase();
         name.retain(char::is_alphanumeric);

@@ -1,4 +1,4 @@
-//! Credentials that a catalog lends: asked for, kept by prefix, and renewed before they end.
+//! Tests that vended credentials are requested, stored by prefix, and renewed before they expire.
 
 use super::*;
 
@@ -15,7 +15,7 @@ fn lent(number: usize, life: Option<Duration>) -> serde_json::Value {
     json!([{"prefix": "s3://lake/one", "config": config}])
 }
 
-/// A catalog that lends credentials of this life, with an endpoint for them alone or without.
+/// Starts a catalog that vends credentials with this lifetime, and advertises these endpoints.
 async fn lender(life: Duration, endpoints: serde_json::Value) -> Stub {
     let given = AtomicUsize::new(0);
     let stub = lake_but(ONE, move |asked| {

@@ -1,4 +1,5 @@
-//! How requests prove who asks, as a scripted catalog sees it.
+//! Tests the authentication of requests against a scripted catalog: OAuth2, fixed tokens, token
+//! files and SigV4 signatures.
 
 use nilas_base::{Secret, UnixMillis};
 use nilas_catalog_client::sigv4;
@@ -23,17 +24,17 @@ fn oauth2(stub: &Stub) -> CatalogSettings {
     }
 }
 
-/// What a guarded catalog has done.
+/// The state of a catalog that requires OAuth2 tokens.
 #[derive(Default)]
 struct Guard {
-    /// When each of its tokens was given; `t0` is the first.
+    /// When each token was issued. The first token is `t0`.
     given: Vec<nilas_base::Monotonic>,
-    /// Tokens before this one are forgotten.
+    /// Tokens with a lower number are revoked.
     forgotten: usize,
     refused: usize,
 }
 
-/// A catalog that gives tokens, and takes them until they end as `expires_in` says or are forgotten.
+/// Starts a catalog that issues tokens, and accepts them until they expire or are revoked.
 async fn guarded(expires_in: Option<f64>) -> (Stub, Arc<Mutex<Guard>>) {
     let (guard, clock) = (Arc::new(Mutex::new(Guard::default())), Clock::system());
     let shared = Arc::clone(&guard);
@@ -148,7 +149,7 @@ async fn a_failed_renewal_is_logged_once_while_the_old_token_is_valid() {
     assert!(!text.contains("t0ken") && !text.contains("cret"), "{text}");
 }
 
-/// A catalog that takes one token, which a test changes.
+/// Starts a catalog that accepts one token, which the test can change.
 async fn with_token(token: &Arc<Mutex<String>>) -> Stub {
     let shared = Arc::clone(token);
     let stub = lake_but(TWO, move |asked| {
@@ -163,7 +164,7 @@ async fn a_rotated_token_file_is_read_again() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("token");
     let write = |text: &str| {
-        // As secrets are rotated: a new file in the old one's place.
+        // Replace the file atomically, as secret rotation does.
         let new = folder.path().join("new");
         std::fs::write(&new, text).expect("the folder can be written");
         std::fs::rename(&new, &path).expect("the folder can be written");
@@ -174,13 +175,13 @@ async fn a_rotated_token_file_is_read_again() {
     let proof = ProofSource::TokenFile(path.clone());
     let mut watch = watch(CatalogSettings { proof, ..settings(&stub) });
     watch.names(2).await;
-    // Changed in the file first: what is sent changes without a refusal.
+    // The file changes first, so the client must pick up the new token without having been rejected.
     write("second\n");
     watch.until("it is read", |_| stub.asked().iter().any(|it| it.bearer() == "second")).await;
     *token.lock().expect("no test panics in it") = "second".to_owned();
     let before = watch.count(CatalogCount::PollsUnchanged);
     let enough = move |it: &Watch| it.count(CatalogCount::PollsUnchanged) >= before + 3;
-    // Some were refused in between; whoever takes events sees them.
+    // Some requests were rejected in between. Drain their error events, so that the watcher does not block.
     let waited = tokio::time::timeout(PATIENCE, async {
         while !enough(&watch) {
             let _ = tokio::time::timeout(POLL, watch.events.recv()).await;
@@ -209,7 +210,7 @@ fn key() -> SigningKey {
     }
 }
 
-/// Whether a signature is what the same request signed anew has.
+/// Whether the request's signature matches a recomputed one.
 fn is_signed(asked: &Asked, address: &str, scope: (&str, &str)) -> bool {
     let Some(proof) = asked.header("authorization") else { return false };
     let Some(time) = asked.header("x-amz-date") else { return false };

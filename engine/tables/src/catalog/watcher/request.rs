@@ -13,7 +13,7 @@ use crate::catalog::discovery;
 use crate::catalog::schedule::Ended;
 use crate::catalog::trouble::Trouble;
 
-/// What came of a task.
+/// The result of a successful task.
 pub(super) enum Found {
     /// The first `/v1/config` alone, so that named tables need not wait for a listing.
     Routes(Routes),
@@ -26,7 +26,7 @@ pub(super) enum Found {
 }
 
 impl Found {
-    /// A listing in part is to be done again sooner.
+    /// A partial listing counts as refused, so that it is repeated sooner.
     pub(super) fn ended(&self) -> Ended {
         match self {
             Found::Listed { listed, .. } if !listed.troubles.is_empty() => Ended::Refused,
@@ -54,14 +54,14 @@ pub(super) async fn load(
     Ok(Found::Table(TableAnswer::read(&answer, etag.is_some())?))
 }
 
-/// New credentials: from where they are given alone, else with the whole table, unchanged or not.
+/// Fetches new credentials from the credentials endpoint, or else by loading the table unconditionally.
 pub(super) async fn renew(client: &Client, routes: &Routes, table: &TableName) -> Outcome {
     if let Some(question) = routes.credentials(table) {
         match credentials_answer(&client.ask(&question).await?) {
             Ok(credentials) if !credentials.is_empty() => {
                 return Ok(Found::Credentials(credentials));
             }
-            // It says that it has this, and has it not.
+            // The catalog advertises the endpoint but does not serve credentials there.
             Ok(_)
             | Err(
                 CatalogError::Missing { .. }
