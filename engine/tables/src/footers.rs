@@ -1,4 +1,4 @@
-//! Parquet footers: read through the cache, parsed, and kept for the next index, whoever had them read.
+//! Reads Parquet footers through the cache, parses them, and stores them for the next file index.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -29,9 +29,9 @@ pub(super) struct ParquetFile {
 /// Where a footer's bytes are cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Keep {
-    /// In the metadata store: for the warmer, which knows how much room there is.
+    /// In the metadata store. Used by the warmer, which tracks that store's budget.
     AsMetadata,
-    /// Where the warmer has put them, else among the data.
+    /// In the metadata store if the warmer has put them there, otherwise in the data store.
     AsItIs,
 }
 
@@ -61,7 +61,7 @@ impl Tail {
     }
 }
 
-/// Reads footers; clones are the same.
+/// Reads footers. Clones share the cache of parsed footers.
 #[derive(Clone)]
 pub(super) struct Footers {
     pub(super) reader: Arc<Reader>,
@@ -103,7 +103,8 @@ impl Footers {
         Err(ReadTrouble::Later("the file changed while its footer was being read".to_owned()))
     }
 
-    /// The same, but damage in cached bytes is confirmed with the origin, where the file may have been repaired.
+    /// Like [`Footers::read`], but confirms damage in cached bytes with the origin, where the file may have been
+    /// repaired.
     pub(super) async fn read_checked(
         &self,
         file: &ParquetFile,
@@ -117,7 +118,7 @@ impl Footers {
         self.read(file, keep).await
     }
 
-    /// Blocks while an index is built: not for the threads that carry clients' misses.
+    /// Blocks while an index is being built, so it must not run on the threads that serve clients' misses.
     fn parse(&self, file: &ParquetFile, tail: &[u8]) -> Result<FooterRead, FooterError> {
         let read = footer::read_footer(tail, file.bytes, file.names.as_deref())?;
         if let FooterRead::Whole(footer) = &read

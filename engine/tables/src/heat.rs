@@ -1,6 +1,10 @@
-//! The keeper of the heat ledger: takes the shards' samples, has the mapper say whose they are, and writes
-//! checkpoints. The ledger is locked on blocking threads only, and nothing that serves waits for it.
-//! → `heat/report` and `heat/residency` for people, `heat/file` for restarts, `heat/publish` for other nodes; `prefetch` acts on it.
+//! Maintains the heat ledger: drains the shards' read samples, maps them to tables, partitions and
+//! columns, and writes checkpoints. Heat is counted here and not in the shards, because the lookups
+//! miss the CPU caches. The ledger is locked only on blocking threads, and the serving path never
+//! waits for it.
+//!
+//! `heat/report` and `heat/residency` produce reports, `heat/file` saves heat across restarts, and
+//! `heat/publish` shares it with other nodes. `prefetch` acts on it.
 
 mod file;
 mod publish;
@@ -33,22 +37,22 @@ use super::reader::Reader;
 use super::registry::{Registry, TableId};
 use traffic::{Flow, Traffic};
 
-/// How often samples are taken.
+/// How often the shards' samples are drained.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(100);
-/// How long reads of a Parquet file wait for its footer; then they count for the file as a whole.
+/// How long samples of a Parquet file wait for its footer. After that they count for the file as a whole.
 const FOOTER_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Reads that wait so, and their files.
+/// Limits on the samples that wait for a footer, and on their files.
 const DEFERRED_SAMPLES_MAX: usize = 16 << 10;
 const DEFERRED_FILES_MAX: usize = 256;
 
-/// What the keeper has counted.
+/// The heat keeper's counters.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HeatCounts {
     /// Samples that were taken from the shards.
     pub samples: u64,
-    /// Samples that found their queue full.
+    /// Samples that were dropped because their queue was full.
     pub dropped: u64,
-    /// What the ledger holds.
+    /// The ledger's current size.
     pub usage: LedgerUsage,
     /// Checkpoints that were written.
     pub checkpoints: u64,
@@ -56,7 +60,7 @@ pub struct HeatCounts {
     pub checkpoint_failures: u64,
 }
 
-/// What a keeper works with.
+/// The dependencies of a [`HeatKeeper`].
 pub(super) struct KeeperParts {
     pub(super) settings: HeatSettings,
     pub(super) samples: HeatSamples,
@@ -69,7 +73,7 @@ pub(super) struct KeeperParts {
     pub(super) clock: Clock,
 }
 
-/// Keeps the ledger.
+/// Owns and updates the heat ledger.
 pub struct HeatKeeper {
     parts: KeeperParts,
     books: Mutex<Books>,
@@ -78,7 +82,7 @@ pub struct HeatKeeper {
     /// Held while the checkpoint's file is written.
     writing: Mutex<()>,
     footer_reads: Arc<Semaphore>,
-    /// One report or publication at a time: each has the shards or the origin work.
+    /// Allows one report or publication at a time, because each puts load on the shards or the origin.
     order_turn: tokio::sync::Mutex<()>,
 }
 
@@ -88,15 +92,15 @@ struct Books {
     /// Misses and fetches that wait for their file's footer, each until a deadline.
     deferred_traffic: Vec<(HeatSample, OriginUse, Monotonic)>,
     is_restored: bool,
-    /// Whether there is heat that no checkpoint has.
+    /// Whether the ledger has changed since the last checkpoint.
     is_dirty: bool,
-    /// The tables by the names that `named_for` has for them.
+    /// Table IDs by display name. Rebuilt at most once for each index; `named_for` is the last such index.
     tables: HashMap<String, TableId>,
     named_for: Weak<Mapper>,
     deferred: Vec<HeatSample>,
-    /// The files of those, and until when each is waited for.
+    /// The files of the deferred samples, each with the deadline for its footer.
     awaited: HashMap<Arc<ObjectName>, Monotonic>,
-    /// Of these, the ones whose footers nobody reads yet.
+    /// The awaited files whose footer reads have not started yet.
     unread: Vec<ParquetFile>,
 }
 
@@ -126,17 +130,17 @@ impl HeatKeeper {
         })
     }
 
-    /// What the operator has said.
+    /// The heat configuration.
     pub fn settings(&self) -> &HeatSettings {
         &self.parts.settings
     }
 
-    /// What was counted so far.
+    /// Returns the current counters.
     pub fn counts(&self) -> HeatCounts {
         HeatCounts { dropped: self.parts.samples.dropped(), ..*lock(&self.counts) }
     }
 
-    /// Takes samples until the node stops.
+    /// Drains samples until the node stops.
     pub(super) async fn run(self: Arc<Self>) {
         loop {
             if !self.parts.samples.is_empty() || self.has_deferred.load(Ordering::Relaxed) {
@@ -148,12 +152,12 @@ impl HeatKeeper {
         }
     }
 
-    /// Looks at the ledger, which has every read that was answered before; blocks.
+    /// Reads the ledger, after applying the pending samples. Blocks.
     pub(super) fn look<T>(&self, look: impl FnOnce(&Ledger, UnixMillis) -> T) -> T {
         look(&self.books().ledger, self.parts.clock.wall())
     }
 
-    /// The same, to change it.
+    /// Modifies the ledger, after applying the pending samples. Blocks.
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut Ledger, UnixMillis) -> T) -> T {
         let mut books = self.books();
         books.is_dirty = true;
@@ -162,7 +166,7 @@ impl HeatKeeper {
         changed
     }
 
-    /// The books, up to date.
+    /// Locks the state, restores the checkpoint on first use, and applies the pending samples.
     fn books(&self) -> MutexGuard<'_, Books> {
         let mut books = lock(&self.books);
         if !std::mem::replace(&mut books.is_restored, true) {
@@ -178,7 +182,7 @@ impl HeatKeeper {
         books
     }
 
-    /// Enters the samples that wait; gives how many came from the shards.
+    /// Adds the pending samples to the ledger. Returns how many were newly taken from the shards.
     fn drain(&self, books: &mut Books) -> u64 {
         let (index, now) = (self.parts.latest.get(), self.parts.clock.now());
         let (mut tally, mut taken) = (Tally::new(&index), 0);
@@ -203,7 +207,8 @@ impl HeatKeeper {
         taken
     }
 
-    /// Counts the misses and fetches that wait. They make the node read no footer, but wait for one like the reads.
+    /// Counts the pending misses and fetches. They wait for a footer as read samples do, but never trigger a footer
+    /// read.
     fn drain_origin_samples(&self, books: &mut Books) {
         let (index, now) = (self.parts.latest.get(), self.parts.clock.now());
         let (mut missed, mut fetched) = (Tally::new(&index), Tally::new(&index));
@@ -235,7 +240,7 @@ impl HeatKeeper {
         }
     }
 
-    /// Until when a read may wait for its file's footer, if there is room for that.
+    /// Returns until when a sample may wait for its file's footer, or `None` if it cannot be deferred.
     fn await_footer(
         &self,
         books: &mut Books,
@@ -255,7 +260,7 @@ impl HeatKeeper {
         books.awaited.get(name).copied()
     }
 
-    /// Brings a footer into the index. The client has just read it, so it is mostly in the cache.
+    /// Loads a footer for the next index. The client has just read it, so it is usually cached.
     fn learn_footer(&self, file: ParquetFile) {
         let Ok(place) = Arc::clone(&self.footer_reads).try_acquire_owned() else { return };
         let (footers, shelf) = (self.parts.footers.clone(), self.parts.shelf.clone());

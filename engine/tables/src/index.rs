@@ -1,6 +1,9 @@
-//! From the states on the shelf to what the shards know: an index of all files, built beside the one that
-//! is in use, and the files that no snapshot lists any more. A file that some state lists stays vouched
-//! for until a state that says everything does not.
+//! Builds the file index from the table states in the registry, and publishes it to the shards
+//! together with the files that no snapshot lists any more. Each index is built while the previous
+//! one is still in use.
+//!
+//! Incomplete information removes nothing: a file that a state lists stays declared immutable until
+//! a complete state no longer lists it, or the table is dropped or replaced.
 
 mod build;
 
@@ -23,29 +26,29 @@ use super::registry::{Generation, Registry, TableId, Warmth};
 use crate::catalog::Catalogs;
 use build::{Left, build, is_replaced};
 
-/// How long news are gathered before an index is built of them, and how many times as long as the last one kept a
-/// processor: a large index that changes again and again takes a fifth of one. What the building waited for a processor
-/// does not count: a busy node would then hear of commits the later the busier it is.
+/// Changes are batched for at least `GATHER` before a build, and for `REST_FACTOR` times the CPU time of the last
+/// build. A large index that changes constantly thus uses a fifth of a CPU. Time spent waiting for a CPU does not
+/// count, because a busy node would then learn of commits later the busier it is.
 const GATHER: Duration = Duration::from_millis(20);
 const REST_FACTOR: u32 = 4;
 /// Building an index visits all tables. So while many of them change, the next one waits [`GATHER`] for each table
 /// of the last batch, up to this many.
 const GATHERS_MAX: usize = 16;
-/// What it is taken for where the kernel does not tell.
+/// The CPU time assumed if the kernel does not report it.
 const SPENT_UNKNOWN: Duration = Duration::from_millis(100);
-/// States of a table that the index has beside each other: one that says everything, and later ones that
-/// do not. Of more, the oldest of those is no longer compared with.
+/// The states of one table that the index covers at once: a complete one and later partial ones. Beyond this limit, the
+/// second oldest is no longer compared with new states.
 const STATES_MAX: usize = 8;
 
-/// What the index has of one table.
+/// The states of one table that the index covers.
 #[derive(Default)]
 struct Shown {
     generation: Generation,
-    /// The last that said everything first, if there was one; all others are in part.
+    /// The last complete state, if there was one, followed by partial states.
     states: Vec<Arc<TableState>>,
 }
 
-/// A table whose state is not what the index has.
+/// A table whose state differs from the indexed one.
 struct News {
     id: TableId,
     generation: Generation,
@@ -53,7 +56,7 @@ struct News {
     shown: Vec<Arc<TableState>>,
 }
 
-/// An index with the news in it, what the one before had and this one has not, and how long it kept a processor.
+/// A new index, the changes that it includes, what the cache must invalidate, and the CPU time of the build.
 struct Built {
     mapper: Mapper,
     news: Vec<News>,
@@ -61,7 +64,7 @@ struct Built {
     spent: Duration,
 }
 
-/// Builds indexes, and tells the shards.
+/// Builds file indexes and publishes them to the shards.
 pub(super) struct Indexer {
     pub(super) shelf: Registry,
     pub(super) places: Locations,
@@ -72,18 +75,18 @@ pub(super) struct Indexer {
     pub(super) shares: Shares,
 }
 
-/// The index that the shards have; clones are the same.
+/// A shared handle to the latest file index.
 #[derive(Clone)]
 pub struct Latest(Arc<Mutex<Arc<Mapper>>>);
 
 impl Latest {
-    /// An empty one.
+    /// Starts with an empty index.
     pub fn new(hash: &Arc<PathHash>, footers: &mut FooterCache) -> Latest {
         let mapper = MapperBuilder::new(Arc::clone(hash)).build(footers);
         Latest(Arc::new(Mutex::new(Arc::new(mapper))))
     }
 
-    /// The index of the moment.
+    /// Returns the current index.
     pub fn get(&self) -> Arc<Mapper> {
         Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -100,7 +103,7 @@ fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
 }
 
 impl Indexer {
-    /// Builds an index whenever there are news, until the node stops.
+    /// Builds an index after every batch of changes, until the node stops.
     pub(super) async fn run(self) {
         let mut shown: BTreeMap<TableId, Shown> = BTreeMap::new();
         let mut was_whole = false;
@@ -131,7 +134,7 @@ impl Indexer {
             if !self.authority.announce(announcement).await {
                 return;
             }
-            // No shard holds it any more, so that none spends its time on freeing it.
+            // No shard holds the old index any more, so it is freed here and not on a shard's thread.
             drop(before);
             rest += timed(|| self.tell_shares()).1 * REST_FACTOR;
             for id in cooled {
@@ -144,7 +147,7 @@ impl Indexer {
         }
     }
 
-    /// Tells the shares where the tables lie.
+    /// Passes the tables' folders to the cache shares.
     fn tell_shares(&self) {
         let catalogs = self.catalogs.snapshots();
         let tables = self.shelf.tables();
@@ -164,7 +167,7 @@ impl Indexer {
         self.shares.set_tables(located.collect(), has_all);
     }
 
-    /// Tables whose states are others than the index has, and tables that are no more.
+    /// Returns the tables whose states differ from the indexed ones, and the tables that were removed.
     fn news(&self, shown: &BTreeMap<TableId, Shown>) -> Vec<News> {
         let tables = self.shelf.tables();
         let of = |id: &TableId| shown.get(id).map_or_else(Vec::new, |shown| shown.states.clone());
@@ -202,8 +205,8 @@ impl Indexer {
         .await
     }
 
-    /// What the index speaks for, once these news are told: the folders of the tables of which everything is known, and
-    /// whether these are all tables of all catalogs.
+    /// Returns what the index covers once these changes are published: the folders of the completely known tables, and
+    /// whether those are all tables of all catalogs.
     fn reach(&self, news: &[News]) -> (TableRoots, bool) {
         let told: HashMap<&TableId, Generation> =
             news.iter().map(|news| (&news.id, news.generation)).collect();
@@ -226,7 +229,7 @@ impl Indexer {
     }
 }
 
-/// Remembers what the index has from now on.
+/// Records which states the new index covers.
 fn note(shown: &mut BTreeMap<TableId, Shown>, news: &[News]) {
     for News { id, generation, state, .. } in news {
         if *generation == Generation::MAX {
@@ -277,7 +280,7 @@ mod tests {
         for number in 0..3 {
             shelf.tell_changed();
             let (announcement, heard) = shards.next().await.expect("it runs");
-            // As a shard takes it in the place of the one before.
+            // Replace the previous index, as a shard does.
             let let_go = held.replace(announcement.vouchers).is_some();
             assert_eq!(before.upgrade().is_some(), let_go, "{number}: freed by a shard");
             let files = held.as_ref().and_then(|it| it.files.as_ref()).expect("an index");

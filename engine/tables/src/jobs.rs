@@ -1,6 +1,7 @@
-//! Data that is to be at hand before it is asked for: by an order of the moment, by a rule of the
-//! configuration, which holds for every state of its tables, or by `prefetch`. A job is one such reading, with an estimate
-//! before and its progress while it runs.
+//! Warming jobs, which load table data into the cache before clients request it. A job is started
+//! by `nilas warm`, by a `[[warm]]` rule for each new state of its tables, or by `prefetch`. This
+//! module selects a job's files, estimates its size and tracks its progress. `work` does the
+//! reading.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,26 +21,26 @@ use super::plan;
 use super::registry::{FAILURES_SHOWN_MAX, Registry, TableId};
 use super::work::{Progress, Want, Work, WorkFile};
 
-/// Jobs that are remembered; the oldest that has ended leaves first.
+/// The number of jobs that are remembered. The oldest finished job is removed first.
 const JOBS_MAX: usize = 256;
 /// How often pins are renewed, and pinned data is fetched again that a restart or a limit has lost.
 const PIN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What to have at hand of a table.
+/// A request to warm data of one table.
 #[derive(Clone, Debug)]
 pub struct WarmOrder {
     /// The table.
     pub table: TableId,
-    /// Of which snapshot; `None` for the current one.
+    /// The snapshot to warm, or `None` for the current one.
     pub snapshot_id: Option<i64>,
-    /// Which partitions and columns.
+    /// The partitions and columns to warm.
     pub rule: WarmRule,
 }
 
-/// Why an order is not carried out: what to change.
+/// Why a request to warm was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OrderError {
-    /// Nothing is known of the table.
+    /// The table's metadata is not loaded.
     #[error("the metadata of {0} is not loaded: {1}")]
     Unread(String, String),
     /// No such column.
@@ -47,18 +48,18 @@ pub enum OrderError {
     NoColumn {
         /// The table.
         table: String,
-        /// What was asked for.
+        /// The requested column.
         column: String,
-        /// The columns there are, with commas.
+        /// The table's columns, separated by commas.
         known: String,
     },
     /// No such snapshot.
     #[error("{0} has no snapshot {1}; omit the snapshot ID to use the current one")]
     NoSnapshot(String, i64),
-    /// No file lies in such a partition.
+    /// No file is in a matching partition.
     #[error("no partition of {0} matches the patterns; write them as name=value/name=value")]
     NoPartition(String),
-    /// Too much at once.
+    /// Too many jobs are running.
     #[error("{JOBS_MAX} warm jobs are already running; retry when one has finished")]
     Busy,
 }
@@ -74,23 +75,23 @@ pub enum Cause {
     Prefetch,
 }
 
-/// What all prefetches have come to.
+/// Totals over all prefetches.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PrefetchCounts {
-    /// Those that began.
+    /// Prefetches that were started.
     pub begun: u64,
-    /// Those that a later commit cancelled.
+    /// Prefetches that a later commit cancelled.
     pub cancelled: u64,
-    /// Bytes that the origin was asked for.
+    /// Bytes requested from the origin.
     pub origin_bytes: u64,
     /// Files that could not be read.
     pub failed_files: u64,
 }
 
-/// How far a job is.
+/// The progress of a job.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Job {
-    /// Its number, for whoever asks.
+    /// The job's ID.
     pub number: u64,
     /// The table.
     pub table: TableId,
@@ -102,25 +103,25 @@ pub struct Job {
     pub began_at: UnixMillis,
     /// When it ended.
     pub ended_at: Option<UnixMillis>,
-    /// Files in all.
+    /// The total number of files.
     pub files: u64,
-    /// Bytes in all: exact for whole files, else by the share of the columns; zero of a prefetch.
+    /// The total size: exact for whole files, otherwise estimated from the fraction of columns. Zero for a prefetch.
     pub estimated_bytes: u64,
     /// Files that were read and, once the job has ended, were still resident then.
     pub files_done: u64,
-    /// Bytes that are at hand.
+    /// Bytes that have been cached.
     pub bytes_done: u64,
-    /// Bytes that the origin was asked for.
+    /// Bytes requested from the origin.
     pub origin_bytes: u64,
-    /// Files that there is no room for.
+    /// Files that do not fit in the cache.
     pub left_out: u64,
     /// Files and manifests that could not be read, and files whose columns could not be found.
     pub failed: u64,
-    /// Why, of the first.
+    /// The messages of the first failures.
     pub failures: Vec<String>,
 }
 
-/// All jobs; clones are the same.
+/// A shared handle to all jobs.
 #[derive(Clone)]
 pub struct Jobs(Arc<Inner>);
 
@@ -130,7 +131,7 @@ struct Inner {
     clock: Clock,
     runtime: Handle,
     rules: Mutex<Vec<WarmRule>>,
-    /// Data that the cache can keep.
+    /// The cache capacity available to jobs.
     data_bytes: u64,
     known: Mutex<Known>,
 }
@@ -140,11 +141,11 @@ struct Known {
     last: u64,
     prefetches: PrefetchCounts,
     jobs: BTreeMap<u64, Job>,
-    /// By table and rule: what looks after it.
+    /// The task for each table and rule index.
     rules: BTreeMap<(TableId, usize), Follower>,
 }
 
-/// A task that follows a rule, and the job that it is at.
+/// A task that applies a rule, and its current job.
 struct Follower {
     task: AbortHandle,
     job: Arc<AtomicU64>,
@@ -193,17 +194,17 @@ impl Jobs {
         self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A job, as it is now.
+    /// Returns the current progress of a job.
     pub fn get(&self, number: u64) -> Option<Job> {
         self.known().jobs.get(&number).cloned()
     }
 
-    /// All that are remembered, the oldest first.
+    /// Returns all remembered jobs, oldest first.
     pub fn all(&self) -> Vec<Job> {
         self.known().jobs.values().cloned().collect()
     }
 
-    /// Begins what an order says; gives the job, whose estimate stands.
+    /// Starts a job, and returns it with its size estimate.
     pub fn begin(&self, order: &WarmOrder) -> Result<Job, OrderError> {
         let work = Work { is_for_all_zones: true, ..self.work(order, self.0.data_bytes)? };
         let job = self.enter(&order.table, Cause::Order, &work)?;
@@ -212,7 +213,7 @@ impl Jobs {
         Ok(job)
     }
 
-    /// Begins a prefetch.
+    /// Starts a prefetch.
     pub(super) fn prefetch(&self, table: &TableId, work: Work) -> Result<JobHandle, OrderError> {
         let (jobs, number) = (self.clone(), self.enter(table, Cause::Prefetch, &work)?.number);
         self.known().prefetches.begun += 1;
@@ -220,7 +221,7 @@ impl Jobs {
         Ok(JobHandle { jobs: self.clone(), number, task: task.abort_handle() })
     }
 
-    /// What all prefetches have come to.
+    /// Returns the totals over all prefetches.
     pub fn prefetches(&self) -> PrefetchCounts {
         self.known().prefetches
     }
@@ -253,7 +254,7 @@ impl Jobs {
         });
     }
 
-    /// Begins anew what rules say of a table that has changed.
+    /// Restarts the jobs of the rules that match a changed table.
     pub(super) fn begin_rules(&self, table: &TableId) {
         let text = table.to_string();
         // Held throughout, so that every follower belongs to the current rules.
@@ -280,7 +281,7 @@ impl Jobs {
         }
     }
 
-    /// Reads what a rule says, once or again and again; `job` is the number of the latest reading.
+    /// Applies a rule once, or periodically if it pins data. `job` holds the number of the latest job.
     async fn follow_rule(
         self,
         order: WarmOrder,
@@ -305,7 +306,7 @@ impl Jobs {
                     );
                     return;
                 }
-                // There may be some later.
+                // A later state of the table may have matching files.
                 Err(OrderError::Unread(..) | OrderError::NoPartition(_)) => return,
                 Err(error) => {
                     let table = &order.table;
@@ -340,7 +341,7 @@ impl Jobs {
         *lock() = current;
     }
 
-    /// What the rules' jobs take of the cache, but for one.
+    /// The estimated bytes of all rules' jobs, except the job `but_for`.
     fn taken_bytes(&self, but_for: u64) -> u64 {
         let known = self.known();
         let numbers = known.rules.values().map(|follower| follower.job.load(Ordering::Relaxed));
@@ -380,7 +381,7 @@ impl Jobs {
         Ok(work)
     }
 
-    /// The files of an order, as many as there is room for.
+    /// Selects the files of a request, as many as fit in `room_bytes`.
     fn listed(
         &self,
         state: &TableState,
@@ -441,7 +442,7 @@ impl Jobs {
     }
 
     async fn run(&self, number: u64, work: Work) {
-        // A prefetch is a guess at what will be read; its failures stay with the job.
+        // A prefetch is speculative, so its failures are recorded only in the job, not as faults of the table.
         let table =
             self.get(number).filter(|job| job.cause != Cause::Prefetch).map(|job| job.table);
         let known = table.as_ref().and_then(|id| self.0.shelf.with(id, |it| it.job_faults.clone()));

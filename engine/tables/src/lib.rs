@@ -1,8 +1,11 @@
-//! The tables of the watched catalogs, and what is done for them: `read` keeps the state of each, `index`
-//! tells the shards which files those vouch for, `warm` has read what engines plan with, `jobs` what else
-//! somebody wants at hand, `heat` what clients read, `prefetch` what a commit puts in its place;
-//! `lender` hands on what catalogs lend to read with. All of it runs beside the serving
-//! path and reads through it, by `reader`. `shelf` is where these meet; `nilas-iceberg` says what the bytes mean.
+//! Background work for the tables of the watched catalogs. It runs beside the serving path, and
+//! reads through the cache with `reader`. `nilas-iceberg` parses the file formats.
+//!
+//! `catalog` watches the catalogs, and `read` loads each table's state into the shared `registry`.
+//! From there, `index` tells the shards which files are immutable, and `warm` caches the metadata
+//! that engines plan with. `jobs` caches data on request, `heat` tracks what clients read,
+//! `prefetch` caches the files that replace hot ones, and `scan` fetches ahead of running scans.
+//! `vended` passes vended credentials to the origin client.
 
 pub mod catalog;
 mod faults;
@@ -58,16 +61,16 @@ use reader::Reader;
 use recheck::Recheck;
 use warm::Warmer;
 
-/// Tables that are read at a time.
+/// The number of tables whose metadata is loaded concurrently.
 const TABLES_READ_AT_ONCE: usize = 4;
-/// Of a store, in percent, what is filled before anybody asks: its shards are never filled quite alike.
+/// The percentage of a store that warming may fill. The rest is headroom, because shards never fill evenly.
 const STORE_PERCENT: u64 = 80;
-/// Of the data store, what one prefetch may fill: the files that it replaces may need as much.
+/// The percentage of the data store that one prefetch may fill. The files that it replaces may need as much.
 const PREFETCH_PERCENT: u64 = 50;
-/// Files outside of a table's own folders that are purged one by one.
+/// The limit on files outside a table's folders, which must be purged individually.
 const STRAYS_MAX: usize = 10_000;
 
-/// The tables; clones are the same.
+/// A shared handle to the tables and their background work.
 #[derive(Clone)]
 pub struct Tables {
     shelf: Registry,
@@ -80,32 +83,32 @@ pub struct Tables {
     places: Locations,
     reading: Arc<Reading>,
     room_bytes: u64,
-    /// Leads nowhere before [`Tables::follow_scans`].
+    /// Not connected until [`Tables::follow_scans`] is called.
     scans: ScanPort,
     shares: Shares,
 }
 
-/// The doors that tables are worked on through.
+/// The channels from the table tasks to the shards.
 pub struct TablesPorts {
-    /// Reads.
+    /// Reads objects through the cache.
     pub reads: ReadPort,
-    /// Tells the shards.
+    /// Publishes the file index to the shards.
     pub authority: TableIndexPort,
 }
 
-/// What a table was called that there is not, or not one of.
+/// A table name did not match exactly one table.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoTable {
-    /// None.
+    /// No table has this name.
     #[error("no watched catalog has a table {0:?}; /admin/tables lists the watched tables")]
     Unknown(String),
-    /// Several are called so.
+    /// Several tables have this name.
     #[error("the table name {0:?} is ambiguous; use one of {1}")]
     Several(String, String),
 }
 
 impl Tables {
-    /// Tables of which nothing is known yet; see [`Tables::take`] and [`Tables::start`].
+    /// Creates an empty set of tables. See [`Tables::take`] and [`Tables::start`].
     pub fn new(
         settings: &TablesSettings,
         places: Locations,
@@ -180,7 +183,7 @@ impl Tables {
         }
     }
 
-    /// The node's shares, which are told of the tables.
+    /// The node's cache shares, which are kept informed of the tables' folders.
     pub fn shares(&self) -> &Shares {
         &self.shares
     }
@@ -205,7 +208,7 @@ impl Tables {
         Tables::new(&settings, places, &ports, chance, &Handle::current())
     }
 
-    /// Begins to tell the shards of what is read, and to warm it. Inside the runtime that all of it runs on.
+    /// Spawns the indexer, the warmer and the heat keeper on the current Tokio runtime.
     pub fn start(&self, settings: &TablesSettings, ports: TablesPorts, catalogs: Catalogs) {
         let indexer = Indexer {
             shelf: self.shelf.clone(),
@@ -239,7 +242,7 @@ impl Tables {
         tokio::spawn(Arc::clone(&self.heat).keep_checkpoints());
     }
 
-    /// Takes note of what a catalog says; never waits.
+    /// Applies a catalog event without waiting.
     pub fn take(&self, event: &CatalogEvent) {
         match event {
             CatalogEvent::TableSeen(seen) => {
@@ -257,48 +260,48 @@ impl Tables {
         }
     }
 
-    /// What is known of each.
+    /// The registry of table states.
     pub fn shelf(&self) -> &Registry {
         &self.shelf
     }
 
-    /// The index that the shards have.
+    /// The latest file index.
     pub fn index(&self) -> Arc<Mapper> {
         self.latest.get()
     }
 
-    /// Footers that are known, and the memory that they take, in bytes.
+    /// Returns the number of parsed footers, and their memory in bytes.
     pub fn footers(&self) -> (usize, usize) {
         let footers = self.footers.parsed.lock().unwrap_or_else(PoisonError::into_inner);
         (footers.len(), footers.charged_bytes())
     }
 
-    /// What clients read of them.
+    /// The record of what clients read.
     pub fn heat(&self) -> &Arc<HeatKeeper> {
         &self.heat
     }
 
-    /// Where the shards note that.
+    /// The queues in which the shards record reads.
     pub fn samples(&self) -> &HeatSamples {
         &self.samples
     }
 
-    /// What all this work gives way to.
+    /// The client load that background work yields to.
     pub fn pressure(&self) -> &Pressure {
         &self.pressure
     }
 
-    /// Data that is read because somebody said so.
+    /// The warming jobs.
     pub fn jobs(&self) -> &Jobs {
         &self.jobs
     }
 
-    /// What of the metadata store may be filled, in bytes.
+    /// The bytes of the metadata store that warming may fill.
     pub fn room_bytes(&self) -> u64 {
         self.room_bytes
     }
 
-    /// The table of that name: `catalog.namespace.table`, or without the catalog where one alone has it.
+    /// Finds a table by `catalog.namespace.table`. The catalog may be omitted if the rest is unambiguous.
     pub fn find(&self, text: &str) -> Result<TableId, NoTable> {
         let tables = self.shelf.tables();
         if let Some(id) = tables.keys().find(|id| id.to_string() == text) {
@@ -324,8 +327,8 @@ impl Tables {
         self.shelf.states().into_iter().filter_map(locate).collect()
     }
 
-    /// All that must be purged so that nothing of a table is at hand. `None` where too many of its files
-    /// lie elsewhere than in its folders.
+    /// Returns the purges that remove all of a table from the cache. Returns `None` if the table is not loaded, or too
+    /// many of its files are outside its folders.
     pub fn purges(&self, id: &TableId) -> Option<Vec<Purge>> {
         let state = self.shelf.with(id, |table| table.state.clone())??;
         let folders = state.metadata().folders().filter_map(|folder| self.places.folder(folder));
@@ -354,7 +357,7 @@ impl Tables {
         Some(folders.into_iter().map(folder).chain(strays.into_iter().map(stray)).collect())
     }
 
-    /// Something of a bucket was purged: what lies there is no longer believed to be at hand.
+    /// Resets the warming progress of all tables with files in `bucket`, after a purge in that bucket.
     pub fn purged(&self, bucket: &str) {
         let states = self.shelf.states();
         for (id, _) in states.into_iter().filter(|(_, state)| self.lies_in(state, bucket)) {
@@ -363,7 +366,7 @@ impl Tables {
         self.shelf.tell_indexed();
     }
 
-    /// Whether anything of a table lies in a bucket.
+    /// Whether a table's location or any of its files is in `bucket`.
     fn lies_in(&self, state: &TableState, bucket: &str) -> bool {
         let is_there = |path: &str| self.places.object(path).is_some_and(|(of, _)| of == bucket);
         let root = self.places.folder(&state.metadata().location);

@@ -1,5 +1,5 @@
-//! What of a table to read so that it is at hand: its planning metadata, as far as it has a place in the
-//! store, and on demand its data. Pure: states in, pieces of objects out.
+//! Plans what to read to warm a table: its planning metadata, up to the store's budget, and on
+//! request its data. The functions do no I/O; they map table states to byte ranges of objects.
 
 use std::hash::BuildHasher;
 use std::ops::ControlFlow;
@@ -16,40 +16,38 @@ use nilas_service::settings::WarmRule;
 
 use super::reader::{Extent, Piece};
 
-/// Ranges of data that lie no further apart are read as one.
+/// Data ranges with at most this gap between them are merged into one read.
 const GAP_BYTES_MAX: u64 = 64 << 10;
 
-/// Something to read.
+/// One planned read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Item {
-    /// Where it is.
     pub(super) location: Box<str>,
-    /// Which bytes, and how.
     pub(super) piece: Piece,
-    /// Whether it is a Parquet footer, of a file of so many bytes; 0 if its size is unknown.
+    /// For a Parquet footer, the size of its file, or 0 if that is unknown.
     pub(super) footer_of: Option<u64>,
     /// Whether the table's state already has a fault for it.
     pub(super) is_refused: bool,
-    /// Who wants it.
+    /// Which snapshots need the item.
     pub(super) tier: Tier,
-    /// What tells it from other items.
+    /// Identifies the item by its location and range.
     pub(super) hash: u64,
-    /// What it takes of the store, about.
+    /// The approximate space that the item takes in the store.
     pub(super) bytes: u64,
 }
 
-/// What a table's planning metadata comes to.
+/// The plan for warming a table's metadata.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// What is to be read, in order.
+    /// The items to read, in order.
     pub(super) items: Vec<Item>,
-    /// All that is worth keeping and has room, read or not: by hash, with what it takes.
+    /// The size of every item within the budget, cached or not, by hash.
     pub(super) kept: HashMap<u64, u64>,
-    /// Parts for which there was no room.
+    /// The number of items that exceed the budget.
     pub(super) left_out: u64,
 }
 
-/// Plans the metadata of a state under a budget; what `at_hand` has need not be read again.
+/// Plans the metadata reads of a state within `room_bytes`. Items that are already cached are not read again.
 pub(super) fn metadata(
     state: &TableState,
     change: Option<&Change>,
@@ -111,13 +109,13 @@ fn is_unread(state: &TableState, resident: &Resident<'_>, location: &str) -> boo
     }
 }
 
-/// Objects of the metadata are kept as such whatever their names; of other files so much of the end.
-/// Puffin files of deletion vectors hold nothing else.
+/// Metadata objects go to the metadata store whatever their names. Of a data file, only the footer range does. Puffin
+/// files of deletion vectors contain nothing else.
 fn metadata_piece(resident: &Resident<'_>) -> Piece {
     let extent = match resident.part {
         Part::Whole { .. } => Extent::Whole,
         Part::Range(range) => Extent::Range(range),
-        // Where it begins is not known before it is read.
+        // The start offset is unknown until the file has been read.
         Part::Suffix { count } => {
             return Piece { extent: Extent::Last(count), tail_start: None, gives_bytes: false };
         }
@@ -133,12 +131,12 @@ pub(super) fn sectors(bytes: u64) -> u64 {
     bytes.max(1).next_multiple_of(METADATA_SECTOR_BYTES)
 }
 
-/// Whether a rule or an order means a table's partition.
+/// Whether a rule selects a partition.
 pub(super) fn means_partition(rule: &WarmRule, partition: &str) -> bool {
     rule.partitions.is_empty() || rule.partitions.iter().any(|glob| glob.matches(partition))
 }
 
-/// The data and delete files of a snapshot that a rule means.
+/// The data and delete files of a snapshot that a rule selects.
 pub(super) fn files<'a>(
     state: &'a TableState,
     snapshot_id: Option<i64>,
@@ -171,7 +169,7 @@ pub(super) fn unread_manifests(state: &TableState, snapshot_id: Option<i64>) -> 
     list.manifests.iter().map(|it| &*it.path).filter(|it| state.manifest(it).is_none()).collect()
 }
 
-/// The ids of columns, and of all that lies in them. The error names the one that the table has not.
+/// Returns the field IDs of the columns and their nested fields. The error is the name of an unknown column.
 pub(super) fn field_ids(
     metadata: &TableMetadata,
     columns: &[String],
@@ -193,7 +191,7 @@ pub(super) fn field_ids(
     Ok(ids)
 }
 
-/// How many of a table's columns these are, for an estimate.
+/// The fraction of the table's columns that `ids` selects, for a size estimate.
 pub(super) fn share_of_columns(metadata: &TableMetadata, ids: &HashSet<i32>) -> f64 {
     let current = metadata.fields.iter().filter(|field| field.current).count();
     if ids.is_empty() || current == 0 { 1.0 } else { ids.len() as f64 / current as f64 }
@@ -204,7 +202,7 @@ pub(super) fn has_columns(file: &File<'_>) -> bool {
     (file.content, file.format) == (Content::Data, Format::Parquet)
 }
 
-/// The ranges of a file that some columns take.
+/// The byte ranges of the chunks of these columns.
 pub(super) fn column_chunks(
     footer: &Footer,
     ids: &HashSet<i32>,
@@ -216,7 +214,7 @@ pub(super) fn column_chunks(
     })
 }
 
-/// Ranges with their uses, neighbours together, as engines read them.
+/// Merges nearby ranges, as engines do when they read. A merged range gets the highest use count of its parts.
 pub(super) fn coalesce(mut ranges: Vec<(ByteRange, u8)>) -> Vec<(ByteRange, u8)> {
     ranges.sort_unstable_by_key(|(range, _)| range.start);
     ranges.dedup_by(|(next, next_uses), (last, uses)| {

@@ -1,6 +1,8 @@
-//! The story of a commit's data: files that replace hot ones have their hot columns fetched before anybody asks; a
-//! prefetch whose files a later commit takes away is cancelled; the replaced files stay as they are, for pinned
-//! readers and time travel, until their snapshots are old enough to expire. Then they are the first to be evicted.
+//! Prefetches data after a commit. When new files replace hot ones, their hot columns are fetched
+//! before any client requests them. A prefetch is cancelled if a later commit removes its files.
+//!
+//! The replaced files stay cached for time travel and for readers of older snapshots, until those
+//! snapshots are old enough to expire. Then they are the first to be evicted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,24 +21,24 @@ use super::reader::Reader;
 use super::registry::{Registry, TableId};
 use super::work::{Want, Work, WorkFile};
 
-/// Prefetches of one table that run side by side; with one more they become one.
+/// The limit on concurrent prefetches of one table. One more merges them all into a single prefetch.
 const RUNNING_MAX: usize = 4;
-/// A partition with fewer decayed requests is forgotten: not even its footers are looked at.
+/// A partition with fewer decayed requests is skipped, without even reading its footers.
 const REQUESTS_MIN: f64 = 0.01;
 
-/// Follows tables from state to state.
+/// Starts prefetches and demotions when a table's state changes.
 #[derive(Clone)]
 pub(super) struct Prefetcher {
     pub(super) heat: Arc<HeatKeeper>,
     pub(super) jobs: Jobs,
     pub(super) shelf: Registry,
     pub(super) reader: Arc<Reader>,
-    /// What one prefetch may bring.
+    /// The size limit of one prefetch.
     pub(super) room_bytes: u64,
     pub(super) clock: Clock,
 }
 
-/// What is under way for a table; dropped, it ends.
+/// The running prefetches and pending demotions of a table. Dropping this cancels them.
 #[derive(Default)]
 pub(super) struct Followed {
     state: Option<Arc<TableState>>,
@@ -60,7 +62,7 @@ impl Drop for Ageing {
 impl Prefetcher {
     /// Acts on the commits that led to a table's new state.
     pub(super) async fn follow(&self, id: &TableId, table: &mut Followed, new: Arc<TableState>) {
-        // What a commit added is not known before its manifests are: a later state will tell.
+        // A commit's files are unknown until its manifests are loaded, so wait for a later state.
         if !new.has_current() {
             return;
         }
@@ -96,7 +98,7 @@ impl Prefetcher {
         let is_superseded = |(_, files): &mut (JobHandle, Vec<FileRef>)| {
             is_crowded || transition::current_among(state, files).len() < files.len()
         };
-        // What of a cancelled job is still current goes into the next.
+        // The files of a cancelled job that are still current move to the next job.
         files.extend(table.running.extract_if(.., is_superseded).flat_map(|(_, files)| files));
         if files.is_empty() {
             return;

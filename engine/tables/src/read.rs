@@ -1,6 +1,6 @@
-//! The story of one table: whenever there are news of it, its metadata, manifest lists and manifests are
-//! read as far as they are not known, and the state that comes of it is put on the shelf. What cannot be
-//! had is a fault of this table and of no other; what may be had later is tried again.
+//! Loads the state of one table. After each catalog update, it reads the metadata, manifest lists
+//! and manifests that are not loaded yet, and stores the resulting state in the registry. An
+//! unreadable file is a fault of this table only. Transient failures are retried.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,41 +21,41 @@ use super::statistics::{self, VectorIndex};
 
 /// Objects that are fetched before they are parsed together.
 const MISSING_A_STEP: usize = 32;
-/// How long is waited before what may be had later is tried again; doubled each time, up to the longest.
+/// The base and the limit of the exponential backoff after a transient failure.
 const RETRY_WAIT: Duration = Duration::from_secs(2);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(300);
 
-/// What reading tables takes.
+/// The resources shared by all tasks that load tables.
 pub(super) struct Reading {
     pub(super) reader: Arc<Reader>,
     pub(super) recheck: Arc<Recheck>,
     pub(super) shelf: Registry,
     pub(super) clock: Clock,
-    /// How many tables are read at a time.
+    /// Limits the number of tables that are loaded concurrently.
     pub(super) turns: Semaphore,
     /// Memory for all states and the index together.
     pub(super) memory_bytes: u64,
     pub(super) latest: Latest,
 }
 
-/// Where a table's news come from. A table that went and came again has another.
+/// Receives a table's catalog updates. A table that is dropped and created again gets a new channel.
 type Channel = watch::Receiver<Option<News>>;
 
-/// How a reading ended.
+/// The outcome of loading a state.
 enum End {
-    /// All that can be had is there.
+    /// Every readable file has been loaded.
     Whole(TableState),
-    /// Some of it may be had later: why.
+    /// Some files failed transiently, with this cause.
     Part(TableState, String),
-    /// There is no room for what it says.
+    /// The state exceeds the memory budget.
     TooLarge,
 }
 
-/// Reads a table until the shelf has it no more.
+/// Reloads a table after each update, until it is removed from the registry.
 pub(super) async fn follow(reading: Arc<Reading>, id: TableId, mut news: Channel) {
     let mut retries = 0;
     loop {
-        // What is taken in hand is no longer waiting; later news are seen as such.
+        // Mark this update as seen, so that `changed` reports only later ones.
         let Some(latest) = news.borrow_and_update().clone() else { return };
         let is_done = read_once(&reading, &id, latest, &news).await;
         retries = if is_done { 0 } else { retries + 1 };
@@ -70,12 +70,12 @@ pub(super) async fn follow(reading: Arc<Reading>, id: TableId, mut news: Channel
     }
 }
 
-/// Reads what the news say; false where it is to be tried again.
+/// Loads the state for one update. Returns false if it must be retried.
 async fn read_once(reading: &Reading, id: &TableId, news: News, channel: &Channel) -> bool {
     let _turn = reading.turns.acquire().await.expect("it is never closed");
     let News { location, metadata } = news;
     let old = reading.shelf.with_own(id, channel, |table| {
-        // The bytes are here now.
+        // This task now holds the metadata bytes, so release the registry's copy.
         table.news.send_if_modified(|waiting| {
             let is_this = waiting.as_ref().is_some_and(|it| Arc::ptr_eq(&it.location, &location));
             if let Some(waiting) = waiting.as_mut().filter(|_| is_this) {
@@ -91,7 +91,7 @@ async fn read_once(reading: &Reading, id: &TableId, news: News, channel: &Channe
         Ok(metadata) => metadata,
         Err(trouble) => {
             let is_lasting = !matches!(trouble, ReadTrouble::Later(_));
-            // What is wrong with the document names it itself.
+            // A parse error already starts with the document's location.
             let cause = match trouble.cause() {
                 cause if cause.starts_with(&*location) => cause.to_owned(),
                 cause => format!("{location}: {cause}"),
@@ -164,7 +164,7 @@ fn put(
     is_done
 }
 
-/// The table's metadata: as the catalog told it, or from where it lies.
+/// Parses the metadata from the catalog's response if that was retained, or else reads it from its location.
 async fn metadata_of(
     reading: &Reading,
     location: &Arc<str>,
@@ -179,7 +179,7 @@ async fn metadata_of(
     parsed.map(Arc::new).map_err(|fault| ReadTrouble::Refused(fault.to_string()))
 }
 
-/// Fetches what a state lacks until it lacks nothing that can be had.
+/// Fetches the files that a state lacks, until it is complete, too large, or blocked by transient failures.
 async fn complete(
     reading: &Reading,
     mut state: TableState,
@@ -200,7 +200,7 @@ async fn complete(
         let unchecked;
         (state, unchecked) = blocking(move || supply(state, read)).await;
         reading.recheck.revalidate(unchecked).await;
-        // Others may be had now, unless these were all.
+        // Continue only if this step made progress and more files may be missing.
         let is_over = later.len() == count || count < MISSING_A_STEP;
         if let Some(cause) = later.into_iter().next().filter(|_| is_over) {
             return End::Part(state, cause);
@@ -236,7 +236,7 @@ fn supply(mut state: TableState, read: Vec<Fetched>) -> (TableState, Vec<String>
     let mut unchecked = Vec::new();
     for Fetched { path, bytes, lists_unchecked_files } in read {
         match bytes {
-            // A fault is the state's own from here on.
+            // The state records a parse error as its own fault.
             Ok(bytes) => drop(state.supply(&path, &bytes)),
             Err(ReadTrouble::Later(_)) => {}
             Err(trouble) => state.refuse(Fault::unreadable(&path, trouble.cause())),
@@ -248,7 +248,7 @@ fn supply(mut state: TableState, read: Vec<Fetched>) -> (TableState, Vec<String>
     (state, unchecked)
 }
 
-/// Runs what takes a processor for a while beside the other tasks.
+/// Runs CPU-intensive or blocking work on the blocking thread pool.
 pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
@@ -256,8 +256,8 @@ pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     }
 }
 
-/// A task that ended otherwise than with a result: its panic is everybody's, and one that was cancelled is so because
-/// the runtime ends, and the rest with it.
+/// Handles a task that ended without a result. A panic is propagated. A cancellation means that the runtime is shutting
+/// down, so this waits until the caller is cancelled too.
 pub(super) async fn ended_in<T>(error: JoinError) -> T {
     match error.try_into_panic() {
         Ok(panic) => std::panic::resume_unwind(panic),

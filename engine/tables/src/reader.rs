@@ -1,5 +1,6 @@
-//! Reads of objects for the tables' sake, through the cache as a client's: bounded in number and in the
-//! bytes that the origin is asked for a second. What may be better in a moment is tried again.
+//! Reads objects for the table tasks. It uses the client read path, so warmed bytes get the same
+//! checks as any others. It limits the reads in flight and the bytes per second requested from the
+//! origin, and retries while the cache is busy.
 
 use std::sync::Mutex;
 use std::sync::PoisonError;
@@ -14,29 +15,29 @@ use nilas_catalog_client::Locations;
 use nilas_net::range::{RangeForm, SingleRange};
 use tokio::sync::Semaphore;
 
-/// How often a read is tried that finds no place.
+/// The number of attempts while the cache is busy.
 const TRIES_MAX: u32 = 5;
-/// How long the first wait is; each doubles.
+/// The base of the exponential backoff between attempts.
 const WAIT: Duration = Duration::from_millis(100);
 
-/// Bytes of one read of data: a block as it is by default.
+/// The maximum size of one data read, which is the default block size.
 const PIECE_BYTES_MAX: u64 = 2 << 20;
-/// Pieces that a second's budget is cut into at least, so that the rate is even.
+/// One second's budget is split into at least this many pieces, to keep the rate even.
 const PIECES_A_SECOND_MIN: u64 = 16;
 
 /// Why an object was not read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadTrouble {
-    /// It does not lie where this node reads.
+    /// The location is not in a bucket that this node serves.
     Elsewhere,
-    /// It is not to be had: what the origin says.
+    /// A permanent failure, with its cause.
     Refused(String),
-    /// It may be, later.
+    /// A transient failure, with its cause.
     Later(String),
 }
 
 impl ReadTrouble {
-    /// For people.
+    /// A human-readable error message.
     pub fn cause(&self) -> &str {
         match self {
             ReadTrouble::Elsewhere => "the file is not in a bucket that this node serves",
@@ -57,11 +58,11 @@ impl From<ReadError> for ReadTrouble {
 /// Which bytes of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
-    /// All.
+    /// The whole object.
     Whole,
-    /// These.
+    /// A byte range.
     Range(ByteRange),
-    /// As many from its end; its size is not known.
+    /// The last bytes of an object whose size is unknown.
     Last(u64),
 }
 
@@ -85,19 +86,19 @@ impl Extent {
     }
 }
 
-/// What is to be read of an object.
+/// The parameters of one read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// Which bytes.
+    /// The bytes to read.
     pub extent: Extent,
-    /// From where on the object is planning metadata, whatever its name.
+    /// The offset from which the object is cached as planning metadata, whatever its name.
     pub tail_start: Option<u64>,
-    /// Whether they are wanted, or only to be at hand.
+    /// Whether the bytes are returned, or only cached.
     pub gives_bytes: bool,
 }
 
 impl Piece {
-    /// All of an object, which is planning metadata.
+    /// A whole object that is cached as planning metadata and returned.
     pub const METADATA: Piece =
         Piece { extent: Extent::Whole, tail_start: Some(0), gives_bytes: true };
 }
@@ -108,14 +109,14 @@ pub struct Reader {
     places: Locations,
     requests_max: usize,
     turns: Semaphore,
-    /// Data has fewer, so that planning metadata waits behind a few pieces at most.
+    /// A lower limit for data reads, so that planning metadata waits behind a few pieces at most.
     data_turns: Semaphore,
     pressure: Pressure,
     pace: Pace,
 }
 
 impl Reader {
-    /// One that reads so many at a time, and so many bytes of the origin a second.
+    /// Creates a reader with limits on concurrent reads and on origin bytes per second.
     pub fn new(
         port: ReadPort,
         places: Locations,
@@ -134,7 +135,7 @@ impl Reader {
         }
     }
 
-    /// Changes the rate for reads that have not been paid for yet.
+    /// Changes the rate limit for reads that have not been charged yet.
     pub fn set_bytes_per_second(&self, rate: u64) {
         self.pace.bytes_per_second.store(rate, Ordering::Relaxed);
     }
@@ -144,12 +145,12 @@ impl Reader {
         self.requests_max
     }
 
-    /// Where objects lie.
+    /// Maps locations to buckets and keys.
     pub fn places(&self) -> &Locations {
         &self.places
     }
 
-    /// Reads a piece of an object, by its location. It is paid for afterwards: its size may not be known.
+    /// Reads a piece of an object. The rate limit is charged afterwards, because the size may be unknown.
     pub async fn read(&self, location: &str, piece: Piece) -> Result<ReadResponse, ReadTrouble> {
         let (bucket, key) = self.object(location)?;
         let _turn = self.turns.acquire().await.expect("it is never closed");
@@ -159,7 +160,7 @@ impl Reader {
         Ok(read)
     }
 
-    /// A range of data in the pieces that [`Reader::preload`] takes.
+    /// Splits a data range into the pieces that [`Reader::preload`] takes.
     pub fn pieces(&self, range: ByteRange) -> impl Iterator<Item = ByteRange> + use<> {
         let even = self.pace.rate() / PIECES_A_SECOND_MIN;
         let unit: u64 = 1 << even.clamp(DATA_SECTOR_BYTES, PIECE_BYTES_MAX).ilog2();
@@ -167,8 +168,9 @@ impl Reader {
         starts.filter_map(move |start| ByteRange::new(start, start + unit).intersection(range))
     }
 
-    /// Brings a piece of a file's data into the cache, where it is protected until it is read; gives the bytes that were missing.
-    /// These are paid for before they are asked for, and give way to clients.
+    /// Loads a piece of a file's data into the cache, where it is protected until it is read. Returns the number of
+    /// bytes that were missing. Before those are requested, the read yields to clients and is charged to the rate
+    /// limit.
     pub async fn preload(
         &self,
         location: &str,
@@ -218,7 +220,7 @@ impl Reader {
         patiently(|| self.port.resident(name, range)).await
     }
 
-    /// The same, by tier.
+    /// Like [`Reader::resident`], by tier.
     pub(super) async fn resident_by_tier(
         &self,
         location: &str,
@@ -239,7 +241,7 @@ impl Reader {
         patiently(|| self.port.metadata_evictions()).await.ok()
     }
 
-    /// Makes the next read of an object ask the origin.
+    /// Makes the next read of an object revalidate it with the origin.
     pub async fn revalidate(&self, location: &str) -> Result<(), ReadTrouble> {
         let name = self.object(location)?;
         patiently(|| self.port.forget(name)).await
@@ -248,15 +250,15 @@ impl Reader {
     /// Ends the pins of an object on this node.
     pub(super) async fn unpin(&self, location: &str) {
         if let Ok(name) = self.object(location) {
-            // If this is lost, the pins end with their time.
+            // If this fails, the pins expire by themselves.
             let _ = patiently(|| self.port.unpin(name)).await;
         }
     }
 
-    /// Has an object evicted before others.
+    /// Marks an object to be evicted before others.
     pub async fn demote(&self, location: &str) {
         if let Ok(name) = self.object(location) {
-            // Advice that is lost leaves the choice to the eviction policy.
+            // If this fails, the normal eviction policy applies.
             let _ = patiently(|| self.port.demote(name)).await;
         }
     }
@@ -266,7 +268,7 @@ impl Reader {
     }
 }
 
-/// Asks again while there is no place for it; the origin has its own retries.
+/// Retries while the cache is busy. Origin errors are retried by the origin client, not here.
 async fn patiently<T, F>(ask: impl Fn() -> F) -> Result<T, ReadTrouble>
 where
     F: Future<Output = Result<T, ReadError>>,
@@ -286,7 +288,7 @@ fn inner_read(bucket: &str, key: &str, piece: Piece) -> ReadRequest {
     ReadRequest { bucket: bucket.to_owned(), key: key.to_owned(), range, tail_start, gives_bytes }
 }
 
-/// Whether the same read may succeed later: when the origin is well again, or the node is allowed to.
+/// Whether the same read may succeed later, once the origin has recovered or the node has valid credentials.
 fn is_passing(error: &ReadError) -> bool {
     match error {
         ReadError::Busy | ReadError::Unavailable(_) | ReadError::Stopping => true,
@@ -296,7 +298,7 @@ fn is_passing(error: &ReadError) -> bool {
     }
 }
 
-/// Bytes a second: who has spent more than was due makes the next wait.
+/// A rate limiter in bytes per second. A read that exceeds the budget delays the next one.
 struct Pace {
     bytes_per_second: AtomicU64,
     clock: Clock,
@@ -321,12 +323,12 @@ impl Pace {
         }
     }
 
-    /// Waits until the budget has grown by so many bytes that nobody else has taken.
+    /// Charges `bytes`, and waits until the budget covers them.
     async fn pay(&self, bytes: u64) {
         tokio::time::sleep(self.spend(bytes).since(self.clock.now())).await;
     }
 
-    /// Gives when they will have been paid for.
+    /// Charges `bytes`, and returns the time at which the budget covers them.
     fn spend(&self, bytes: u64) -> Monotonic {
         let time = Duration::from_secs_f64(bytes as f64 / self.rate() as f64);
         let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);

@@ -117,7 +117,7 @@ impl Recheck {
         Fetched { path, bytes, lists_unchecked_files }
     }
 
-    /// Makes the next read of each of these locations ask the origin.
+    /// Makes the next read of each location revalidate it with the origin.
     pub fn revalidate<L: IntoIterator<Item: AsRef<str>>>(
         &self,
         locations: L,

@@ -1,5 +1,6 @@
-//! What is known of each table, for all who work on it: the watchers' news come in, states are put here by
-//! `read`, taken by `index` and `warm`, and shown on the pages. Held for moments, never while waiting.
+//! The shared registry of tables. Catalog updates arrive here, `read` stores the loaded states, and
+//! `index`, `warm` and the admin pages use them. Its lock is held only briefly, never across an
+//! `await`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,9 +16,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use super::faults::JobFault;
 use super::statistics::VectorIndex;
 
-/// Memory for metadata that waits on the shelf, in KiB; what comes above that is read from where it lies.
+/// The memory for metadata that waits to be parsed, in KiB. Metadata that does not fit is read from its location.
 const WAITING_KIB_MAX: usize = 64 << 10;
-/// Failures of one table that are shown one by one.
+/// The number of failures of one table that are listed individually.
 pub const FAILURES_SHOWN_MAX: usize = 16;
 
 /// A table of a catalog.
@@ -25,11 +26,11 @@ pub const FAILURES_SHOWN_MAX: usize = 16;
 pub struct TableId {
     /// The catalog's name.
     pub catalog: Arc<str>,
-    /// The table's there.
+    /// The table's name within the catalog.
     pub name: TableName,
 }
 
-/// With dots; a level that has a dot of its own in backquotes, so that no two tables are written alike.
+/// Joins the levels with dots. A level that contains a dot or backquote is quoted, so that names are unambiguous.
 impl std::fmt::Display for TableId {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "{}", self.catalog)?;
@@ -42,12 +43,12 @@ impl std::fmt::Display for TableId {
 }
 
 impl TableId {
-    /// A catalog's table.
+    /// Creates the ID of a table in `catalog`.
     pub fn of(catalog: &Arc<str>, table: &TableName) -> TableId {
         TableId { catalog: Arc::clone(catalog), name: table.clone() }
     }
 
-    /// Whether somebody who writes no quotes may mean it.
+    /// Whether `text` is this table's unquoted name, with or without the catalog.
     pub fn is_called(&self, text: &str) -> bool {
         let without = self.name.to_string();
         let of_catalog = text.strip_prefix(&*self.catalog).and_then(|rest| rest.strip_prefix('.'));
@@ -55,74 +56,74 @@ impl TableId {
     }
 }
 
-/// What the catalog says of a table, not yet read.
+/// A catalog update of a table that has not been loaded yet.
 #[derive(Clone, Debug)]
 pub struct News {
-    /// Where its metadata lies.
+    /// The location of the metadata file.
     pub location: Arc<str>,
-    /// The metadata itself, if it came along and there was room for it.
+    /// The metadata JSON, if the catalog sent it and it fits in the memory budget.
     pub metadata: Option<Waiting>,
 }
 
-/// Bytes that wait, with the room that they take.
+/// Metadata that waits to be parsed, with its memory reservation.
 #[derive(Clone, Debug)]
 pub struct Waiting {
-    /// The bytes.
+    /// The metadata JSON.
     pub bytes: Bytes,
     _room: Arc<OwnedSemaphorePermit>,
 }
 
-/// Counts the states of all tables: each that is read has the next number, from one.
+/// A sequence number for loaded states. It is shared by all tables and starts at one.
 pub type Generation = u64;
 
 /// How far a table has been warmed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Warmth {
-    /// The state that this is about; zero before any was begun.
+    /// The state that this progress refers to. Zero until warming starts.
     pub generation: Generation,
-    /// Objects and ranges that are worth keeping, as far as the budget goes.
+    /// The number of objects and ranges to cache, within the budget.
     pub planned: u64,
-    /// Their bytes.
+    /// The size of the planned items.
     pub planned_bytes: u64,
-    /// How many are at hand.
+    /// The number of cached items.
     pub done: u64,
-    /// Their bytes.
+    /// The size of the cached items.
     pub done_bytes: u64,
-    /// Bytes that the origin was asked for.
+    /// Bytes requested from the origin.
     pub origin_bytes: u64,
-    /// How many there was no room for.
+    /// The number of items that exceed the budget or were evicted.
     pub left_out: u64,
-    /// How many cannot be had.
+    /// The number of items that could not be read or used.
     pub failed: u64,
-    /// Whether all that readers of the current snapshot, of branches and of tags plan with is at hand, as
-    /// far as it can be had and there is room.
+    /// Whether the planning metadata of the current snapshot, branches and tags is cached, except for items that are
+    /// unreadable or exceed the budget.
     pub is_warm: bool,
-    /// The same of history.
+    /// Whether the planning metadata of older snapshots is cached too, with the same exceptions.
     pub is_over: bool,
-    /// What could not be had, and why.
+    /// The messages of the first failures.
     pub failures: Vec<String>,
     /// The failures for which the table's state has no fault.
     pub(super) faults: Faults,
 }
 
-/// A table on the shelf.
+/// A table's entry in the registry.
 #[derive(Debug)]
 pub struct RegisteredTable {
-    /// Tells whoever reads it that there are news.
+    /// Sends catalog updates to the task that loads the table.
     pub news: watch::Sender<Option<News>>,
-    /// Its latest state that was read.
+    /// The latest loaded state.
     pub state: Option<Arc<TableState>>,
-    /// Which that is.
+    /// The generation of `state`.
     pub generation: Generation,
-    /// The state that the shards know of.
+    /// The generation that has been published to the shards.
     pub indexed: Generation,
-    /// Whether everything of it was read that can be.
+    /// Whether loading has finished and needs no retry.
     pub is_read: bool,
-    /// Why nothing of it is known.
+    /// Why the latest metadata could not be loaded completely.
     pub trouble: Option<String>,
-    /// Memory that its state takes.
+    /// The memory that `state` uses.
     pub memory_bytes: u64,
-    /// When it was read.
+    /// When `state` was loaded.
     pub read_at: Option<UnixMillis>,
     /// How far it has been warmed.
     pub warmth: Warmth,
@@ -134,7 +135,7 @@ pub struct RegisteredTable {
 
 type Tables = BTreeMap<TableId, RegisteredTable>;
 
-/// All tables; clones are the same shelf.
+/// A shared handle to all tables.
 #[derive(Clone, Debug)]
 pub struct Registry {
     tables: Arc<Mutex<Tables>>,
@@ -157,7 +158,7 @@ impl Default for Registry {
 }
 
 impl Registry {
-    /// All tables, for a moment.
+    /// Locks the tables. The guard must be dropped promptly.
     pub fn tables(&self) -> MutexGuard<'_, Tables> {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -167,7 +168,7 @@ impl Registry {
         self.tables().iter().filter_map(|(id, it)| Some((id.clone(), it.state.clone()?))).collect()
     }
 
-    /// Puts news of a table down; gives what tells of them where the table is new.
+    /// Stores a catalog update. If the table is new, returns the receiver of its updates.
     pub fn put_news(
         &self,
         id: &TableId,
@@ -191,13 +192,13 @@ impl Registry {
         Some(Waiting { bytes: metadata.clone(), _room: Arc::new(room) })
     }
 
-    /// Takes a table off; whoever reads it hears that there will be no more news.
+    /// Removes a table, which closes its update channel.
     pub fn remove(&self, id: &TableId) {
         self.tables().remove(id);
         self.changed.notify_one();
     }
 
-    /// Changes what is known of a table, if it is still there.
+    /// Modifies a table's entry, if it exists.
     pub fn with<T>(
         &self,
         id: &TableId,
@@ -206,7 +207,8 @@ impl Registry {
         self.tables().get_mut(id).map(change)
     }
 
-    /// The same, if it is still the table whose news come this way, and not another of its name.
+    /// Like [`Registry::with`], but only if the entry belongs to this channel, and not to a newer table of the same
+    /// name.
     pub fn with_own<T>(
         &self,
         id: &TableId,
@@ -218,27 +220,27 @@ impl Registry {
         own.map(change)
     }
 
-    /// The number of a state that was just read.
+    /// Allocates the generation of a newly loaded state.
     pub fn next_generation(&self) -> Generation {
         self.generations.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Says that states came or went.
+    /// Notifies the indexer that states or footers have changed.
     pub fn tell_changed(&self) {
         self.changed.notify_one();
     }
 
-    /// Waits until states came or went.
+    /// Waits until states or footers have changed.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
 
-    /// Says that the shards have heard of states.
+    /// Notifies the warmer that a new index has been published, or that warming progress was reset.
     pub fn tell_indexed(&self) {
         self.indexed.notify_one();
     }
 
-    /// Waits until the shards have heard of states.
+    /// Waits for [`Registry::tell_indexed`].
     pub async fn indexed(&self) {
         self.indexed.notified().await;
     }

@@ -16,7 +16,7 @@ use super::read::blocking;
 use super::reader::{Extent, Piece};
 use super::registry::{RegisteredTable, Registry, TableId};
 
-/// How often the shelf is scanned, and the longest wait between two checks of a table.
+/// How often the registry is scanned, and the longest wait between two checks of a table.
 const SCAN_INTERVAL: Duration = Duration::from_secs(3);
 const WAIT_MAX: Duration = Duration::from_secs(300);
 

@@ -1,5 +1,6 @@
-//! From what catalogs lend for tables to the keys that the origin is asked with: each prefix of locations becomes a
-//! bucket and a prefix of keys, as far as it is served from here. What is no key of S3's is left alone.
+//! Converts the credentials that catalogs vend for tables into signing keys for origin requests.
+//! Each location prefix that this node serves becomes a bucket and a key prefix. Credentials
+//! without an S3 key are ignored.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use nilas_service::access::is_scoped_token;
 use super::registry::TableId;
 use crate::catalog::CatalogEvent;
 
-/// Hands on what catalogs lend.
+/// Keeps the origin client's vended keys up to date with catalog events.
 pub struct VendedKeyUpdater {
     places: Locations,
     keys: VendedKeys,
@@ -21,12 +22,12 @@ pub struct VendedKeyUpdater {
 }
 
 impl VendedKeyUpdater {
-    /// Hands on to `keys`.
+    /// Creates an updater that writes to `keys`.
     pub fn new(places: Locations, keys: VendedKeys) -> VendedKeyUpdater {
         VendedKeyUpdater { places, keys, folders: HashMap::default() }
     }
 
-    /// Takes note of what a catalog says.
+    /// Applies a catalog event.
     pub fn take(&mut self, event: &CatalogEvent) {
         match event {
             CatalogEvent::TableSeen(seen) => {

@@ -1,6 +1,6 @@
-//! The warmer: after each commit, and at the start, it has read what engines plan with, so that they find
-//! it at hand. Current snapshots of all tables come first, history after; it stops at the store's budget.
-//! What it reads it reads as a client would, within the bounds of `reader`.
+//! The warmer caches the metadata that engines plan with, at startup and after each commit. It
+//! warms the current snapshots of all tables before any history, and stops at the metadata store's
+//! budget. It reads as a client would, within the limits of `reader`.
 
 mod audit;
 mod item;
@@ -26,44 +26,44 @@ use super::repairs::RepairWatcher;
 use audit::Audit;
 use item::{Failed, Failure, note, warm_one};
 
-/// How long the warmer rests before it tries again what could not be had; doubled each time, up to the longest.
+/// The first and the longest wait of the exponential backoff between retries.
 const RETRY_WAIT: Duration = Duration::from_secs(5);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(300);
-/// The least wait for each missing or damaged file, so that many of them cost the origin ten requests a second.
+/// The minimum wait per missing or damaged file, which limits their retries to ten origin requests a second.
 const RETRY_WAIT_PER_FAULT: Duration = Duration::from_millis(100);
-/// Reads that are begun and not ended, for one table, unless the reader runs more than that.
+/// The reads in flight for one table, unless the reader's limit is higher.
 const READS_BEGUN_MIN: usize = 64;
 
-/// Partitions of a table whose footers come first for their heat.
+/// The number of a table's hottest partitions whose footers are warmed first.
 const HOT_PARTITIONS_MAX: usize = 4096;
-/// Reads in a row that may be had later: then the rest of the table is not tried before that.
+/// After this many consecutive transient failures, the rest of the table waits for the retry.
 const LATER_IN_A_ROW_MAX: u32 = 16;
-/// Tables that are warmed after one scan of the shelf. A scan for each would make a large catalog's start quadratic.
+/// Tables that are warmed per scan of the registry. One scan per table would make a large catalog's startup quadratic.
 const BATCH_TABLES_MAX: usize = 256;
 
-/// What the warmer knows of a table.
+/// The warmer's state for one table.
 #[derive(Default)]
 struct Kept {
     generation: Generation,
     state: Option<Arc<TableState>>,
-    /// What is at hand, by hash, with what it takes.
+    /// The size of each cached item, by hash.
     at_hand: HashMap<u64, u64>,
-    /// All of it together with the unusable footers, as the last fetch left it.
+    /// The total size of the cached items and unusable footers, as of the last fetch.
     at_hand_bytes: u64,
-    /// Room for page indexes beside what is planned.
+    /// The budget that the plan leaves for page indexes.
     spare_bytes: Arc<AtomicU64>,
-    /// What of the plan is left for history.
+    /// The planned items of older snapshots that have not been read yet.
     rest: Vec<Item>,
-    /// When it is tried again, and how often it was.
+    /// The time of the next retry, and the number of retries so far.
     retry_at: Option<Monotonic>,
     retries: u32,
     /// What has failed in the current pass over the table.
     failed: Failed,
     /// The progress of a retry. It is shown when it is complete, so that faults do not disappear meanwhile.
     draft: Option<Warmth>,
-    /// Whether metadata has been evicted since `at_hand` was last checked.
+    /// Whether the cache has evicted metadata since this table was last audited.
     needs_audit: bool,
-    /// What its commits have set going.
+    /// The prefetches and demotions that the table's commits have started.
     followed: Followed,
 }
 
@@ -89,17 +89,17 @@ pub(super) struct Warmer {
     pub(super) footers: Footers,
     pub(super) prefetcher: Prefetcher,
     pub(super) jobs: Jobs,
-    /// What of the metadata store may be used.
+    /// The bytes of the metadata store that warming may fill.
     pub(super) room_bytes: u64,
-    /// Whether anything is fetched.
+    /// Whether warming is enabled.
     pub(super) is_on: bool,
-    /// Whether the page indexes of Parquet files are.
+    /// Whether the page indexes of Parquet files are warmed too.
     pub(super) page_indexes: bool,
     pub(super) clock: Clock,
 }
 
 impl Warmer {
-    /// Warms whatever there is to warm, again and again.
+    /// Warms tables until the node stops.
     pub(super) async fn run(self) {
         let (shelf, footers, clock) =
             (self.shelf.clone(), self.footers.clone(), self.clock.clone());
@@ -136,7 +136,7 @@ impl Warmer {
         let due = self.due(kept);
         let mut used_bytes: u64 = kept.values().map(|it| it.at_hand_bytes).sum();
         for id in &due {
-            // It may have changed or gone while those before it were warmed.
+            // The table may have changed or been removed while earlier ones were warmed.
             let Some(state) = self.shelf.with(id, |table| indexed_state(table)).flatten() else {
                 continue;
             };
@@ -148,7 +148,7 @@ impl Warmer {
         !due.is_empty()
     }
 
-    /// The next tables whose state the shards know and the warmer does not.
+    /// Returns the next indexed tables that have a new state, were purged, or are due for a retry.
     fn due(&self, kept: &mut BTreeMap<TableId, Kept>) -> Vec<TableId> {
         if !self.is_on {
             return Vec::new();
@@ -222,14 +222,14 @@ impl Warmer {
             return change(draft);
         }
         self.shelf.with(id, |table| {
-            // A purge in between has said that nothing is at hand.
+            // Skip the update if a purge has reset the progress in the meantime.
             if table.warmth.generation == own.generation {
                 change(&mut table.warmth);
             }
         });
     }
 
-    /// Follows the current snapshots, and again history.
+    /// Updates the progress and schedules a retry. Called after the current snapshots, and again after history.
     fn end_phase(&self, id: &TableId, own: &mut Kept) {
         let is_last = own.rest.is_empty();
         let is_over = is_last && !own.failed.has_temporary;
@@ -245,7 +245,7 @@ impl Warmer {
         own.plan_retry(self.clock.now());
     }
 
-    /// Plans a state's metadata, and gives `at_hand` back.
+    /// Plans a state's metadata on a blocking thread, and returns the map of cached items with the plan.
     async fn plan(
         &self,
         (old, state): (Option<Arc<TableState>>, Arc<TableState>),
@@ -254,7 +254,7 @@ impl Warmer {
     ) -> (Plan, HashMap<u64, u64>) {
         let heat = Arc::clone(&self.prefetcher.heat);
         blocking(move || {
-            // One that is tried again has not changed.
+            // On a retry, the state has not changed.
             let old = old.filter(|old| !Arc::ptr_eq(old, &state));
             let change = old.as_ref().map(|old| Change::between(old, &state));
             let table = state.metadata().identity();
@@ -271,7 +271,7 @@ impl Warmer {
         self.end_phase(id, own);
     }
 
-    /// Reads some items, and notes what came of each.
+    /// Reads the items, and records the result of each.
     async fn fetch(&self, id: &TableId, own: &mut Kept, items: Vec<Item>) {
         let names = own.state.as_ref().and_then(|state| state.metadata().name_mapping());
         let mut reads = JoinSet::new();
@@ -311,7 +311,7 @@ fn has_other_footers(old: &TableState, new: &TableState) -> bool {
     is_another_table(old, new) || old.property(mapping) != new.property(mapping)
 }
 
-/// A table's latest state, if the shards know it.
+/// A table's latest state, if it has been published to the shards.
 fn indexed_state(table: &RegisteredTable) -> Option<(Generation, Arc<TableState>)> {
     (table.indexed == table.generation).then_some((table.generation, table.state.clone()?))
 }

@@ -1,6 +1,6 @@
-//! How a job reads: some files at a time, of each its footer and then the ranges that are wanted, in pieces side by
-//! side. At the end it checks that they are still resident. Dropped, it asks for nothing more. Which files, and what
-//! became of it, is `jobs`.
+//! Executes a warming job. It reads several files concurrently: first each file's footer, then its
+//! selected ranges in parallel pieces. At the end it checks that they are still resident. Dropping
+//! the future stops further requests. `jobs` selects the files and records the progress.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,21 +26,22 @@ const FILES_BEGUN_MIN: usize = 16;
 /// Pieces of one file that are read at once: as many as the reader runs, within these bounds.
 const PIECES_BEGUN_MIN: usize = 8;
 const PIECES_BEGUN_MAX: usize = 32;
-/// How many reads the cache is to count for what is fetched here, once a client has read it. The least is more than a
-/// scan or an upload leaves; the most is what a frequency sketch can count.
+/// Bounds on the use count that the cache gives fetched data once a client has read it. The minimum is more than a scan
+/// or an upload leaves, and the maximum is the most that a frequency sketch can count.
 const USES_MIN: u8 = 2;
 const USES_MAX: u8 = 15;
-/// What Polars, and DuckDB of a large file, read of its end in search of the footer.
+/// The bytes that Polars, and DuckDB for a large file, read from a file's end to find the footer.
 const FOOTER_GUESS_BYTES: u64 = 256 << 10;
-/// How often a prefetch asks again for what may be had later, and its first wait; each doubles. Nobody is there to order it anew.
+/// The retries of a prefetch after a transient failure, and the first wait, which then doubles. Only prefetches retry,
+/// because no operator would start them again.
 const RETRIES_MAX: u32 = 6;
 const RETRY_WAIT: Duration = Duration::from_secs(1);
 
-/// What is wanted of a file.
+/// Which parts of a file to read.
 pub(super) enum Want {
-    /// The columns with these field ids; none: all of it.
+    /// The columns with these field IDs, or the whole file if the set is empty.
     Columns(Arc<HashSet<i32>>),
-    /// What has at least so many passes.
+    /// The parts that clients have read at least this many times over.
     Hot(Arc<Demand>, f64),
 }
 
@@ -95,7 +96,7 @@ impl WorkFile {
                 chunks.into_iter().map(|(range, passes)| (range, uses(passes))).collect()
             }
             (Want::Hot(demand, passes_min), None) => {
-                // Whoever reads any column of a partition reads its delete files.
+                // A client that reads any column of a partition also reads its delete files.
                 let deletes = if self.is_data { 0.0 } else { demand.heat.field(DELETES).bytes };
                 let passes = demand.passes().max(deletes / whole.end.max(1) as f64);
                 Vec::from_iter((passes >= *passes_min).then(|| (whole, uses(passes))))
@@ -122,7 +123,7 @@ pub(super) struct Work {
     pub(super) failures: Vec<String>,
     /// Zero where only the footers will tell.
     pub(super) estimated_bytes: u64,
-    /// What all ranges together may come to.
+    /// The limit on the total size of all ranges.
     pub(super) room_bytes: u64,
     /// Set for a job that only this node runs. Rules and prefetches run on the members of every zone.
     pub(super) is_for_all_zones: bool,
@@ -131,15 +132,15 @@ pub(super) struct Work {
 
 /// What happens while a job runs.
 pub(super) enum Progress {
-    /// So many more bytes are at hand, and so many were asked of the origin.
+    /// A further `bytes` have been cached, and `origin_bytes` were requested from the origin.
     Read { bytes: u64, origin_bytes: u64 },
     /// A file is done.
     Done,
-    /// A file has no room, or not all of it.
+    /// All or part of a file exceeds the budget.
     LeftOut,
-    /// So many bytes that were read have been evicted since. If their file `was_done`, it is left out after all.
+    /// Bytes that were read have since been evicted. If their file `was_done`, it now counts as left out.
     Evicted { bytes: u64, was_done: bool },
-    /// A file cannot be read: which, and why. With a fault if the cause lies in the file.
+    /// A file could not be read. Holds the message, and a fault if the cause is in the file.
     Failed(String, Option<JobFault>),
 }
 
@@ -159,7 +160,7 @@ struct Running<T> {
 }
 
 impl Work {
-    /// Reads all of it.
+    /// Reads all files, and reports the progress to the callback.
     pub(super) async fn run(
         self,
         footers: Footers,
@@ -292,7 +293,7 @@ where
     read().await
 }
 
-/// Tasks, so many at a time; dropped, they end.
+/// A set of tasks with a concurrency limit. Dropping it aborts them.
 struct Bounded<T> {
     tasks: JoinSet<T>,
     tasks_max: usize,
@@ -303,7 +304,7 @@ impl<T: Send + 'static> Bounded<T> {
         Bounded { tasks: JoinSet::new(), tasks_max }
     }
 
-    /// Begins one; where that took the last place, waits for any to end.
+    /// Spawns a task. If that reaches the limit, waits for any task to finish and returns its result.
     async fn begin(&mut self, task: impl Future<Output = T> + Send + 'static) -> Option<T> {
         self.tasks.spawn(task);
         if self.tasks.len() < self.tasks_max { None } else { self.next().await }

@@ -1,5 +1,6 @@
-//! The ledger's checkpoint file: written beside the old one, synced, then renamed over it, so that a crash at any
-//! moment leaves one that is whole. Heat is advice: a file that cannot be read or written costs a warning.
+//! The ledger's checkpoint file. It is written under a temporary name, synced and renamed, so a
+//! crash always leaves a complete file. It is stored outside the cache device, so that it survives
+//! a reformat. Heat is advisory: a failure to read or write it only logs a warning.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter};
@@ -11,7 +12,7 @@ use nilas_iceberg::heat::{Ledger, checkpoint};
 
 use super::{HeatKeeper, blocking, lock};
 
-/// Partition values are the table's data: for the node's user alone.
+/// Partition values are table data, so only the node's user may read the file.
 const MODE: u32 = 0o600;
 
 impl HeatKeeper {
@@ -26,7 +27,7 @@ impl HeatKeeper {
         }
     }
 
-    /// Writes a checkpoint, if there is a place for one and anything new; blocks.
+    /// Writes a checkpoint if a file is configured and the ledger has changed. Blocks.
     pub fn checkpoint(&self) {
         let Some(path) = &self.settings().checkpoint_file else { return };
         let _alone = lock(&self.writing);

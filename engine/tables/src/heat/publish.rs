@@ -1,6 +1,6 @@
-//! A table's heat as a Puffin blob on its current snapshot, written on an operator's order, and taken up by nodes
-//! that have no heat of the table. A snapshot has one statistics file and engines read the latest, so the new file
-//! carries along every other blob of the one that it hides.
+//! Publishes a table's heat as a Puffin blob on its current snapshot, on an operator's command.
+//! Nodes that have no heat for the table import it. A snapshot has one statistics file and engines
+//! read only the latest, so the new file includes all other blobs of the file that it supersedes.
 
 use std::io::Cursor;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::statistics;
 /// Why heat was not published.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PublishError {
-    /// The operator has not allowed it.
+    /// `heat.publish` is off.
     #[error(
         "publishing is disabled because it writes to the bucket and commits to the catalog; \
          set heat.publish = true to allow it"
@@ -41,7 +41,7 @@ pub enum PublishError {
 }
 
 impl HeatKeeper {
-    /// Writes a table's heat to its bucket and commits that to its catalog; gives the file's location.
+    /// Writes a table's heat to its bucket and commits the file to its catalog. Returns the file's location.
     pub async fn publish(
         self: &Arc<Self>,
         id: &TableId,
@@ -53,7 +53,7 @@ impl HeatKeeper {
             return Err(NotAllowed);
         }
         let _turn = self.order_turn.lock().await;
-        // Loaded anew: statistics that came since the last poll must not be lost.
+        // Reload the table, so that statistics committed since the last poll are not lost.
         let table =
             catalogs.open(&id.catalog, &id.name, &self.parts.clock).await.map_err(Failed)?;
         let (metadata, document) = table.load().await.map_err(Failed)?;
@@ -108,8 +108,8 @@ impl HeatKeeper {
         })
     }
 
-    /// Takes up what was published of a table, unless this node has heat of it. Only with the operator's leave: whoever
-    /// writes the table can write that.
+    /// Imports a table's published heat, unless this node already has heat for it. Requires `heat.publish`, because any
+    /// writer of the table can write that blob.
     pub(crate) async fn adopt(self: &Arc<Self>, metadata: &TableMetadata) {
         let published = metadata.latest_statistics().filter(|it| holds_heat(&it.path));
         let Some(file) = published.filter(|_| self.settings().publishes) else { return };
@@ -188,7 +188,7 @@ impl HeatKeeper {
     }
 }
 
-/// What a table's metadata says of the blobs of one of its statistics files.
+/// Returns the `blob-metadata` that a table's metadata lists for one of its statistics files.
 fn listed_blobs(document: &[u8], path: &str) -> Option<Value> {
     #[derive(serde::Deserialize)]
     struct Document {
@@ -198,8 +198,8 @@ fn listed_blobs(document: &[u8], path: &str) -> Option<Value> {
     files.iter().find(|file| file["statistics-path"] == path)?.get("blob-metadata").cloned()
 }
 
-/// The REST catalog's `SetStatisticsUpdate`. It lists the blobs that were listed, and not ours, which the file's footer
-/// alone names: PyIceberg 0.12 cannot load a table whose metadata names a type of blob that it does not know.
+/// Builds the REST catalog's `SetStatisticsUpdate`. It lists only the previously listed blobs. The heat blob appears
+/// only in the file's footer, because PyIceberg 0.12 cannot load a table whose metadata names an unknown blob type.
 fn set_statistics(
     snapshot: &Snapshot,
     location: &str,

@@ -1,5 +1,6 @@
-//! The hottest tables, partitions and columns, and how much of each is resident. Residency is not kept anywhere: the
-//! shards are asked, file by file, for the current snapshot, the hottest partitions first and up to a bound.
+//! Reports the hottest tables, partitions and columns, and how much of each is resident. Residency
+//! is not stored: each report queries the shards for a bounded number of the current snapshot's
+//! files, starting with the hottest partitions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,37 +12,37 @@ use nilas_iceberg::state::TableState;
 
 use super::{HeatKeeper, TableId, blocking};
 
-/// Files whose residency one report looks at, over all its tables, and their bytes.
+/// Limits on the number and total size of the files that one report examines, over all its tables.
 const FILES_MAX: usize = 20_000;
 const FILE_BYTES_MAX: u64 = 1 << 40;
-/// A matrix is polled by dashboards, so it looks at this many times less.
+/// Dashboards poll the matrix, so its limits are divided by this factor.
 const MATRIX_DIVISOR: usize = 20;
 
 /// A table, a partition or a column.
 #[derive(Clone, Debug)]
 pub struct HeatRow {
-    /// What it is called now.
+    /// The current name.
     pub name: String,
-    /// Of a column.
+    /// Set only for a column.
     pub field_id: Option<i32>,
-    /// Its heat.
+    /// The recent reads, decayed over time.
     pub heat: Heat,
-    /// Its data in the files of the current snapshot that were looked at.
+    /// The size of its data in the examined files of the current snapshot.
     pub size_bytes: u64,
     /// How much of that is in memory or on the device.
     pub resident_bytes: u64,
 }
 
-/// The report of one table; its lists begin with the hottest.
+/// The report of one table. Its lists are sorted hottest first.
 #[derive(Clone, Debug)]
 pub struct TableHeat {
-    /// All of it.
+    /// The totals of the table.
     pub table: HeatRow,
-    /// Its partitions.
+    /// The hottest partitions.
     pub partitions: Vec<HeatRow>,
-    /// Its columns.
+    /// The hottest columns.
     pub columns: Vec<HeatRow>,
-    /// For each of those partitions, each of those columns; empty unless it was asked for.
+    /// One row per entry of `partitions`, with one cell per entry of `columns`. Empty unless requested.
     pub matrix: Vec<Vec<HeatRow>>,
     /// Files that sizes and residency do not include.
     pub files_left_out: usize,
@@ -53,7 +54,7 @@ struct Survey {
     state: Arc<TableState>,
     heat: FieldHeat,
     partitions: Vec<(Box<str>, Heat)>,
-    /// The fields of each of them, for a matrix.
+    /// The heat by column of each entry of `partitions`, if a matrix was requested.
     matrix: Vec<FieldHeat>,
     files: Vec<String>,
     files_left_out: usize,
@@ -164,7 +165,7 @@ impl<'a> Sums<'a> {
 }
 
 impl Survey {
-    /// Takes this table's share of what a report of so many tables looks at.
+    /// Chooses the files to examine, within this table's share of the limits. `tables` is the number of shares.
     fn choose_files(&mut self, tables: usize) {
         let ranks: HashMap<&str, usize> =
             self.partitions.iter().map(|it| &*it.0).zip(0..).collect();

@@ -1,5 +1,6 @@
-//! What is warm: where the data of a table's current snapshot is cached, and its traffic, by partition and column.
-//! Nothing of the former is kept. A report asks the shards about a bounded `sample` of the files, and scales the result.
+//! Reports where the data of a table's current snapshot is cached, and its traffic, by partition
+//! and column. Residency is not stored: a report queries the shards for a bounded `sample` of the
+//! files, and scales the result.
 
 mod sample;
 
@@ -15,32 +16,32 @@ use super::traffic::{Flow, Flows};
 use super::{HeatKeeper, TableId, blocking};
 use sample::{Budget, Stratum};
 
-/// The files that one report asks about, over all its tables, and the sum of their lengths.
+/// Limits on the number and total size of the files that one report samples, over all its tables.
 const FILES_MAX: usize = 1024;
 const FILE_BYTES_MAX: u64 = 256 << 30;
 
 /// A table, a partition, a column, or a column of a partition.
 #[derive(Clone, Debug, Serialize)]
 pub struct Residency {
-    /// What it is called now.
+    /// The current name.
     pub name: String,
-    /// Its data in the current snapshot.
+    /// The size of its data in the current snapshot.
     pub size_bytes: u64,
-    /// The part of that in this node's memory.
+    /// The bytes in this node's memory.
     pub memory_bytes: u64,
-    /// The part that is only on this node's cache devices.
+    /// The bytes that are only on this node's cache devices.
     pub disk_bytes: u64,
-    /// The part that the members of the cluster hold who own those files.
+    /// The bytes held by the other cluster members that own the files.
     pub peer_bytes: u64,
     /// The bytes that were read recently.
     pub heat_bytes: u64,
-    /// The bytes that clients took since the node started.
+    /// The bytes served to clients since the node started.
     pub served_bytes: u64,
-    /// The part of those for which they waited for the origin.
+    /// The served bytes for which clients waited for the origin.
     pub missed_bytes: u64,
     /// The bytes that the node fetched from the origin.
     pub origin_bytes: u64,
-    /// The same for each column that is shown. All partitions of a table have the same ones.
+    /// These figures for each reported column. All partitions of a table report the same columns.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub columns: Vec<Residency>,
 }
@@ -48,14 +49,14 @@ pub struct Residency {
 /// The report of one table.
 #[derive(Clone, Debug, Serialize)]
 pub struct TableResidency {
-    /// All of it.
+    /// The totals of the table.
     #[serde(flatten)]
     pub total: Residency,
-    /// The hottest, then those for which most was fetched, then the first in the manifests.
+    /// The hottest partitions, then those with the most fetched bytes, then others in manifest order.
     pub partitions: Vec<Residency>,
     /// The files of the current snapshot.
     pub files: u64,
-    /// Those that were asked about. If they are fewer, sizes and resident bytes are estimates.
+    /// The files that were sampled. If they are fewer than `files`, sizes and resident bytes are estimates.
     pub measured_files: u64,
 }
 
@@ -149,7 +150,7 @@ impl HeatKeeper {
         (figures(None), strata.collect())
     }
 
-    /// Adds a stratum's bytes to [`Figures::places`], and returns the number of files that they follow from.
+    /// Adds a stratum's estimated bytes to [`Figures::places`], and returns the number of files that were measured.
     async fn measure_stratum(&self, stratum: &Stratum, places: &mut [FieldHeat; 4]) -> u64 {
         let (index, reader) = (self.parts.latest.get(), &self.parts.reader);
         let mut tallies = [(); 4].map(|()| Tally::new(&index));
@@ -199,7 +200,7 @@ impl Figures {
         ids
     }
 
-    /// Of one column, or of all.
+    /// Builds the row of one column, or of all columns if `column` is `None`.
     fn row(&self, name: &str, column: Option<i32>) -> Residency {
         let bytes =
             |sums: &FieldHeat| column.map_or(sums.total, |id| sums.field(id)).bytes.round() as u64;
@@ -208,7 +209,7 @@ impl Figures {
         Residency {
             name: name.to_owned(),
             size_bytes,
-            // The tiers are asked in turn, and may change in between.
+            // The tiers are queried one after another, and may change in between.
             memory_bytes: memory_bytes.min(local_bytes),
             disk_bytes: local_bytes.saturating_sub(memory_bytes),
             peer_bytes,

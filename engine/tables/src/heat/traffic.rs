@@ -7,14 +7,14 @@ use nilas_iceberg::heat::FieldHeat;
 /// Enough for about 3,000 partitions with ten columns in use. Beyond that, the longest unused ones are forgotten.
 const MEMORY_BYTES_MAX: usize = 2 << 20;
 
-/// What bytes are counted as.
+/// A category of traffic.
 #[derive(Clone, Copy)]
 pub(super) enum Flow {
-    /// Clients took them.
+    /// Bytes sent to clients.
     Served,
-    /// Clients took them, and had to wait for the origin.
+    /// Bytes sent to clients that had to wait for the origin.
     Missed,
-    /// The origin sent them, for whatever reason.
+    /// Bytes received from the origin, for any reason.
     Fetched,
 }
 
@@ -64,7 +64,7 @@ impl Traffic {
         }
     }
 
-    /// Of one partition, or of the whole table.
+    /// Returns the traffic of one partition, or of the whole table if `partition` is `None`.
     pub(super) fn get(&self, table: &str, partition: Option<&str>) -> Flows {
         let entry = self.entries.get(&(table.into(), partition.map(Box::from)));
         entry.map(|entry| entry.flows.clone()).unwrap_or_default()

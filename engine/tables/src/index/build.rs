@@ -108,12 +108,12 @@ fn apply(
     }
 }
 
-/// What the cache must give up when an index takes the place of the previous one.
+/// What the cache must invalidate when a new index replaces the previous one.
 #[derive(Default)]
 pub(super) struct Left {
-    /// What no table lists any more.
+    /// Files that no table lists any more.
     pub(super) gone: Retired,
-    /// What is still listed, but possibly with other content.
+    /// Files that are still listed, but whose content may have changed.
     pub(super) replaced: Retired,
     /// Tables with such files; they are warmed again.
     pub(super) cooled: Vec<TableId>,
@@ -126,7 +126,7 @@ pub(super) fn is_replaced(shown: &[Arc<TableState>], state: &TableState) -> bool
     })
 }
 
-/// Brings an index from one whole state of a table to the next.
+/// Applies the difference between two complete states of a table to the index.
 fn change(
     listing: &mut Listing<'_>,
     (before, after): (&TableState, &TableState),
@@ -193,7 +193,7 @@ impl Listing<'_> {
     }
 }
 
-/// What an object of a table's metadata is.
+/// Returns the kind, format and size (0 if unknown) of a metadata object.
 fn object_kind(state: &TableState, path: &str) -> (FileKind, FileFormat, u64) {
     let metadata = state.metadata();
     if let Some(manifest) = state.manifest_file(path) {

@@ -15,13 +15,13 @@ use super::{Name, RETENTION, SCAN_PAUSE_MAX};
 
 const WINDOW_CHUNKS_MIN: usize = 2;
 const WINDOW_CHUNKS_MAX: usize = 16;
-/// What a window gains at most because its readers outrun it.
+/// The most chunks that a window gains because its readers outrun it.
 const EXTRA_CHUNKS_MAX: usize = 240;
-/// The cursors of a column share so many full windows.
+/// The cursors of a column share this many full windows.
 const CURSOR_WINDOWS: usize = 8;
-/// A scan is long once it has read so many full windows.
+/// A scan is long once it has read this many full windows.
 const LONG_SCAN_WINDOWS: usize = 8;
-/// Beyond its least size, a window ends at so many bytes.
+/// A window larger than `WINDOW_CHUNKS_MIN` is limited to this many bytes.
 const WINDOW_BYTES_MAX: u64 = 16 * MIB;
 /// How long after a cold read the window is refilled, as credit is earned and further files are opened.
 pub(super) const REFILL_TIME: Duration = Duration::from_secs(5);
@@ -66,7 +66,7 @@ pub(super) struct Column {
     /// The last chunk that was read and had to come from the origin.
     cold: Option<Position>,
     unread: Vec<Prefetched>,
-    /// Those that have just been requested, but may have been evicted before.
+    /// Prefetched chunks that have just been requested, but may have been evicted before the request.
     unconfirmed: Vec<Prefetched>,
     /// Prefetched chunks that this scan has read.
     hits: usize,
@@ -105,7 +105,7 @@ impl Column {
         self.cold = Some(read);
     }
 
-    /// Bytes of a chunk are being fetched for a client. If they had been prefetched, that was in vain.
+    /// Records a client's miss in a chunk. If those bytes had been prefetched, the prefetch was wasted.
     pub(super) fn note_miss(&mut self, chunk: &Position, missed: ByteRange) {
         let mut all = self.unread.iter_mut().chain(&mut self.unconfirmed);
         if let Some(prefetched) = all.find(|it| it.position.is(&chunk.name, chunk.range))
@@ -140,7 +140,7 @@ impl Column {
         self.find(name, range).is_some()
     }
 
-    /// `None` if there is nothing to do.
+    /// Returns the free part of the window, or `None` if nothing should be fetched.
     pub(super) fn wanted(&self, now: Monotonic) -> Option<Wanted> {
         let cold = self.cold.as_ref()?;
         let window =
@@ -154,7 +154,7 @@ impl Column {
         })
     }
 
-    /// How many chunks after `chunk` one of so many readers may have prefetched.
+    /// How many chunks after `chunk` may be prefetched for each of `readers` readers.
     pub(super) fn cursor_depth(&self, chunk: ByteRange, readers: usize) -> usize {
         let share = CURSOR_WINDOWS * chunks_max(chunk) / readers.max(CURSOR_WINDOWS);
         (WINDOW_CHUNKS_MIN + self.hits / readers).min(share.max(WINDOW_CHUNKS_MIN))

@@ -6,9 +6,9 @@ use nilas_base::Monotonic;
 use super::SCAN_PAUSE_MAX;
 use super::column::{Position, REFILL_TIME};
 
-/// Cursors of one column. One more replaces the one that has rested longest.
+/// The limit on cursors of one column. A new cursor replaces the least recently used one.
 const CURSORS_MAX: usize = 512;
-/// How many new cursors in a row may be taken for scans without proof.
+/// How many new cursors in a row may be assumed to be sequential.
 const ASSUMPTIONS_MAX: usize = 64;
 
 pub(super) struct Cursor {

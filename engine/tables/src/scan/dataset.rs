@@ -18,7 +18,7 @@ use super::{Name, RETENTION};
 pub(super) use plan::{Fetch, Load};
 
 const FILES_MAX: usize = 1024;
-/// A column or a file takes about as much memory as so many chunks.
+/// A column or a file takes about as much memory as this many chunks.
 const ENTRY_WEIGHT: usize = 12;
 
 /// A footer that has been read.
@@ -29,7 +29,7 @@ pub(super) struct LoadedFooter {
 }
 
 pub(super) struct Dataset {
-    /// By a number that rises in the order in which they were last opened.
+    /// Keyed by a sequence number, in the order in which the files were last opened.
     files: BTreeMap<u64, File>,
     file_numbers: HashMap<Name, u64>,
     columns: Vec<Column>,
@@ -109,7 +109,7 @@ impl Dataset {
         }
     }
 
-    /// Takes the result of [`Load::Footer`].
+    /// Records the result of [`Load::Footer`].
     pub(super) fn note_footer(&mut self, name: &Name, result: Result<LoadedFooter, Skipped>) {
         let Some(&number) = self.file_numbers.get(name) else { return };
         let file = self.files.get_mut(&number).expect("a number has its file");
@@ -139,7 +139,7 @@ impl Dataset {
         }
     }
 
-    /// Takes the cost of a fetch. It is zero if there was nothing to fetch.
+    /// Records the cost of a fetch, which is zero if there was nothing to fetch.
     pub(super) fn note_fetch(&mut self, fetch: &Fetch, cost_bytes: u64, now: Monotonic) {
         let Some(number) = self.file_numbers.get(&fetch.name) else { return };
         let file = self.files.get_mut(number).expect("a number has its file");
@@ -175,7 +175,7 @@ impl Dataset {
         self.cold_at
     }
 
-    /// Its memory, in chunks.
+    /// The dataset's memory use, in units of one chunk.
     pub(super) fn weight(&self) -> usize {
         let chunks: usize = self.files.values().map(|file| file.chunks.len()).sum();
         chunks + ENTRY_WEIGHT * (self.files.len() + self.columns.len())

@@ -24,14 +24,14 @@ use crate::Tables;
 use crate::read::blocking;
 
 const DATASETS_MAX: usize = 128;
-/// The memory of one task's datasets is counted in chunks of about 70 bytes. The tasks together get one for so many
-/// bytes of the memory for data, each within the following limits.
+/// The memory of one task's datasets is counted in chunks of about 70 bytes. The tasks together get one chunk per this
+/// many bytes of data memory, each within the following limits.
 const DATA_BYTES_PER_WEIGHT: u64 = 64 << 10;
 const WEIGHT_MIN: u64 = 64 << 10;
 const WEIGHT_MAX: u64 = 1 << 20;
 /// Footers and lists that one task loads at a time.
 const LOADS_MAX: usize = 16;
-/// For so long after one task could not fetch a reader's next chunk, the others fetch no further ahead than that.
+/// For this long after one task could not fetch a reader's next chunk, the others fetch only next chunks too.
 const SHORTAGE_TIME: Duration = Duration::from_millis(200);
 /// Hits wake nobody, so they are polled for: often just after a miss or a prefetch, and then ever more rarely.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(3);

@@ -25,7 +25,7 @@ impl From<Name> for Listed {
 pub(super) enum Next<'a> {
     File(&'a Listed),
     End,
-    /// It can be asked for.
+    /// The successor has not been loaded yet.
     Unknown,
     /// The dataset cannot be listed.
     Unavailable,
@@ -50,7 +50,7 @@ impl FileOrder {
         }
     }
 
-    /// Takes the next files after `name`. None means that it is the last.
+    /// Records the files that follow `name`. An empty list means that `name` is the last file.
     pub(super) fn extend(
         &mut self,
         name: Name,

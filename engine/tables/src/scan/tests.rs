@@ -62,7 +62,7 @@ impl Model {
         }
     }
 
-    /// One that has earned all that it can hold, so that only the windows limit it.
+    /// Creates a model with full credit, so that only the windows limit it.
     fn with_credit(page_bytes: u64) -> Model {
         let model = Model::new(page_bytes);
         model.credit.earn(1 << 40);
@@ -109,7 +109,7 @@ impl Model {
         has_waited
     }
 
-    /// The same, but the follower has no time to react.
+    /// Like `read`, but the follower has no time to react.
     fn request(&mut self, row_group: u64, column: u64, pages: u64) -> bool {
         let name = name(row_group / self.row_groups);
         let range = self.range(row_group % self.row_groups, column, pages);

@@ -12,9 +12,9 @@ use crate::plan::Item;
 use crate::reader::Extent;
 use crate::registry::TableId;
 
-/// How often the warmer asks whether any metadata has been evicted.
+/// How often the warmer checks whether any metadata has been evicted.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// An audit is followed by a pause of so many times its duration, so that a large catalog costs little.
+/// An audit is followed by a pause of this many times its duration, so that a large catalog costs little.
 const PAUSE_FACTOR: u32 = 20;
 
 /// When the tables are audited next.

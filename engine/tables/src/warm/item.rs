@@ -22,7 +22,7 @@ pub(super) struct Failed {
     pub(super) has_evicted: bool,
     /// Files that are missing or damaged, and may be restored.
     pub(super) repairable: u32,
-    /// What the footers that are cached but unusable take.
+    /// The size of the footers that are cached but unusable.
     pub(super) cached_bytes: u64,
 }
 
@@ -78,7 +78,7 @@ pub(super) fn note(warmth: &mut Warmth, item: &Item, ended: Result<u64, Failure>
     }
 }
 
-/// Reads one item; gives the bytes that the origin was asked for.
+/// Reads one item. Returns it with the number of bytes requested from the origin.
 pub(super) async fn warm_one(
     footers: Footers,
     names: Option<Arc<NameMapping>>,

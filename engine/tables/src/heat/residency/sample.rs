@@ -16,7 +16,7 @@ pub(super) struct Budget {
     pub(super) bytes: u64,
 }
 
-/// Some files of a table, and those that stand for them.
+/// A group of a table's files, and the sample that represents them.
 #[derive(Default)]
 pub(super) struct Stratum {
     /// `None` for the partitions that are not shown.

@@ -34,7 +34,7 @@ pub(in crate::scan) struct Fetch {
     pub(super) is_for_cursor: bool,
 }
 
-/// Something that planning lacks.
+/// A footer or file list that planning needs.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::scan) enum Load {
     Footer(Name),
@@ -47,10 +47,10 @@ struct Plan {
     loads: Vec<Load>,
 }
 
-/// The files that are expected to be read from one on, that one first.
+/// The files that a scan is expected to read, starting with its current one.
 struct Route<'a> {
     files: Vec<(&'a Name, Option<&'a File>)>,
-    /// The file whose successors should be asked for.
+    /// The file whose successors must be loaded.
     unlisted: Option<&'a Name>,
 }
 
