@@ -148,8 +148,8 @@ impl Client {
     }
 
     /// Sends a GET.
-    pub async fn ask(&self, question: &Question) -> Result<Answer, Trouble> {
-        self.send(self.call(question)?).await
+    pub async fn ask(&self, request: &Question) -> Result<Answer, Trouble> {
+        self.send(self.call(request)?).await
     }
 
     /// Sends a GET whose response may be `age_max` old, in whole seconds. The built-in catalog then serves many
@@ -178,25 +178,25 @@ impl Client {
     async fn send(&self, call: Call) -> Result<Answer, Trouble> {
         match self.send_once(call.clone()).await? {
             (_, true) => Ok(self.send_once(call).await?.0),
-            (answer, false) => Ok(answer),
+            (response, false) => Ok(response),
         }
     }
 
     /// Returns the response, and whether to retry with new credentials.
     async fn send_once(&self, mut call: Call) -> Result<(Answer, bool), Trouble> {
-        let proved = self.proof.prove(&mut call, &self.transport, &self.counts).await?;
+        let used = self.proof.authenticate(&mut call, &self.transport, &self.counts).await?;
         self.counts.requests.fetch_add(1, Ordering::Relaxed);
-        let answer = self.transport.send(&call).await?;
-        let is_refused = proved.is_rejected_by(&answer) && self.proof.refused(&proved).await;
-        Ok((answer, is_refused))
+        let response = self.transport.send(&call).await?;
+        let is_rejected = used.is_rejected_by(&response) && self.proof.note_rejection(&used).await;
+        Ok((response, is_rejected))
     }
 
-    fn call(&self, question: &Question) -> Result<Call, Trouble> {
-        self.call_at(&self.routes_root(), question)
+    fn call(&self, request: &Question) -> Result<Call, Trouble> {
+        self.call_at(&self.routes_root(), request)
     }
 
-    fn call_at(&self, root: &Root, question: &Question) -> Result<Call, Trouble> {
-        let target = root.target(&question.path, &question.query);
+    fn call_at(&self, root: &Root, request: &Question) -> Result<Call, Trouble> {
+        let target = root.target(&request.path, &request.query);
         if target.parse::<Uri>().is_err() {
             // For example, a name or prefix is too long for an HTTP request.
             let cause = format!(
@@ -206,12 +206,12 @@ impl Client {
             return Err(CatalogError::Unusable { cause }.into());
         }
         let mut headers = self.headers().clone();
-        if let Some(etag) = &question.known_etag
+        if let Some(etag) = &request.known_etag
             && let Ok(etag) = HeaderValue::from_str(etag)
         {
             headers.insert(IF_NONE_MATCH, etag);
         }
-        if question.lends_credentials && self.wants_credentials {
+        if request.lends_credentials && self.wants_credentials {
             let name = HeaderName::from_static("x-iceberg-access-delegation");
             headers.insert(name, HeaderValue::from_static("vended-credentials"));
         }

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_served_from_here_is_nobodys() {
+    fn unserved_locations_map_to_no_object() {
         let places = places(None);
         for location in ["s3://other/a", "s3://lake/", "s3://lake", "hdfs://lake/a", "", "/lake/a"]
         {

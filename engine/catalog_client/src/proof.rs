@@ -36,21 +36,21 @@ pub(super) enum Proof {
 
 /// The token or key that a call was sent with.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) enum Proved {
+pub(super) enum SentCredentials {
     Nothing,
     Token(Secret),
     Key(Arc<SigningKey>),
 }
 
-impl Proved {
+impl SentCredentials {
     fn is_token(&self, token: &Secret) -> bool {
-        matches!(self, Proved::Token(sent) if sent == token)
+        matches!(self, SentCredentials::Token(sent) if sent == token)
     }
 
     /// Whether the response rejects these credentials as expired or invalid.
     pub(super) fn is_rejected_by(&self, response: &Answer) -> bool {
         matches!(response.status, 401 | 419)
-            || (matches!(self, Proved::Key(_)) && sigv4::is_token_error(response))
+            || (matches!(self, SentCredentials::Key(_)) && sigv4::is_token_error(response))
     }
 }
 
@@ -84,39 +84,39 @@ impl Proof {
     }
 
     /// Adds credentials to a call, and returns the ones that it used.
-    pub(super) async fn prove(
+    pub(super) async fn authenticate(
         &self,
         call: &mut Call,
         transport: &Transport,
         counts: &RequestCounts,
-    ) -> Result<Proved, Trouble> {
+    ) -> Result<SentCredentials, Trouble> {
         let token = match self {
-            Proof::None => return Ok(Proved::Nothing),
+            Proof::None => return Ok(SentCredentials::Nothing),
             Proof::Fixed(token) => token.clone(),
             Proof::File(file) => file.token(false)?,
             Proof::OAuth2(tokens) => tokens.token(transport, counts).await?,
             Proof::SigV4 { settings, credentials, clock } => {
                 let key = credentials.key().await.map_err(|cause| Trouble::Proof { cause })?;
-                let Some(key) = key else { return Ok(Proved::Nothing) };
+                let Some(key) = key else { return Ok(SentCredentials::Nothing) };
                 let scope = (settings.region.as_str(), settings.service.as_str());
                 sigv4::sign(call, &key, scope, clock.wall())?;
-                return Ok(Proved::Key(key));
+                return Ok(SentCredentials::Key(key));
             }
         };
         call.set(AUTHORIZATION, &format!("Bearer {}", token.expose()))?;
-        Ok(Proved::Token(token))
+        Ok(SentCredentials::Token(token))
     }
 
     /// Handles a rejection of credentials by the catalog. Returns true if a retry may use different ones.
-    pub(super) async fn refused(&self, proved: &Proved) -> bool {
+    pub(super) async fn note_rejection(&self, used: &SentCredentials) -> bool {
         match self {
             Proof::None | Proof::Fixed(_) => false,
             Proof::SigV4 { credentials, .. } => {
-                matches!(proved, Proved::Key(key) if credentials.replace(key).await.is_some())
+                matches!(used, SentCredentials::Key(key) if credentials.replace(key).await.is_some())
             }
-            Proof::File(file) => file.token(true).is_ok_and(|token| !proved.is_token(&token)),
+            Proof::File(file) => file.token(true).is_ok_and(|token| !used.is_token(&token)),
             Proof::OAuth2(tokens) => {
-                tokens.forget(proved).await;
+                tokens.forget(used).await;
                 true
             }
         }
@@ -126,30 +126,30 @@ impl Proof {
 /// A token in a file that may change.
 pub(super) struct TokenFile {
     path: PathBuf,
-    kept: Mutex<Option<(Option<Facts>, Secret)>>,
+    cached: Mutex<Option<(Option<FileVersion>, Secret)>>,
 }
 
 /// A file's inode, length and modification time. The inode reveals a file that was replaced.
-type Facts = (u64, u64, SystemTime);
+type FileVersion = (u64, u64, SystemTime);
 
 impl TokenFile {
     pub(super) fn new(path: PathBuf) -> TokenFile {
-        TokenFile { path, kept: Mutex::default() }
+        TokenFile { path, cached: Mutex::default() }
     }
 
     /// Returns the current token, or the last one if the file is unreadable, as it may be during a replacement.
-    pub(super) fn token(&self, is_refused: bool) -> Result<Secret, Trouble> {
-        let now = facts(&self.path);
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((seen, token)) = &*kept
+    pub(super) fn token(&self, is_rejected: bool) -> Result<Secret, Trouble> {
+        let now = file_version(&self.path);
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((seen, token)) = &*cached
             && *seen == now
-            && !is_refused
+            && !is_rejected
         {
             return Ok(token.clone());
         }
-        match (read_token(&self.path), &*kept) {
+        match (read_token(&self.path), &*cached) {
             (Ok(token), _) => {
-                *kept = Some((now, token.clone()));
+                *cached = Some((now, token.clone()));
                 Ok(token)
             }
             (Err(_), Some((_, token))) => Ok(token.clone()),
@@ -158,17 +158,17 @@ impl TokenFile {
     }
 }
 
-fn facts(path: &Path) -> Option<Facts> {
+fn file_version(path: &Path) -> Option<FileVersion> {
     use std::os::unix::fs::MetadataExt;
-    let facts = std::fs::metadata(path).ok()?;
-    Some((facts.ino(), facts.len(), facts.modified().ok()?))
+    let metadata = std::fs::metadata(path).ok()?;
+    Some((metadata.ino(), metadata.len(), metadata.modified().ok()?))
 }
 
 fn read_token(path: &Path) -> Result<Secret, String> {
-    let told = |cause: String| format!("cannot use the token file {}: {cause}", path.display());
-    let text = nilas_base::read_secret_text(path).map_err(|error| told(error.to_string()))?;
+    let describe = |cause: String| format!("cannot use the token file {}: {cause}", path.display());
+    let text = nilas_base::read_secret_text(path).map_err(|error| describe(error.to_string()))?;
     match text.trim() {
-        "" => Err(told("it is empty".to_owned())),
+        "" => Err(describe("it is empty".to_owned())),
         token => Ok(Secret::new(token)),
     }
 }
@@ -182,10 +182,10 @@ pub(super) struct Tokens {
     headers: HeaderMap,
     clock: Clock,
     /// Locked during a token request, so that concurrent callers share one request.
-    kept: tokio::sync::Mutex<Option<Kept>>,
+    cached: tokio::sync::Mutex<Option<CachedToken>>,
 }
 
-struct Kept {
+struct CachedToken {
     token: Secret,
     renewed_at: Monotonic,
     /// The token's expiry, if the server stated it.
@@ -213,7 +213,7 @@ impl Tokens {
             server,
             headers,
             clock,
-            kept: tokio::sync::Mutex::default(),
+            cached: tokio::sync::Mutex::default(),
         })
     }
 
@@ -222,14 +222,14 @@ impl Tokens {
         transport: &Transport,
         counts: &RequestCounts,
     ) -> Result<Secret, Trouble> {
-        let mut kept = self.kept.lock().await;
+        let mut cached = self.cached.lock().await;
         let now = self.clock.now();
-        if let Some(known) = kept.as_ref().filter(|known| now < known.renewed_at) {
+        if let Some(known) = cached.as_ref().filter(|known| now < known.renewed_at) {
             return Ok(known.token.clone());
         }
-        match self.ask(transport, counts).await {
-            Ok(new) => Ok(kept.insert(new).token.clone()),
-            Err(trouble) => match &mut *kept {
+        match self.request_token(transport, counts).await {
+            Ok(new) => Ok(cached.insert(new).token.clone()),
+            Err(trouble) => match &mut *cached {
                 Some(known) if known.ends_at.is_none_or(|end| now < end) => {
                     if !std::mem::replace(&mut known.has_warned, true) {
                         self.warn_of_renewal(&trouble);
@@ -253,7 +253,11 @@ impl Tokens {
         );
     }
 
-    async fn ask(&self, transport: &Transport, counts: &RequestCounts) -> Result<Kept, Trouble> {
+    async fn request_token(
+        &self,
+        transport: &Transport,
+        counts: &RequestCounts,
+    ) -> Result<CachedToken, Trouble> {
         let OAuth2Settings { client_id, client_secret, scope, .. } = &self.settings;
         let client_id = Some(client_id.as_str()).filter(|id| !id.is_empty());
         let form = token_form(client_id, client_secret.expose(), scope);
@@ -265,22 +269,22 @@ impl Tokens {
             body: Bytes::from(form),
         };
         counts.token_requests.fetch_add(1, Ordering::Relaxed);
-        let asked_at = self.clock.now();
-        let answer = transport.send(&call).await?;
-        let token = token_answer(&answer).map_err(|error| Trouble::Proof {
+        let requested_at = self.clock.now();
+        let response = transport.send(&call).await?;
+        let token = token_answer(&response).map_err(|error| Trouble::Proof {
             cause: format!("the OAuth2 token request to {} failed: {error}", self.server),
         })?;
         let life = token.expires_in.unwrap_or(TOKEN_LIFE_ASSUMED);
-        let renewed_at = asked_at.after(life - RENEWAL_BEFORE_END.min(life / 4));
-        let ends_at = token.expires_in.map(|life| asked_at.after(life));
-        Ok(Kept { token: Secret::new(token.text), renewed_at, ends_at, has_warned: false })
+        let renewed_at = requested_at.after(life - RENEWAL_BEFORE_END.min(life / 4));
+        let ends_at = token.expires_in.map(|life| requested_at.after(life));
+        Ok(CachedToken { token: Secret::new(token.text), renewed_at, ends_at, has_warned: false })
     }
 
     /// Discards a rejected token, unless it has already been replaced.
-    async fn forget(&self, proved: &Proved) {
-        let mut kept = self.kept.lock().await;
-        if kept.as_ref().is_some_and(|known| proved.is_token(&known.token)) {
-            *kept = None;
+    async fn forget(&self, used: &SentCredentials) {
+        let mut cached = self.cached.lock().await;
+        if cached.as_ref().is_some_and(|known| used.is_token(&known.token)) {
+            *cached = None;
         }
     }
 }
@@ -290,13 +294,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_changes_under_its_facts_is_read_again_when_it_is_refused() {
+    fn a_token_file_with_unchanged_metadata_is_reread_after_a_rejection() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("token");
         std::fs::write(&path, "one").expect("the folder can be written");
         let modified = std::fs::metadata(&path).and_then(|it| it.modified()).expect("it is there");
         let file = TokenFile::new(path.clone());
-        let token = |is_refused| file.token(is_refused).expect("it is there").expose().to_owned();
+        let token = |is_rejected| file.token(is_rejected).expect("it is there").expose().to_owned();
         assert_eq!(token(false), "one");
         let handle = std::fs::OpenOptions::new().write(true).open(&path).expect("it is ours");
         std::io::Write::write_all(&mut &handle, b"two").expect("it is ours");

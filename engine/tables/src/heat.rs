@@ -64,7 +64,7 @@ pub struct HeatCounts {
 pub(super) struct KeeperParts {
     pub(super) settings: HeatSettings,
     pub(super) samples: HeatSamples,
-    pub(super) shelf: Registry,
+    pub(super) registry: Registry,
     pub(super) latest: Latest,
     pub(super) reader: Arc<Reader>,
     pub(super) footers: Footers,
@@ -76,7 +76,7 @@ pub(super) struct KeeperParts {
 /// Owns and updates the heat ledger.
 pub struct HeatKeeper {
     parts: KeeperParts,
-    books: Mutex<Books>,
+    heat_state: Mutex<HeatState>,
     counts: Mutex<HeatCounts>,
     has_deferred: AtomicBool,
     /// Held while the checkpoint's file is written.
@@ -86,7 +86,7 @@ pub struct HeatKeeper {
     order_turn: tokio::sync::Mutex<()>,
 }
 
-struct Books {
+struct HeatState {
     ledger: Ledger,
     traffic: Traffic,
     /// Misses and fetches that wait for their file's footer, each until a deadline.
@@ -107,7 +107,7 @@ struct Books {
 impl HeatKeeper {
     pub(super) fn new(parts: KeeperParts) -> Arc<HeatKeeper> {
         let HeatSettings { half_life, memory_bytes, .. } = parts.settings;
-        let books = Books {
+        let heat_state = HeatState {
             ledger: Ledger::new(half_life, usize::try_from(memory_bytes).unwrap_or(usize::MAX)),
             traffic: Traffic::default(),
             deferred_traffic: Vec::new(),
@@ -121,7 +121,7 @@ impl HeatKeeper {
         };
         Arc::new(HeatKeeper {
             parts,
-            books: Mutex::new(books),
+            heat_state: Mutex::new(heat_state),
             counts: Mutex::default(),
             has_deferred: AtomicBool::new(true),
             writing: Mutex::default(),
@@ -145,7 +145,8 @@ impl HeatKeeper {
         loop {
             if !self.parts.samples.is_empty() || self.has_deferred.load(Ordering::Relaxed) {
                 let keeper = Arc::clone(&self);
-                let unread = blocking(move || std::mem::take(&mut keeper.books().unread)).await;
+                let unread =
+                    blocking(move || std::mem::take(&mut keeper.lock_state().unread)).await;
                 unread.into_iter().for_each(|file| self.learn_footer(file));
             }
             tokio::time::sleep(DRAIN_INTERVAL).await;
@@ -154,54 +155,55 @@ impl HeatKeeper {
 
     /// Reads the ledger, after applying the pending samples. Blocks.
     pub(super) fn look<T>(&self, look: impl FnOnce(&Ledger, UnixMillis) -> T) -> T {
-        look(&self.books().ledger, self.parts.clock.wall())
+        look(&self.lock_state().ledger, self.parts.clock.wall())
     }
 
     /// Modifies the ledger, after applying the pending samples. Blocks.
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut Ledger, UnixMillis) -> T) -> T {
-        let mut books = self.books();
-        books.is_dirty = true;
-        let changed = change(&mut books.ledger, self.parts.clock.wall());
-        lock(&self.counts).usage = books.ledger.usage();
+        let mut heat_state = self.lock_state();
+        heat_state.is_dirty = true;
+        let changed = change(&mut heat_state.ledger, self.parts.clock.wall());
+        lock(&self.counts).usage = heat_state.ledger.usage();
         changed
     }
 
     /// Locks the state, restores the checkpoint on first use, and applies the pending samples.
-    fn books(&self) -> MutexGuard<'_, Books> {
-        let mut books = lock(&self.books);
-        if !std::mem::replace(&mut books.is_restored, true) {
-            self.restore(&mut books.ledger);
+    fn lock_state(&self) -> MutexGuard<'_, HeatState> {
+        let mut heat_state = lock(&self.heat_state);
+        if !std::mem::replace(&mut heat_state.is_restored, true) {
+            self.restore(&mut heat_state.ledger);
         }
-        let samples = self.drain(&mut books);
-        self.drain_origin_samples(&mut books);
-        let has_deferred = !books.deferred.is_empty() || !books.deferred_traffic.is_empty();
+        let samples = self.drain(&mut heat_state);
+        self.drain_origin_samples(&mut heat_state);
+        let has_deferred =
+            !heat_state.deferred.is_empty() || !heat_state.deferred_traffic.is_empty();
         self.has_deferred.store(has_deferred, Ordering::Relaxed);
         let mut counts = lock(&self.counts);
         counts.samples += samples;
-        counts.usage = books.ledger.usage();
-        books
+        counts.usage = heat_state.ledger.usage();
+        heat_state
     }
 
     /// Adds the pending samples to the ledger. Returns how many were newly taken from the shards.
-    fn drain(&self, books: &mut Books) -> u64 {
+    fn drain(&self, heat_state: &mut HeatState) -> u64 {
         let (index, now) = (self.parts.latest.get(), self.parts.clock.now());
         let (mut tally, mut taken) = (Tally::new(&index), 0);
         let new = self.parts.samples.drain().inspect(|_| taken += 1);
-        for (name, range) in std::mem::take(&mut books.deferred).into_iter().chain(new) {
+        for (name, range) in std::mem::take(&mut heat_state.deferred).into_iter().chain(new) {
             if let Counted::LacksFooter(fact) = tally.count(&name.bucket, &name.key, range) {
-                match self.await_footer(books, &index, (&name, fact), now) {
-                    Some(until) if now < until => books.deferred.push((name, range)),
+                match self.await_footer(heat_state, &index, (&name, fact), now) {
+                    Some(until) if now < until => heat_state.deferred.push((name, range)),
                     _ => tally.count_whole(fact, range),
                 }
             }
         }
-        books.awaited.retain(|_, until| now < *until);
+        heat_state.awaited.retain(|_, until| now < *until);
         let wall = self.parts.clock.wall();
         for (table, partition, heat) in tally.sums() {
-            if let Some(metadata) = self.metadata(books, &index, table) {
-                books.ledger.add(metadata.identity(), partition, heat, wall);
-                books.traffic.add(metadata.identity(), partition, Flow::Served, heat);
-                books.is_dirty = true;
+            if let Some(metadata) = self.metadata(heat_state, &index, table) {
+                heat_state.ledger.add(metadata.identity(), partition, heat, wall);
+                heat_state.traffic.add(metadata.identity(), partition, Flow::Served, heat);
+                heat_state.is_dirty = true;
             }
         }
         taken
@@ -209,12 +211,12 @@ impl HeatKeeper {
 
     /// Counts the pending misses and fetches. They wait for a footer as read samples do, but never trigger a footer
     /// read.
-    fn drain_origin_samples(&self, books: &mut Books) {
+    fn drain_origin_samples(&self, heat_state: &mut HeatState) {
         let (index, now) = (self.parts.latest.get(), self.parts.clock.now());
         let (mut missed, mut fetched) = (Tally::new(&index), Tally::new(&index));
         let deadline = if self.parts.reads_footers { now.after(FOOTER_WAIT_MAX) } else { now };
         let new = self.parts.samples.drain_origin().map(|(sample, kind)| (sample, kind, deadline));
-        let deferred = std::mem::take(&mut books.deferred_traffic);
+        let deferred = std::mem::take(&mut heat_state.deferred_traffic);
         for ((name, range), kind, deadline) in deferred.into_iter().chain(new) {
             let (bucket, key) = (&*name.bucket, &*name.key);
             let Some(fact) = index.file(bucket.as_bytes(), key.as_bytes()) else { continue };
@@ -222,10 +224,11 @@ impl HeatKeeper {
                 OriginUse::Missed => (missed.count(bucket, key, range), &mut missed),
                 _ => (fetched.count_bytes((bucket, key), fact, range), &mut fetched),
             };
-            let may_wait = now < deadline && books.deferred_traffic.len() < DEFERRED_SAMPLES_MAX;
+            let may_wait =
+                now < deadline && heat_state.deferred_traffic.len() < DEFERRED_SAMPLES_MAX;
             match counted {
                 Counted::LacksFooter(_) if may_wait => {
-                    books.deferred_traffic.push(((name, range), kind, deadline));
+                    heat_state.deferred_traffic.push(((name, range), kind, deadline));
                 }
                 Counted::LacksFooter(_) => tally.count_whole(fact, range),
                 Counted::Yes | Counted::NoData => {}
@@ -233,8 +236,8 @@ impl HeatKeeper {
         }
         for (flow, tally) in [(Flow::Missed, &missed), (Flow::Fetched, &fetched)] {
             for (table, partition, bytes) in tally.sums() {
-                if let Some(metadata) = self.metadata(books, &index, table) {
-                    books.traffic.add(metadata.identity(), partition, flow, bytes);
+                if let Some(metadata) = self.metadata(heat_state, &index, table) {
+                    heat_state.traffic.add(metadata.identity(), partition, flow, bytes);
                 }
             }
         }
@@ -243,30 +246,31 @@ impl HeatKeeper {
     /// Returns until when a sample may wait for its file's footer, or `None` if it cannot be deferred.
     fn await_footer(
         &self,
-        books: &mut Books,
+        heat_state: &mut HeatState,
         index: &Arc<Mapper>,
         (name, fact): (&Arc<ObjectName>, FileFact),
         now: Monotonic,
     ) -> Option<Monotonic> {
-        if !self.parts.reads_footers || books.deferred.len() >= DEFERRED_SAMPLES_MAX {
+        if !self.parts.reads_footers || heat_state.deferred.len() >= DEFERRED_SAMPLES_MAX {
             return None;
         }
-        if !books.awaited.contains_key(name) && books.awaited.len() < DEFERRED_FILES_MAX {
-            let names = self.metadata(books, index, index.table(fact.table)?.0)?.name_mapping();
+        if !heat_state.awaited.contains_key(name) && heat_state.awaited.len() < DEFERRED_FILES_MAX {
+            let names =
+                self.metadata(heat_state, index, index.table(fact.table)?.0)?.name_mapping();
             let location = format!("s3://{}/{}", name.bucket, name.key).into();
-            books.unread.push(ParquetFile { location, bytes: fact.file.bytes, names });
-            books.awaited.insert(Arc::clone(name), now.after(FOOTER_WAIT_MAX));
+            heat_state.unread.push(ParquetFile { location, bytes: fact.file.bytes, names });
+            heat_state.awaited.insert(Arc::clone(name), now.after(FOOTER_WAIT_MAX));
         }
-        books.awaited.get(name).copied()
+        heat_state.awaited.get(name).copied()
     }
 
     /// Loads a footer for the next index. The client has just read it, so it is usually cached.
     fn learn_footer(&self, file: ParquetFile) {
         let Ok(place) = Arc::clone(&self.footer_reads).try_acquire_owned() else { return };
-        let (footers, shelf) = (self.parts.footers.clone(), self.parts.shelf.clone());
+        let (footers, registry) = (self.parts.footers.clone(), self.parts.registry.clone());
         tokio::spawn(async move {
             if footers.read(&file, Keep::AsItIs).await.is_ok_and(|tail| tail.footer.is_ok()) {
-                shelf.tell_changed();
+                registry.tell_changed();
             }
             drop(place);
         });
@@ -275,16 +279,18 @@ impl HeatKeeper {
     /// The metadata of the table that an index calls `name`.
     fn metadata(
         &self,
-        books: &mut Books,
+        heat_state: &mut HeatState,
         index: &Arc<Mapper>,
         name: &str,
     ) -> Option<Arc<TableMetadata>> {
-        let shelf = self.parts.shelf.tables();
-        if !books.tables.contains_key(name) && books.named_for.as_ptr() != Arc::as_ptr(index) {
-            books.tables = shelf.keys().map(|id| (id.to_string(), id.clone())).collect();
-            books.named_for = Arc::downgrade(index);
+        let registry = self.parts.registry.tables();
+        if !heat_state.tables.contains_key(name)
+            && heat_state.named_for.as_ptr() != Arc::as_ptr(index)
+        {
+            heat_state.tables = registry.keys().map(|id| (id.to_string(), id.clone())).collect();
+            heat_state.named_for = Arc::downgrade(index);
         }
-        Some(Arc::clone(shelf.get(books.tables.get(name)?)?.state.as_ref()?.metadata()))
+        Some(Arc::clone(registry.get(heat_state.tables.get(name)?)?.state.as_ref()?.metadata()))
     }
 }
 

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use super::read::blocking;
 use super::registry::{Generation, Registry, TableId, Warmth};
 use crate::catalog::Catalogs;
-use build::{Left, build, is_replaced};
+use build::{Invalidations, build, is_replaced};
 
 /// Changes are batched for at least `GATHER` before a build, and for `REST_FACTOR` times the CPU time of the last
 /// build. A large index that changes constantly thus uses a fifth of a CPU. Time spent waiting for a CPU does not
@@ -42,31 +42,31 @@ const STATES_MAX: usize = 8;
 
 /// The states of one table that the index covers.
 #[derive(Default)]
-struct Shown {
+struct IndexedStates {
     generation: Generation,
     /// The last complete state, if there was one, followed by partial states.
     states: Vec<Arc<TableState>>,
 }
 
 /// A table whose state differs from the indexed one.
-struct News {
+struct TableUpdate {
     id: TableId,
     generation: Generation,
     state: Option<Arc<TableState>>,
-    shown: Vec<Arc<TableState>>,
+    indexed: Vec<Arc<TableState>>,
 }
 
 /// A new index, the changes that it includes, what the cache must invalidate, and the CPU time of the build.
 struct Built {
     mapper: Mapper,
-    news: Vec<News>,
-    left: Left,
+    updates: Vec<TableUpdate>,
+    invalidations: Invalidations,
     spent: Duration,
 }
 
 /// Builds file indexes and publishes them to the shards.
 pub(super) struct Indexer {
-    pub(super) shelf: Registry,
+    pub(super) registry: Registry,
     pub(super) places: Locations,
     pub(super) catalogs: Catalogs,
     pub(super) authority: TableIndexPort,
@@ -105,22 +105,22 @@ fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
 impl Indexer {
     /// Builds an index after every batch of changes, until the node stops.
     pub(super) async fn run(self) {
-        let mut shown: BTreeMap<TableId, Shown> = BTreeMap::new();
+        let mut indexed: BTreeMap<TableId, IndexedStates> = BTreeMap::new();
         let mut was_whole = false;
         let mut rest = Duration::ZERO;
         let mut batch_ends = Instant::now();
-        let mut told = Vouchers::default();
+        let mut published = Vouchers::default();
         loop {
             tokio::select! {
-                () = self.shelf.changed() => {}
+                () = self.registry.changed() => {}
                 () = self.catalogs.may_be_complete() => {}
             }
             tokio::time::sleep_until(batch_ends.max(Instant::now() + rest.max(GATHER))).await;
-            let (news, scanning) = timed(|| self.news(&shown));
-            batch_ends = Instant::now() + GATHER * news.len().min(GATHERS_MAX) as u32;
-            let Built { mapper, news, left, spent } = self.build(news).await;
-            note(&mut shown, &news);
-            let ((roots, is_whole), reaching) = timed(|| self.reach(&news));
+            let (updates, scanning) = timed(|| self.updates(&indexed));
+            batch_ends = Instant::now() + GATHER * updates.len().min(GATHERS_MAX) as u32;
+            let Built { mapper, updates, invalidations, spent } = self.build(updates).await;
+            note(&mut indexed, &updates);
+            let ((roots, is_whole), reaching) = timed(|| self.coverage(&updates));
             rest = (scanning + spent + reaching) * REST_FACTOR;
             let roots = Arc::new(roots);
             let must_sweep = is_whole && !was_whole;
@@ -128,29 +128,29 @@ impl Indexer {
             let mapper = Arc::new(mapper);
             self.latest.set(Arc::clone(&mapper));
             let vouchers = Vouchers { files: Some(mapper), roots, is_whole };
-            let before = std::mem::replace(&mut told, vouchers.clone());
-            let Left { gone, replaced, cooled } = left;
+            let before = std::mem::replace(&mut published, vouchers.clone());
+            let Invalidations { gone, replaced, cooled } = invalidations;
             let announcement = Announcement { vouchers, gone, replaced, must_sweep };
             if !self.authority.announce(announcement).await {
                 return;
             }
             // No shard holds the old index any more, so it is freed here and not on a shard's thread.
             drop(before);
-            rest += timed(|| self.tell_shares()).1 * REST_FACTOR;
+            rest += timed(|| self.update_shares()).1 * REST_FACTOR;
             for id in cooled {
-                self.shelf.with(&id, |table| table.warmth = Warmth::default());
+                self.registry.with(&id, |table| table.warmth = Warmth::default());
             }
-            for News { id, generation, .. } in news {
-                self.shelf.with(&id, |table| table.indexed = generation);
+            for TableUpdate { id, generation, .. } in updates {
+                self.registry.with(&id, |table| table.indexed = generation);
             }
-            self.shelf.tell_indexed();
+            self.registry.tell_indexed();
         }
     }
 
     /// Passes the tables' folders to the cache shares.
-    fn tell_shares(&self) {
+    fn update_shares(&self) {
         let catalogs = self.catalogs.snapshots();
-        let tables = self.shelf.tables();
+        let tables = self.registry.tables();
         let is_tried = |id: TableId| {
             tables.get(&id).is_some_and(|it| it.state.is_some() || it.trouble.is_some())
         };
@@ -160,7 +160,7 @@ impl Indexer {
             catalog.is_listed() && ids.all(is_tried)
         });
         drop(tables);
-        let located = self.shelf.states().into_iter().map(|(id, state)| {
+        let located = self.registry.states().into_iter().map(|(id, state)| {
             let folders = state.metadata().folders().filter_map(|it| self.places.folder(it));
             (id.to_string(), folders.map(|(bucket, path)| format!("{bucket}/{path}")).collect())
         });
@@ -168,52 +168,53 @@ impl Indexer {
     }
 
     /// Returns the tables whose states differ from the indexed ones, and the tables that were removed.
-    fn news(&self, shown: &BTreeMap<TableId, Shown>) -> Vec<News> {
-        let tables = self.shelf.tables();
-        let of = |id: &TableId| shown.get(id).map_or_else(Vec::new, |shown| shown.states.clone());
-        let came = tables.iter().filter(|(id, table)| {
-            table.generation != shown.get(id).map_or(0, |shown| shown.generation)
+    fn updates(&self, indexed: &BTreeMap<TableId, IndexedStates>) -> Vec<TableUpdate> {
+        let tables = self.registry.tables();
+        let of =
+            |id: &TableId| indexed.get(id).map_or_else(Vec::new, |indexed| indexed.states.clone());
+        let changed = tables.iter().filter(|(id, table)| {
+            table.generation != indexed.get(id).map_or(0, |indexed| indexed.generation)
         });
-        let mut news: Vec<News> = came
+        let mut updates: Vec<TableUpdate> = changed
             .map(|(id, table)| {
                 let (generation, state) = (table.generation, table.state.clone());
-                News { id: id.clone(), generation, state, shown: of(id) }
+                TableUpdate { id: id.clone(), generation, state, indexed: of(id) }
             })
             .collect();
-        let went = shown.keys().filter(|id| !tables.contains_key(id));
-        news.extend(went.map(|id| {
+        let removed = indexed.keys().filter(|id| !tables.contains_key(id));
+        updates.extend(removed.map(|id| {
             let (generation, state) = (Generation::MAX, None);
-            News { id: id.clone(), generation, state, shown: of(id) }
+            TableUpdate { id: id.clone(), generation, state, indexed: of(id) }
         }));
-        news
+        updates
     }
 
-    async fn build(&self, news: Vec<News>) -> Built {
+    async fn build(&self, updates: Vec<TableUpdate>) -> Built {
         let (old, places) = (self.latest.get(), self.places.clone());
         let footers = Arc::clone(&self.footers);
         blocking(move || {
-            let ((mapper, left), spent) = timed(|| {
+            let ((mapper, invalidations), spent) = timed(|| {
                 let mut footers = footers.lock().unwrap_or_else(PoisonError::into_inner);
                 footers.note_uses(&old);
-                match news.is_empty() {
-                    true => (old.with_footers(&mut footers), Left::default()),
-                    false => build(&old, &news, &places, &mut footers),
+                match updates.is_empty() {
+                    true => (old.with_footers(&mut footers), Invalidations::default()),
+                    false => build(&old, &updates, &places, &mut footers),
                 }
             });
-            Built { mapper, news, left, spent }
+            Built { mapper, updates, invalidations, spent }
         })
         .await
     }
 
     /// Returns what the index covers once these changes are published: the folders of the completely known tables, and
     /// whether those are all tables of all catalogs.
-    fn reach(&self, news: &[News]) -> (TableRoots, bool) {
-        let told: HashMap<&TableId, Generation> =
-            news.iter().map(|news| (&news.id, news.generation)).collect();
+    fn coverage(&self, updates: &[TableUpdate]) -> (TableRoots, bool) {
+        let published: HashMap<&TableId, Generation> =
+            updates.iter().map(|update| (&update.id, update.generation)).collect();
         let catalogs = self.catalogs.snapshots();
-        let tables = self.shelf.tables();
+        let tables = self.registry.tables();
         let whole = tables.iter().filter_map(|(id, table)| {
-            let indexed = told.get(id).copied().unwrap_or(table.indexed);
+            let indexed = published.get(id).copied().unwrap_or(table.indexed);
             let state = table.state.as_ref().filter(|state| state.is_complete())?;
             (indexed == table.generation).then_some((id, state))
         });
@@ -230,21 +231,21 @@ impl Indexer {
 }
 
 /// Records which states the new index covers.
-fn note(shown: &mut BTreeMap<TableId, Shown>, news: &[News]) {
-    for News { id, generation, state, .. } in news {
+fn note(indexed: &mut BTreeMap<TableId, IndexedStates>, updates: &[TableUpdate]) {
+    for TableUpdate { id, generation, state, .. } in updates {
         if *generation == Generation::MAX {
-            shown.remove(id);
+            indexed.remove(id);
             continue;
         }
-        let shown = shown.entry(id.clone()).or_default();
-        shown.generation = *generation;
+        let indexed = indexed.entry(id.clone()).or_default();
+        indexed.generation = *generation;
         let Some(state) = state else { continue };
-        if state.is_complete() || is_replaced(&shown.states, state) {
-            shown.states.clear();
-        } else if shown.states.len() >= STATES_MAX {
-            shown.states.remove(1);
+        if state.is_complete() || is_replaced(&indexed.states, state) {
+            indexed.states.clear();
+        } else if indexed.states.len() >= STATES_MAX {
+            indexed.states.remove(1);
         }
-        shown.states.push(Arc::clone(state));
+        indexed.states.push(Arc::clone(state));
     }
 }
 
@@ -258,14 +259,14 @@ mod tests {
     use crate::Tables;
 
     #[tokio::test]
-    async fn the_index_before_is_freed_here_once_every_shard_has_let_go_of_it() {
+    async fn the_indexer_frees_the_previous_index_after_the_shards_release_it() {
         let (authority, mut shards) = TableIndexPort::pair();
         let tables = Tables::none();
         let hash = Arc::new(PathHash::new(&[0; SECRET_BYTES]));
         let mut footers = FooterCache::new(Arc::clone(&hash), 0);
         let latest = Latest::new(&hash, &mut footers);
         let indexer = Indexer {
-            shelf: tables.shelf().clone(),
+            registry: tables.shelf().clone(),
             places: Locations { buckets: Vec::new(), directory: None },
             catalogs: Catalogs::default(),
             authority,
@@ -273,12 +274,12 @@ mod tests {
             latest,
             shares: Shares::default(),
         };
-        let shelf = indexer.shelf.clone();
+        let registry = indexer.registry.clone();
         let indexing = tokio::spawn(indexer.run());
         let mut held: Option<Vouchers> = None;
         let mut before: Weak<Mapper> = Weak::new();
         for number in 0..3 {
-            shelf.tell_changed();
+            registry.tell_changed();
             let (announcement, heard) = shards.next().await.expect("it runs");
             // Replace the previous index, as a shard does.
             let let_go = held.replace(announcement.vouchers).is_some();

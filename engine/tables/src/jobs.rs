@@ -126,7 +126,7 @@ pub struct Job {
 pub struct Jobs(Arc<Inner>);
 
 struct Inner {
-    shelf: Registry,
+    registry: Registry,
     footers: Footers,
     clock: Clock,
     runtime: Handle,
@@ -181,13 +181,13 @@ impl Drop for JobHandle {
 
 impl Jobs {
     pub(super) fn new(
-        shelf: Registry,
+        registry: Registry,
         footers: Footers,
         (clock, runtime): (Clock, Handle),
         (rules, data_bytes): (Vec<WarmRule>, u64),
     ) -> Jobs {
         let (known, rules) = (Mutex::default(), Mutex::new(rules));
-        Jobs(Arc::new(Inner { shelf, footers, clock, runtime, rules, data_bytes, known }))
+        Jobs(Arc::new(Inner { registry, footers, clock, runtime, rules, data_bytes, known }))
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
@@ -248,7 +248,7 @@ impl Jobs {
             for location in unpinned {
                 jobs.0.footers.reader.unpin(&location).await;
             }
-            for (table, _) in jobs.0.shelf.states() {
+            for (table, _) in jobs.0.registry.states() {
                 jobs.begin_rules(&table);
             }
         });
@@ -352,7 +352,7 @@ impl Jobs {
     fn work(&self, order: &WarmOrder, room_bytes: u64) -> Result<Work, OrderError> {
         let text = order.table.to_string();
         let unread = |cause: &str| OrderError::Unread(text.clone(), cause.to_owned());
-        let state = self.0.shelf.with(&order.table, |table| {
+        let state = self.0.registry.with(&order.table, |table| {
             let cause = table.trouble.clone();
             table.state.clone().ok_or_else(|| cause.unwrap_or_else(|| "try again soon".to_owned()))
         });
@@ -445,7 +445,8 @@ impl Jobs {
         // A prefetch is speculative, so its failures are recorded only in the job, not as faults of the table.
         let table =
             self.get(number).filter(|job| job.cause != Cause::Prefetch).map(|job| job.table);
-        let known = table.as_ref().and_then(|id| self.0.shelf.with(id, |it| it.job_faults.clone()));
+        let known =
+            table.as_ref().and_then(|id| self.0.registry.with(id, |it| it.job_faults.clone()));
         let mut retried = known.unwrap_or_default();
         retried.retain(|fault| work.files.iter().any(|file| file.repeats(fault)));
         let found: Arc<Mutex<Vec<JobFault>>> = Arc::default();
@@ -462,7 +463,7 @@ impl Jobs {
         .await;
         if let Some(id) = table {
             let found = std::mem::take(&mut *found.lock().unwrap_or_else(PoisonError::into_inner));
-            self.0.shelf.with(&id, |table| table.replace_job_faults(&retried, found));
+            self.0.registry.with(&id, |table| table.replace_job_faults(&retried, found));
         }
         let now = self.0.clock.wall();
         if let Some(job) = self.known().jobs.get_mut(&number) {

@@ -73,7 +73,7 @@ const STRAYS_MAX: usize = 10_000;
 /// A shared handle to the tables and their background work.
 #[derive(Clone)]
 pub struct Tables {
-    shelf: Registry,
+    registry: Registry,
     latest: Latest,
     footers: Footers,
     heat: Arc<HeatKeeper>,
@@ -124,7 +124,7 @@ impl Tables {
         let footer_bytes = usize::try_from(settings.footer_bytes).unwrap_or(usize::MAX);
         let mut footers = FooterCache::new(Arc::clone(&hash), footer_bytes);
         let latest = Latest::new(&hash, &mut footers);
-        let shelf = Registry::default();
+        let registry = Registry::default();
         let reading = Reading {
             reader: Arc::clone(&reader),
             recheck: Arc::new(Recheck::new(
@@ -132,9 +132,9 @@ impl Tables {
                 ports.authority.clone(),
                 latest.clone(),
             )),
-            shelf: shelf.clone(),
+            registry: registry.clone(),
             clock: clock.clone(),
-            turns: Semaphore::new(TABLES_READ_AT_ONCE),
+            permits: Semaphore::new(TABLES_READ_AT_ONCE),
             memory_bytes: settings.memory_bytes,
             latest: latest.clone(),
         };
@@ -146,7 +146,7 @@ impl Tables {
         let heat = HeatKeeper::new(KeeperParts {
             settings: settings.heat.clone(),
             samples: samples.clone(),
-            shelf: shelf.clone(),
+            registry: registry.clone(),
             latest: latest.clone(),
             reader,
             footers: footers.clone(),
@@ -154,9 +154,9 @@ impl Tables {
             clock: clock.clone(),
         });
         let jobs =
-            Jobs::new(shelf.clone(), footers.clone(), (clock.clone(), runtime.clone()), rules);
+            Jobs::new(registry.clone(), footers.clone(), (clock.clone(), runtime.clone()), rules);
         Tables {
-            shelf,
+            registry,
             latest,
             footers,
             heat,
@@ -211,7 +211,7 @@ impl Tables {
     /// Spawns the indexer, the warmer and the heat keeper on the current Tokio runtime.
     pub fn start(&self, settings: &TablesSettings, ports: TablesPorts, catalogs: Catalogs) {
         let indexer = Indexer {
-            shelf: self.shelf.clone(),
+            registry: self.registry.clone(),
             places: self.places.clone(),
             catalogs,
             authority: ports.authority,
@@ -220,10 +220,10 @@ impl Tables {
             shares: self.shares.clone(),
         };
         let warmer = Warmer {
-            shelf: self.shelf.clone(),
+            registry: self.registry.clone(),
             footers: self.footers.clone(),
             prefetcher: Prefetcher {
-                shelf: self.shelf.clone(),
+                registry: self.registry.clone(),
                 heat: Arc::clone(&self.heat),
                 jobs: self.jobs.clone(),
                 reader: Arc::clone(&self.reading.reader),
@@ -249,12 +249,12 @@ impl Tables {
                 // A table that was only staged has no file yet.
                 let Some(location) = &seen.metadata_location else { return };
                 let id = TableId::of(&seen.catalog, &seen.table);
-                if let Some(news) = self.shelf.put_news(&id, location, &seen.metadata) {
+                if let Some(news) = self.registry.put_news(&id, location, &seen.metadata) {
                     tokio::spawn(read::follow(Arc::clone(&self.reading), id, news));
                 }
             }
             CatalogEvent::TableGone { catalog, table } => {
-                self.shelf.remove(&TableId::of(catalog, table));
+                self.registry.remove(&TableId::of(catalog, table));
             }
             CatalogEvent::CredentialsRenewed { .. } | CatalogEvent::CatalogTrouble { .. } => {}
         }
@@ -262,7 +262,7 @@ impl Tables {
 
     /// The registry of table states.
     pub fn shelf(&self) -> &Registry {
-        &self.shelf
+        &self.registry
     }
 
     /// The latest file index.
@@ -303,7 +303,7 @@ impl Tables {
 
     /// Finds a table by `catalog.namespace.table`. The catalog may be omitted if the rest is unambiguous.
     pub fn find(&self, text: &str) -> Result<TableId, NoTable> {
-        let tables = self.shelf.tables();
+        let tables = self.registry.tables();
         if let Some(id) = tables.keys().find(|id| id.to_string() == text) {
             return Ok(id.clone());
         }
@@ -324,13 +324,13 @@ impl Tables {
             let (bucket, folder) = self.places.folder(&state.metadata().location)?;
             Some((format!("s3://{bucket}/{folder}").trim_end_matches('/').to_owned(), id))
         };
-        self.shelf.states().into_iter().filter_map(locate).collect()
+        self.registry.states().into_iter().filter_map(locate).collect()
     }
 
     /// Returns the purges that remove all of a table from the cache. Returns `None` if the table is not loaded, or too
     /// many of its files are outside its folders.
     pub fn purges(&self, id: &TableId) -> Option<Vec<Purge>> {
-        let state = self.shelf.with(id, |table| table.state.clone())??;
+        let state = self.registry.with(id, |table| table.state.clone())??;
         let folders = state.metadata().folders().filter_map(|folder| self.places.folder(folder));
         let folders: Vec<(Box<str>, Box<str>)> = folders.collect();
         let mut strays: HashSet<(Box<str>, Box<str>)> = HashSet::default();
@@ -359,11 +359,11 @@ impl Tables {
 
     /// Resets the warming progress of all tables with files in `bucket`, after a purge in that bucket.
     pub fn purged(&self, bucket: &str) {
-        let states = self.shelf.states();
+        let states = self.registry.states();
         for (id, _) in states.into_iter().filter(|(_, state)| self.lies_in(state, bucket)) {
-            self.shelf.with(&id, |table| table.warmth = Warmth::default());
+            self.registry.with(&id, |table| table.warmth = Warmth::default());
         }
-        self.shelf.tell_indexed();
+        self.registry.tell_indexed();
     }
 
     /// Whether a table's location or any of its files is in `bucket`.

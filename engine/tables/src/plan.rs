@@ -42,7 +42,7 @@ pub(super) struct Plan {
     /// The items to read, in order.
     pub(super) items: Vec<Item>,
     /// The size of every item within the budget, cached or not, by hash.
-    pub(super) kept: HashMap<u64, u64>,
+    pub(super) planned: HashMap<u64, u64>,
     /// The number of items that exceed the budget.
     pub(super) left_out: u64,
 }
@@ -53,7 +53,7 @@ pub(super) fn metadata(
     change: Option<&Change>,
     hottest: &[&str],
     room_bytes: u64,
-    at_hand: &HashMap<u64, u64>,
+    cached: &HashMap<u64, u64>,
 ) -> Plan {
     let mut plan = Plan::default();
     let mut taken = 0;
@@ -73,15 +73,15 @@ pub(super) fn metadata(
         let location: Box<str> = resident.path.to_string().into();
         let piece = metadata_piece(&resident);
         let hash = hasher.hash_one((&location, piece.extent.range().map(|it| (it.start, it.end))));
-        let bytes = at_hand.get(&hash).copied().unwrap_or_else(|| sectors(resident.part.bytes()));
+        let bytes = cached.get(&hash).copied().unwrap_or_else(|| sectors(resident.part.bytes()));
         if taken + bytes > room_bytes {
             plan.left_out += 1;
             // The rest is counted, not listed.
             return ControlFlow::Continue(());
         }
         taken += bytes;
-        plan.kept.insert(hash, bytes);
-        if !at_hand.contains_key(&hash) {
+        plan.planned.insert(hash, bytes);
+        if !cached.contains_key(&hash) {
             let is_parquet = is_footer
                 && matches!(resident.path, ResidentPath::File(it) if !puffin_files.contains(&it));
             let footer_of = is_parquet.then(|| piece.extent.range().map_or(0, |range| range.end));
@@ -132,7 +132,7 @@ pub(super) fn sectors(bytes: u64) -> u64 {
 }
 
 /// Whether a rule selects a partition.
-pub(super) fn means_partition(rule: &WarmRule, partition: &str) -> bool {
+pub(super) fn selects_partition(rule: &WarmRule, partition: &str) -> bool {
     rule.partitions.is_empty() || rule.partitions.iter().any(|glob| glob.matches(partition))
 }
 
@@ -146,10 +146,10 @@ pub(super) fn files<'a>(
     let mut seen: HashSet<&str> = HashSet::default();
     let mut files = Vec::new();
     for file in snapshot.into_iter().flat_map(|snapshot| state.files_of(snapshot)) {
-        let is_meant = means_partition(rule, &file.partition.text);
+        let is_selected = selects_partition(rule, &file.partition.text);
         // Several vectors share a file, and no two files of a table share a name in a folder.
         let is_new = file.content != Content::DeletionVector || seen.insert(file.path.name);
-        if is_meant && is_new {
+        if is_selected && is_new {
             files.push(file);
         }
     }

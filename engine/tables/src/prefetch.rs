@@ -31,7 +31,7 @@ const REQUESTS_MIN: f64 = 0.01;
 pub(super) struct Prefetcher {
     pub(super) heat: Arc<HeatKeeper>,
     pub(super) jobs: Jobs,
-    pub(super) shelf: Registry,
+    pub(super) registry: Registry,
     pub(super) reader: Arc<Reader>,
     /// The size limit of one prefetch.
     pub(super) room_bytes: u64,
@@ -135,7 +135,7 @@ impl Prefetcher {
             self.reader.unpin(&location).await;
         }
         tokio::time::sleep(wait).await;
-        let Some(state) = self.shelf.with(&id, |table| table.state.clone()).flatten() else {
+        let Some(state) = self.registry.with(&id, |table| table.state.clone()).flatten() else {
             return;
         };
         let locations: Vec<String> = blocking(move || {

@@ -20,7 +20,7 @@ use super::registry::{News, Registry, TableId, Waiting};
 use super::statistics::{self, VectorIndex};
 
 /// Objects that are fetched before they are parsed together.
-const MISSING_A_STEP: usize = 32;
+const FILES_PER_STEP: usize = 32;
 /// The base and the limit of the exponential backoff after a transient failure.
 const RETRY_WAIT: Duration = Duration::from_secs(2);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(300);
@@ -29,10 +29,10 @@ const RETRY_WAIT_MAX: Duration = Duration::from_secs(300);
 pub(super) struct Reading {
     pub(super) reader: Arc<Reader>,
     pub(super) recheck: Arc<Recheck>,
-    pub(super) shelf: Registry,
+    pub(super) registry: Registry,
     pub(super) clock: Clock,
     /// Limits the number of tables that are loaded concurrently.
-    pub(super) turns: Semaphore,
+    pub(super) permits: Semaphore,
     /// Memory for all states and the index together.
     pub(super) memory_bytes: u64,
     pub(super) latest: Latest,
@@ -72,9 +72,9 @@ pub(super) async fn follow(reading: Arc<Reading>, id: TableId, mut news: Channel
 
 /// Loads the state for one update. Returns false if it must be retried.
 async fn read_once(reading: &Reading, id: &TableId, news: News, channel: &Channel) -> bool {
-    let _turn = reading.turns.acquire().await.expect("it is never closed");
+    let _permit = reading.permits.acquire().await.expect("it is never closed");
     let News { location, metadata } = news;
-    let old = reading.shelf.with_own(id, channel, |table| {
+    let old = reading.registry.with_own(id, channel, |table| {
         // This task now holds the metadata bytes, so release the registry's copy.
         table.news.send_if_modified(|waiting| {
             let is_this = waiting.as_ref().is_some_and(|it| Arc::ptr_eq(&it.location, &location));
@@ -96,13 +96,13 @@ async fn read_once(reading: &Reading, id: &TableId, news: News, channel: &Channe
                 cause if cause.starts_with(&*location) => cause.to_owned(),
                 cause => format!("{location}: {cause}"),
             };
-            reading.shelf.with_own(id, channel, |table| table.trouble = Some(cause));
-            reading.shelf.tell_changed();
+            reading.registry.with_own(id, channel, |table| table.trouble = Some(cause));
+            reading.registry.tell_changed();
             return is_lasting;
         }
     };
-    let others = reading.shelf.memory_bytes();
-    let own = reading.shelf.with_own(id, channel, |table| table.memory_bytes).unwrap_or(0);
+    let others = reading.registry.memory_bytes();
+    let own = reading.registry.with_own(id, channel, |table| table.memory_bytes).unwrap_or(0);
     // There are two indexes while one is built.
     let index = 2 * reading.latest.get().memory_bytes() as u64;
     let room = reading.memory_bytes.saturating_sub(others.saturating_sub(own) + index);
@@ -150,8 +150,8 @@ fn put(
         }
     };
     let memory_bytes = state.as_ref().map_or(0, TableState::memory_bytes) as u64;
-    let generation = reading.shelf.next_generation();
-    reading.shelf.with_own(id, channel, |table| {
+    let generation = reading.registry.next_generation();
+    reading.registry.with_own(id, channel, |table| {
         table.state = state.map(Arc::new);
         table.vector_indexes = indexes;
         table.generation = generation;
@@ -160,7 +160,7 @@ fn put(
         table.memory_bytes = memory_bytes;
         table.read_at = Some(reading.clock.wall());
     });
-    reading.shelf.tell_changed();
+    reading.registry.tell_changed();
     is_done
 }
 
@@ -168,9 +168,9 @@ fn put(
 async fn metadata_of(
     reading: &Reading,
     location: &Arc<str>,
-    told: Option<Waiting>,
+    received: Option<Waiting>,
 ) -> Result<Arc<TableMetadata>, ReadTrouble> {
-    let bytes = match told {
+    let bytes = match received {
         Some(waiting) => waiting.bytes,
         None => reading.recheck.document(location).await?,
     };
@@ -190,25 +190,25 @@ async fn complete(
         if state.memory_bytes() as u64 > room_bytes {
             return End::TooLarge;
         }
-        let missing = state.missing(MISSING_A_STEP);
+        let missing = state.missing(FILES_PER_STEP);
         if missing.is_empty() {
             return End::Whole(state);
         }
         let count = missing.len();
         let read = fetch(&reading.recheck, missing, cached).await;
-        let later: Vec<String> = read.iter().filter_map(cause_of_later).collect();
+        let later: Vec<String> = read.iter().filter_map(transient_cause).collect();
         let unchecked;
         (state, unchecked) = blocking(move || supply(state, read)).await;
         reading.recheck.revalidate(unchecked).await;
         // Continue only if this step made progress and more files may be missing.
-        let is_over = later.len() == count || count < MISSING_A_STEP;
+        let is_over = later.len() == count || count < FILES_PER_STEP;
         if let Some(cause) = later.into_iter().next().filter(|_| is_over) {
             return End::Part(state, cause);
         }
     }
 }
 
-fn cause_of_later(Fetched { path, bytes, .. }: &Fetched) -> Option<String> {
+fn transient_cause(Fetched { path, bytes, .. }: &Fetched) -> Option<String> {
     match bytes {
         Err(ReadTrouble::Later(cause)) => Some(format!("{path}: {cause}")),
         _ => None,

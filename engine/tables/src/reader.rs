@@ -48,7 +48,7 @@ impl ReadTrouble {
 
 impl From<ReadError> for ReadTrouble {
     fn from(error: ReadError) -> ReadTrouble {
-        match is_passing(&error) {
+        match is_transient(&error) {
             true => ReadTrouble::Later(error.to_string()),
             false => ReadTrouble::Refused(error.to_string()),
         }
@@ -108,11 +108,11 @@ pub struct Reader {
     port: ReadPort,
     places: Locations,
     requests_max: usize,
-    turns: Semaphore,
+    permits: Semaphore,
     /// A lower limit for data reads, so that planning metadata waits behind a few pieces at most.
-    data_turns: Semaphore,
+    data_permits: Semaphore,
     pressure: Pressure,
-    pace: Pace,
+    limiter: RateLimiter,
 }
 
 impl Reader {
@@ -128,16 +128,16 @@ impl Reader {
             port,
             places,
             requests_max,
-            turns: Semaphore::new(requests_max),
-            data_turns: Semaphore::new((requests_max * 3 / 4).max(1)),
+            permits: Semaphore::new(requests_max),
+            data_permits: Semaphore::new((requests_max * 3 / 4).max(1)),
             pressure,
-            pace: Pace::new(bytes_per_second, clock),
+            limiter: RateLimiter::new(bytes_per_second, clock),
         }
     }
 
     /// Changes the rate limit for reads that have not been charged yet.
     pub fn set_bytes_per_second(&self, rate: u64) {
-        self.pace.bytes_per_second.store(rate, Ordering::Relaxed);
+        self.limiter.bytes_per_second.store(rate, Ordering::Relaxed);
     }
 
     /// How many reads it runs at once.
@@ -153,16 +153,16 @@ impl Reader {
     /// Reads a piece of an object. The rate limit is charged afterwards, because the size may be unknown.
     pub async fn read(&self, location: &str, piece: Piece) -> Result<ReadResponse, ReadTrouble> {
         let (bucket, key) = self.object(location)?;
-        let _turn = self.turns.acquire().await.expect("it is never closed");
-        self.pace.wait().await;
-        let read = patiently(|| self.port.read(inner_read(bucket, key, piece))).await?;
-        self.pace.spend(read.origin_bytes());
+        let _permit = self.permits.acquire().await.expect("it is never closed");
+        self.limiter.wait().await;
+        let read = retry_while_busy(|| self.port.read(inner_read(bucket, key, piece))).await?;
+        self.limiter.spend(read.origin_bytes());
         Ok(read)
     }
 
     /// Splits a data range into the pieces that [`Reader::preload`] takes.
     pub fn pieces(&self, range: ByteRange) -> impl Iterator<Item = ByteRange> + use<> {
-        let even = self.pace.rate() / PIECES_A_SECOND_MIN;
+        let even = self.limiter.rate() / PIECES_A_SECOND_MIN;
         let unit: u64 = 1 << even.clamp(DATA_SECTOR_BYTES, PIECE_BYTES_MAX).ilog2();
         let starts = (range.start / unit..range.end.div_ceil(unit)).map(move |index| index * unit);
         starts.filter_map(move |start| ByteRange::new(start, start + unit).intersection(range))
@@ -179,18 +179,18 @@ impl Reader {
         uses: u8,
     ) -> Result<u64, ReadTrouble> {
         let (bucket, key) = self.object(location)?;
-        let _data_turn = self.data_turns.acquire().await.expect("it is never closed");
+        let _data_permit = self.data_permits.acquire().await.expect("it is never closed");
         let mut sectors = piece.rounded_out(DATA_SECTOR_BYTES);
         sectors.end = sectors.end.min(file_bytes);
         let held = self.resident(location, sectors).await?;
         let missing_bytes = sectors.len() - held.into_iter().map(ByteRange::len).sum::<u64>();
         if missing_bytes > 0 {
             self.pressure.admit(missing_bytes).await;
-            self.pace.pay(missing_bytes).await;
+            self.limiter.pay(missing_bytes).await;
         }
-        let _turn = self.turns.acquire().await.expect("it is never closed");
+        let _permit = self.permits.acquire().await.expect("it is never closed");
         let piece = Piece { extent: Extent::Range(piece), tail_start: None, gives_bytes: false };
-        patiently(|| self.port.preload(inner_read(bucket, key, piece), uses)).await?;
+        retry_while_busy(|| self.port.preload(inner_read(bucket, key, piece), uses)).await?;
         Ok(missing_bytes)
     }
 
@@ -202,10 +202,11 @@ impl Reader {
         uses: u8,
     ) -> Result<u64, ReadTrouble> {
         let name = self.object(location)?;
-        let _data_turn = self.data_turns.acquire().await.expect("it is never closed");
-        let origin_bytes = patiently(|| self.port.preload_other_zones(name, piece, uses)).await?;
+        let _data_permit = self.data_permits.acquire().await.expect("it is never closed");
+        let origin_bytes =
+            retry_while_busy(|| self.port.preload_other_zones(name, piece, uses)).await?;
         if origin_bytes > 0 {
-            self.pace.pay(origin_bytes).await;
+            self.limiter.pay(origin_bytes).await;
         }
         Ok(origin_bytes)
     }
@@ -217,7 +218,7 @@ impl Reader {
         range: ByteRange,
     ) -> Result<Vec<ByteRange>, ReadTrouble> {
         let name = self.object(location)?;
-        patiently(|| self.port.resident(name, range)).await
+        retry_while_busy(|| self.port.resident(name, range)).await
     }
 
     /// Like [`Reader::resident`], by tier.
@@ -227,31 +228,31 @@ impl Reader {
         range: ByteRange,
     ) -> Result<ResidentRanges, ReadTrouble> {
         let name = self.object(location)?;
-        patiently(|| self.port.resident_by_tier(name, range)).await
+        retry_while_busy(|| self.port.resident_by_tier(name, range)).await
     }
 
     /// Whether this node holds all of these bytes of an object.
     pub(super) async fn holds(&self, location: &str, extent: Extent) -> Result<bool, ReadTrouble> {
         let name = self.object(location)?;
-        patiently(|| self.port.holds(name, extent.form())).await
+        retry_while_busy(|| self.port.holds(name, extent.form())).await
     }
 
     /// A count that grows whenever the node evicts table metadata; `None` if it is too busy to say.
     pub(super) async fn metadata_evictions(&self) -> Option<u64> {
-        patiently(|| self.port.metadata_evictions()).await.ok()
+        retry_while_busy(|| self.port.metadata_evictions()).await.ok()
     }
 
     /// Makes the next read of an object revalidate it with the origin.
     pub async fn revalidate(&self, location: &str) -> Result<(), ReadTrouble> {
         let name = self.object(location)?;
-        patiently(|| self.port.forget(name)).await
+        retry_while_busy(|| self.port.forget(name)).await
     }
 
     /// Ends the pins of an object on this node.
     pub(super) async fn unpin(&self, location: &str) {
         if let Ok(name) = self.object(location) {
             // If this fails, the pins expire by themselves.
-            let _ = patiently(|| self.port.unpin(name)).await;
+            let _ = retry_while_busy(|| self.port.unpin(name)).await;
         }
     }
 
@@ -259,7 +260,7 @@ impl Reader {
     pub async fn demote(&self, location: &str) {
         if let Ok(name) = self.object(location) {
             // If this fails, the normal eviction policy applies.
-            let _ = patiently(|| self.port.demote(name)).await;
+            let _ = retry_while_busy(|| self.port.demote(name)).await;
         }
     }
 
@@ -269,17 +270,17 @@ impl Reader {
 }
 
 /// Retries while the cache is busy. Origin errors are retried by the origin client, not here.
-async fn patiently<T, F>(ask: impl Fn() -> F) -> Result<T, ReadTrouble>
+async fn retry_while_busy<T, F>(request: impl Fn() -> F) -> Result<T, ReadTrouble>
 where
     F: Future<Output = Result<T, ReadError>>,
 {
     for tried in 1..TRIES_MAX {
-        match ask().await {
+        match request().await {
             Err(ReadError::Busy) => tokio::time::sleep(doubled(WAIT, tried, Duration::MAX)).await,
             ended => return Ok(ended?),
         }
     }
-    Ok(ask().await?)
+    Ok(request().await?)
 }
 
 fn inner_read(bucket: &str, key: &str, piece: Piece) -> ReadRequest {
@@ -289,7 +290,7 @@ fn inner_read(bucket: &str, key: &str, piece: Piece) -> ReadRequest {
 }
 
 /// Whether the same read may succeed later, once the origin has recovered or the node has valid credentials.
-fn is_passing(error: &ReadError) -> bool {
+fn is_transient(error: &ReadError) -> bool {
     match error {
         ReadError::Busy | ReadError::Unavailable(_) | ReadError::Stopping => true,
         // S3 rejects an expired session token with 400, and the response to a HEAD has no code to say so.
@@ -299,16 +300,16 @@ fn is_passing(error: &ReadError) -> bool {
 }
 
 /// A rate limiter in bytes per second. A read that exceeds the budget delays the next one.
-struct Pace {
+struct RateLimiter {
     bytes_per_second: AtomicU64,
     clock: Clock,
     free_at: Mutex<Monotonic>,
 }
 
-impl Pace {
-    fn new(bytes_per_second: u64, clock: Clock) -> Pace {
+impl RateLimiter {
+    fn new(bytes_per_second: u64, clock: Clock) -> RateLimiter {
         let free_at = Mutex::new(clock.now());
-        Pace { bytes_per_second: bytes_per_second.into(), clock, free_at }
+        RateLimiter { bytes_per_second: bytes_per_second.into(), clock, free_at }
     }
 
     fn rate(&self) -> u64 {
@@ -344,25 +345,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_that_were_spent_are_waited_for() {
+    fn charged_bytes_delay_later_reads() {
         let clock = Clock::simulated(UnixMillis(0));
-        let pace = Pace::new(1000, clock.clone());
-        let free_at = || *pace.free_at.lock().expect("nobody panicked");
-        pace.spend(5000);
-        pace.spend(2000);
+        let limiter = RateLimiter::new(1000, clock.clone());
+        let free_at = || *limiter.free_at.lock().expect("nobody panicked");
+        limiter.spend(5000);
+        limiter.spend(2000);
         assert_eq!(free_at(), Monotonic(7_000_000_000));
         clock.advance_to(Monotonic(60_000_000_000));
-        pace.spend(1000);
+        limiter.spend(1000);
         assert_eq!(free_at(), Monotonic(61_000_000_000), "time that has passed is not saved up");
     }
 
     #[test]
-    fn what_may_pass_is_told_from_what_lasts() {
-        assert!(is_passing(&ReadError::Busy));
+    fn errors_are_classified_as_transient_or_permanent() {
+        assert!(is_transient(&ReadError::Busy));
         for status in [400, 401, 403, 429, 500, 503] {
-            assert!(is_passing(&ReadError::Status(status)), "{status}");
+            assert!(is_transient(&ReadError::Status(status)), "{status}");
         }
-        assert!(!is_passing(&ReadError::Status(404)));
-        assert!(!is_passing(&ReadError::Unproven));
+        assert!(!is_transient(&ReadError::Status(404)));
+        assert!(!is_transient(&ReadError::Unproven));
     }
 }

@@ -279,30 +279,30 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_the_latest_and_its_bytes_have_a_bound() {
-        let shelf = Registry::default();
+    fn only_the_latest_update_is_pending_and_its_memory_is_bounded() {
+        let registry = Registry::default();
         let large = Bytes::from(vec![0; (WAITING_KIB_MAX << 10) / 2 + 1]);
-        let news = shelf.put_news(&id("a.b"), "one", &large).expect("it is new");
-        assert!(shelf.put_news(&id("a.b"), "two", &Bytes::from_static(b"{}")).is_none());
+        let news = registry.put_news(&id("a.b"), "one", &large).expect("it is new");
+        assert!(registry.put_news(&id("a.b"), "two", &Bytes::from_static(b"{}")).is_none());
         let latest = news.borrow().clone().expect("there are news");
         assert_eq!((&*latest.location, latest.metadata.expect("it fits").bytes.len()), ("two", 2));
-        let held = shelf.put_news(&id("a.c"), "one", &large).expect("the first has left");
-        let without = shelf.put_news(&id("a.d"), "one", &large).expect("it is new");
+        let held = registry.put_news(&id("a.c"), "one", &large).expect("the first has left");
+        let without = registry.put_news(&id("a.d"), "one", &large).expect("it is new");
         assert!(held.borrow().as_ref().is_some_and(|news| news.metadata.is_some()));
         assert!(without.borrow().as_ref().is_some_and(|news| news.metadata.is_none()));
-        shelf.remove(&id("a.d"));
+        registry.remove(&id("a.d"));
         assert!(without.has_changed().is_err(), "whoever reads it hears that it is over");
     }
 
     #[test]
-    fn a_table_that_went_and_came_again_is_another() {
-        let shelf = Registry::default();
-        let old = shelf.put_news(&id("a.b"), "one", &Bytes::new()).expect("it is new");
-        assert!(shelf.with_own(&id("a.b"), &old, |_| ()).is_some());
-        shelf.remove(&id("a.b"));
-        let new = shelf.put_news(&id("a.b"), "one", &Bytes::new()).expect("it is new");
-        assert!(shelf.with_own(&id("a.b"), &old, |_| ()).is_none());
-        assert!(shelf.with_own(&id("a.b"), &new, |_| ()).is_some());
-        assert!(shelf.next_generation() < shelf.next_generation());
+    fn a_recreated_table_gets_a_new_channel() {
+        let registry = Registry::default();
+        let old = registry.put_news(&id("a.b"), "one", &Bytes::new()).expect("it is new");
+        assert!(registry.with_own(&id("a.b"), &old, |_| ()).is_some());
+        registry.remove(&id("a.b"));
+        let new = registry.put_news(&id("a.b"), "one", &Bytes::new()).expect("it is new");
+        assert!(registry.with_own(&id("a.b"), &old, |_| ()).is_none());
+        assert!(registry.with_own(&id("a.b"), &new, |_| ()).is_some());
+        assert!(registry.next_generation() < registry.next_generation());
     }
 }

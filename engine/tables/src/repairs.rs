@@ -21,7 +21,7 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(3);
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
 pub(super) struct RepairWatcher {
-    pub(super) shelf: Registry,
+    pub(super) registry: Registry,
     pub(super) footers: Footers,
     /// Off with `tables.warm`: such a node requests nothing between commits, except for jobs.
     pub(super) checks_manifests: bool,
@@ -51,7 +51,7 @@ impl RepairWatcher {
 
     fn due(&self, backoffs: &mut BTreeMap<TableId, Backoff>) -> Vec<TableId> {
         let (mut before, now, mut due) = (std::mem::take(backoffs), self.clock.now(), Vec::new());
-        for (id, table) in self.shelf.tables().iter() {
+        for (id, table) in self.registry.tables().iter() {
             if table.job_faults.is_empty() && self.unread(table).is_empty() {
                 continue;
             }
@@ -85,7 +85,7 @@ impl RepairWatcher {
         let known = |table: &mut RegisteredTable| {
             Some((table.state.clone()?, self.unread(table), table.job_faults.clone()))
         };
-        let Some((state, unread, job_faults)) = self.shelf.with(id, known).flatten() else {
+        let Some((state, unread, job_faults)) = self.registry.with(id, known).flatten() else {
             return;
         };
         let mut is_restored = false;
@@ -94,7 +94,7 @@ impl RepairWatcher {
         }
         if is_restored {
             // The table is read again, which fetches only what its state lacks.
-            self.shelf.with(id, |table| table.news.send_modify(|_| ()));
+            self.registry.with(id, |table| table.news.send_modify(|_| ()));
         }
         for JobFault { file, needs_footer, .. } in job_faults {
             let location = file.location.clone();
@@ -103,7 +103,8 @@ impl RepairWatcher {
                 None => true,
             };
             if is_over {
-                self.shelf.with(id, |it| it.job_faults.retain(|it| it.file.location != location));
+                self.registry
+                    .with(id, |it| it.job_faults.retain(|it| it.file.location != location));
             }
         }
     }

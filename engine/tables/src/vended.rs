@@ -36,21 +36,21 @@ impl VendedKeyUpdater {
                     Some(folders) => self.folders.insert(id.clone(), folders),
                     None => self.folders.remove(&id),
                 };
-                self.lend(&id, &seen.credentials);
+                self.update_keys(&id, &seen.credentials);
             }
             CatalogEvent::CredentialsRenewed { catalog, table, credentials } => {
-                self.lend(&TableId::of(catalog, table), credentials);
+                self.update_keys(&TableId::of(catalog, table), credentials);
             }
             CatalogEvent::TableGone { catalog, table } => {
                 let id = TableId::of(catalog, table);
                 self.folders.remove(&id);
-                self.lend(&id, &StorageCredentials::default());
+                self.update_keys(&id, &StorageCredentials::default());
             }
             CatalogEvent::CatalogTrouble { .. } => {}
         }
     }
 
-    fn lend(&self, id: &TableId, credentials: &StorageCredentials) {
+    fn update_keys(&self, id: &TableId, credentials: &StorageCredentials) {
         let vended: Vec<StorageCredential> =
             credentials.iter().filter(|it| signing_key(it).is_some()).cloned().collect();
         let declared = vended.iter().map(|it| (self.places.prefix(&it.prefix), it));
@@ -94,28 +94,28 @@ mod tests {
                "s3.session-token": "t", "s3.session-token-expires-at-ms": "99999999999999"})
     }
 
-    fn answer(config: &serde_json::Value, lent: &serde_json::Value) -> LoadedTable {
+    fn loaded_table(config: &serde_json::Value, vended: &serde_json::Value) -> LoadedTable {
         let body = json!({"metadata-location": "s3://lake/db/t/metadata/1.json",
                           "metadata": {"location": "s3a://lake/db/t",
                                        "properties": {"write.data.path": "s3a://lake/moved"}},
-                          "config": config, "storage-credentials": lent});
-        let answer = Answer { status: 200, body: body.to_string().into(), ..Answer::default() };
-        match TableAnswer::read(&answer, false).expect("well formed") {
+                          "config": config, "storage-credentials": vended});
+        let response = Answer { status: 200, body: body.to_string().into(), ..Answer::default() };
+        match TableAnswer::read(&response, false).expect("well formed") {
             TableAnswer::Loaded(table) => *table,
             TableAnswer::Unchanged => panic!("nothing was known"),
         }
     }
 
-    fn seen(config: &serde_json::Value, lent: &serde_json::Value) -> CatalogEvent {
+    fn seen(config: &serde_json::Value, vended: &serde_json::Value) -> CatalogEvent {
         let LoadedTable { etag, metadata_location, metadata, credentials, .. } =
-            answer(config, lent);
+            loaded_table(config, vended);
         let table = TableName::from_dotted("db.t").expect("in a namespace");
         let catalog = Arc::from("c");
         let seen = TableSeen { catalog, table, etag, metadata_location, metadata, credentials };
         CatalogEvent::TableSeen(Box::new(seen))
     }
 
-    fn lender() -> (VendedKeyUpdater, VendedKeys) {
+    fn updater() -> (VendedKeyUpdater, VendedKeys) {
         let keys = VendedKeys::default();
         let places = Locations { buckets: vec![Glob::new("lake")], directory: None };
         (VendedKeyUpdater::new(places, keys.clone()), keys)
@@ -127,11 +127,11 @@ mod tests {
 
     #[test]
     fn each_credential_is_for_its_prefix_and_one_without_for_the_tables_folder() {
-        let (mut lender, keys) = lender();
-        let lent = json!([{"prefix": "s3://lake/db/t/data", "config": config("data")},
+        let (mut updater, keys) = updater();
+        let vended = json!([{"prefix": "s3://lake/db/t/data", "config": config("data")},
                           {"prefix": "s3://elsewhere/x", "config": config("elsewhere")},
                           {"prefix": "s3://lake/none", "config": {"region": "x"}}]);
-        lender.take(&seen(&config("all"), &lent));
+        updater.take(&seen(&config("all"), &vended));
         for (key, expected) in [
             ("db/t/data/1.parquet", Some("data")),
             ("db/t/metadata/1.json", Some("all")),
@@ -154,46 +154,46 @@ mod tests {
             ("s3a", "db/t/x", Some("db/u/x")),
             ("s3a://", "db/t/x", Some("db/u/x")),
         ] {
-            let (mut lender, keys) = lender();
-            let lent = json!([{"prefix": prefix, "config": config("a")}]);
-            lender.take(&seen(&json!({}), &lent));
+            let (mut updater, keys) = updater();
+            let vended = json!([{"prefix": prefix, "config": config("a")}]);
+            updater.take(&seen(&json!({}), &vended));
             assert_eq!(name_of(&keys, inside).as_deref(), Some("a"), "{prefix}");
             assert_eq!(outside.and_then(|key| name_of(&keys, key)), None, "{prefix}");
         }
     }
 
     #[test]
-    fn what_is_lent_late_ends_with_its_table_too() {
-        let (mut lender, keys) = lender();
-        lender.take(&seen(&json!({}), &json!([])));
+    fn a_key_that_is_vended_later_is_removed_with_its_table() {
+        let (mut updater, keys) = updater();
+        updater.take(&seen(&json!({}), &json!([])));
         let catalog: Arc<str> = Arc::from("c");
         let table = TableName::from_dotted("db.t").expect("in a namespace");
-        let lent = json!([{"prefix": "s3://lake/db/t", "config": config("late")}]);
-        let credentials = answer(&json!({}), &lent).credentials;
-        lender.take(&CatalogEvent::CredentialsRenewed {
+        let vended = json!([{"prefix": "s3://lake/db/t", "config": config("late")}]);
+        let credentials = loaded_table(&json!({}), &vended).credentials;
+        updater.take(&CatalogEvent::CredentialsRenewed {
             catalog: Arc::clone(&catalog),
             table: table.clone(),
             credentials,
         });
         assert_eq!(name_of(&keys, "db/t/x").as_deref(), Some("late"));
-        lender.take(&CatalogEvent::TableGone { catalog, table });
+        updater.take(&CatalogEvent::TableGone { catalog, table });
         assert_eq!(name_of(&keys, "db/t/x"), None);
     }
 
     #[test]
-    fn what_is_lent_anew_is_used_and_what_a_dropped_table_had_is_not() {
-        let (mut lender, keys) = lender();
-        lender.take(&seen(&config("first"), &json!([])));
+    fn a_renewed_key_is_used_until_its_table_is_dropped() {
+        let (mut updater, keys) = updater();
+        updater.take(&seen(&config("first"), &json!([])));
         let catalog: Arc<str> = Arc::from("c");
         let table = TableName::from_dotted("db.t").expect("in a namespace");
-        let credentials = answer(&config("second"), &json!([])).credentials;
-        lender.take(&CatalogEvent::CredentialsRenewed {
+        let credentials = loaded_table(&config("second"), &json!([])).credentials;
+        updater.take(&CatalogEvent::CredentialsRenewed {
             catalog: Arc::clone(&catalog),
             table: table.clone(),
             credentials,
         });
         assert_eq!(name_of(&keys, "db/t/x").as_deref(), Some("second"));
-        lender.take(&CatalogEvent::TableGone { catalog, table });
+        updater.take(&CatalogEvent::TableGone { catalog, table });
         assert_eq!(name_of(&keys, "db/t/x"), None);
     }
 
@@ -205,12 +205,12 @@ mod tests {
             (json!({}), prefixed("s3")),
             (json!({}), prefixed("s3://lake/db/t")),
         ] {
-            let (mut lender, keys) = lender();
-            lender.take(&seen(&json!({}), &json!([])));
-            lender.take(&CatalogEvent::CredentialsRenewed {
+            let (mut updater, keys) = updater();
+            updater.take(&seen(&json!({}), &json!([])));
+            updater.take(&CatalogEvent::CredentialsRenewed {
                 catalog: Arc::from("c"),
                 table: TableName::from_dotted("db.t").expect("in a namespace"),
-                credentials: answer(&own, &vended).credentials,
+                credentials: loaded_table(&own, &vended).credentials,
             });
             for key in ["db/t/metadata/1.json", "moved/1.parquet"] {
                 assert_eq!(name_of(&keys, key).as_deref(), Some("a"), "{key} with {vended}");

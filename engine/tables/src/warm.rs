@@ -43,13 +43,13 @@ const BATCH_TABLES_MAX: usize = 256;
 
 /// The warmer's state for one table.
 #[derive(Default)]
-struct Kept {
+struct WarmedTable {
     generation: Generation,
     state: Option<Arc<TableState>>,
     /// The size of each cached item, by hash.
-    at_hand: HashMap<u64, u64>,
+    cached: HashMap<u64, u64>,
     /// The total size of the cached items and unusable footers, as of the last fetch.
-    at_hand_bytes: u64,
+    cached_bytes: u64,
     /// The budget that the plan leaves for page indexes.
     spare_bytes: Arc<AtomicU64>,
     /// The planned items of older snapshots that have not been read yet.
@@ -67,7 +67,7 @@ struct Kept {
     followed: Followed,
 }
 
-impl Kept {
+impl WarmedTable {
     /// Schedules another pass if that may succeed; each waits longer than the one before.
     fn plan_retry(&mut self, now: Monotonic) {
         let wait = doubled(RETRY_WAIT, self.retries, RETRY_WAIT_MAX);
@@ -85,7 +85,7 @@ impl Kept {
 
 /// Warms tables.
 pub(super) struct Warmer {
-    pub(super) shelf: Registry,
+    pub(super) registry: Registry,
     pub(super) footers: Footers,
     pub(super) prefetcher: Prefetcher,
     pub(super) jobs: Jobs,
@@ -101,23 +101,25 @@ pub(super) struct Warmer {
 impl Warmer {
     /// Warms tables until the node stops.
     pub(super) async fn run(self) {
-        let (shelf, footers, clock) =
-            (self.shelf.clone(), self.footers.clone(), self.clock.clone());
-        tokio::spawn(RepairWatcher { shelf, footers, checks_manifests: self.is_on, clock }.run());
-        let mut kept: BTreeMap<TableId, Kept> = BTreeMap::new();
+        let (registry, footers, clock) =
+            (self.registry.clone(), self.footers.clone(), self.clock.clone());
+        tokio::spawn(
+            RepairWatcher { registry, footers, checks_manifests: self.is_on, clock }.run(),
+        );
+        let mut warmed: BTreeMap<TableId, WarmedTable> = BTreeMap::new();
         let mut audit = Audit::new(self.clock.now());
         loop {
-            while self.warm_batch(&mut kept).await {}
-            let history = kept.iter_mut().find(|(_, it)| !it.rest.is_empty());
+            while self.warm_batch(&mut warmed).await {}
+            let history = warmed.iter_mut().find(|(_, it)| !it.rest.is_empty());
             if let Some((id, one)) = history {
                 self.warm_history(id, one).await;
                 continue;
             }
-            if self.audit_next(&mut audit, &mut kept).await {
+            if self.audit_next(&mut audit, &mut warmed).await {
                 continue;
             }
-            let audit_at = (!kept.is_empty()).then_some(audit.due_at);
-            let retry_at = kept.values().filter_map(|it| it.retry_at).chain(audit_at).min();
+            let audit_at = (!warmed.is_empty()).then_some(audit.due_at);
+            let retry_at = warmed.values().filter_map(|it| it.retry_at).chain(audit_at).min();
             let retry = async {
                 match retry_at {
                     Some(at) => tokio::time::sleep(at.since(self.clock.now())).await,
@@ -125,40 +127,40 @@ impl Warmer {
                 }
             };
             tokio::select! {
-                () = self.shelf.indexed() => {}
+                () = self.registry.indexed() => {}
                 () = retry => {}
             }
         }
     }
 
     /// Warms some of the tables that are due; false if none is.
-    async fn warm_batch(&self, kept: &mut BTreeMap<TableId, Kept>) -> bool {
-        let due = self.due(kept);
-        let mut used_bytes: u64 = kept.values().map(|it| it.at_hand_bytes).sum();
+    async fn warm_batch(&self, warmed: &mut BTreeMap<TableId, WarmedTable>) -> bool {
+        let due = self.due(warmed);
+        let mut used_bytes: u64 = warmed.values().map(|it| it.cached_bytes).sum();
         for id in &due {
             // The table may have changed or been removed while earlier ones were warmed.
-            let Some(state) = self.shelf.with(id, |table| indexed_state(table)).flatten() else {
+            let Some(state) = self.registry.with(id, |table| indexed_state(table)).flatten() else {
                 continue;
             };
-            let own = kept.entry(id.clone()).or_default();
-            used_bytes -= own.at_hand_bytes;
+            let own = warmed.entry(id.clone()).or_default();
+            used_bytes -= own.cached_bytes;
             self.warm_current(own, id, state, self.room_bytes.saturating_sub(used_bytes)).await;
-            used_bytes += own.at_hand_bytes;
+            used_bytes += own.cached_bytes;
         }
         !due.is_empty()
     }
 
     /// Returns the next indexed tables that have a new state, were purged, or are due for a retry.
-    fn due(&self, kept: &mut BTreeMap<TableId, Kept>) -> Vec<TableId> {
+    fn due(&self, warmed: &mut BTreeMap<TableId, WarmedTable>) -> Vec<TableId> {
         if !self.is_on {
             return Vec::new();
         }
-        let tables = self.shelf.tables();
-        kept.retain(|id, _| tables.contains_key(id));
+        let tables = self.registry.tables();
+        warmed.retain(|id, _| tables.contains_key(id));
         let now = self.clock.now();
         let new = tables.iter().filter(|(id, table)| {
             let is_known = table.warmth.generation == table.generation
-                && kept.get(id).is_some_and(|it| {
+                && warmed.get(id).is_some_and(|it| {
                     it.generation == table.generation && it.retry_at.is_none_or(|at| at > now)
                 });
             !is_known && indexed_state(table).is_some()
@@ -169,39 +171,39 @@ impl Warmer {
     /// Reads what a state's current snapshot, branches and tags need.
     async fn warm_current(
         &self,
-        own: &mut Kept,
+        own: &mut WarmedTable,
         id: &TableId,
         (generation, state): (Generation, Arc<TableState>),
         room_bytes: u64,
     ) {
-        let is_purged = self.shelf.with(id, |it| it.warmth.generation == 0).unwrap_or(false);
+        let is_purged = self.registry.with(id, |it| it.warmth.generation == 0).unwrap_or(false);
         let old = own.state.replace(Arc::clone(&state));
         let is_void = is_purged || old.as_ref().is_some_and(|old| has_other_footers(old, &state));
-        let at_hand = if is_void { HashMap::default() } else { std::mem::take(&mut own.at_hand) };
-        let (plan, mut at_hand) = self.plan((old, Arc::clone(&state)), room_bytes, at_hand).await;
-        let Plan { items, kept: planned, left_out } = plan;
+        let cached = if is_void { HashMap::default() } else { std::mem::take(&mut own.cached) };
+        let (plan, mut cached) = self.plan((old, Arc::clone(&state)), room_bytes, cached).await;
+        let Plan { items, planned, left_out } = plan;
         let planned_bytes: u64 = planned.values().sum();
         own.spare_bytes = Arc::new(AtomicU64::new(match self.page_indexes {
             true => room_bytes.saturating_sub(planned_bytes),
             false => 0,
         }));
-        at_hand.retain(|hash, _| planned.contains_key(hash));
+        cached.retain(|hash, _| planned.contains_key(hash));
         let warmth = Warmth {
             generation,
             planned: planned.len() as u64,
             planned_bytes,
-            done: at_hand.len() as u64,
-            done_bytes: at_hand.values().sum(),
+            done: cached.len() as u64,
+            done_bytes: cached.values().sum(),
             left_out,
             ..Warmth::default()
         };
         let is_retry = own.generation == generation && !is_purged;
-        (own.generation, own.at_hand, own.failed) = (generation, at_hand, Failed::default());
+        (own.generation, own.cached, own.failed) = (generation, cached, Failed::default());
         if is_retry {
             (own.retries, own.draft) = (own.retries.saturating_add(1), Some(warmth));
         } else {
             (own.retries, own.draft) = (0, None);
-            self.shelf.with(id, |table| table.warmth = warmth);
+            self.registry.with(id, |table| table.warmth = warmth);
         }
         let (current, rest) = items.into_iter().partition(|item| item.tier != Tier::History);
         own.rest = rest;
@@ -210,18 +212,18 @@ impl Warmer {
         let is_warm = !own.failed.has_temporary;
         self.update(id, own, |warmth| warmth.is_warm = is_warm);
         self.end_phase(id, own);
-        self.shelf.tell_changed();
+        self.registry.tell_changed();
         if !is_retry {
             self.jobs.begin_rules(id);
         }
     }
 
     /// Changes the progress of the current pass.
-    fn update(&self, id: &TableId, own: &mut Kept, change: impl FnOnce(&mut Warmth)) {
+    fn update(&self, id: &TableId, own: &mut WarmedTable, change: impl FnOnce(&mut Warmth)) {
         if let Some(draft) = &mut own.draft {
             return change(draft);
         }
-        self.shelf.with(id, |table| {
+        self.registry.with(id, |table| {
             // Skip the update if a purge has reset the progress in the meantime.
             if table.warmth.generation == own.generation {
                 change(&mut table.warmth);
@@ -230,12 +232,12 @@ impl Warmer {
     }
 
     /// Updates the progress and schedules a retry. Called after the current snapshots, and again after history.
-    fn end_phase(&self, id: &TableId, own: &mut Kept) {
+    fn end_phase(&self, id: &TableId, own: &mut WarmedTable) {
         let is_last = own.rest.is_empty();
         let is_over = is_last && !own.failed.has_temporary;
         self.update(id, own, |warmth| warmth.is_over = is_over);
         // A table that is still shown as warming need not wait for its history.
-        let is_warming = self.shelf.with(id, |table| !table.warmth.is_warm).unwrap_or(false);
+        let is_warming = self.registry.with(id, |table| !table.warmth.is_warm).unwrap_or(false);
         if let Some(draft) = own.draft.take_if(|_| is_last || is_warming) {
             self.update(id, own, |warmth| {
                 *warmth =
@@ -250,7 +252,7 @@ impl Warmer {
         &self,
         (old, state): (Option<Arc<TableState>>, Arc<TableState>),
         room_bytes: u64,
-        at_hand: HashMap<u64, u64>,
+        cached: HashMap<u64, u64>,
     ) -> (Plan, HashMap<u64, u64>) {
         let heat = Arc::clone(&self.prefetcher.heat);
         blocking(move || {
@@ -260,19 +262,19 @@ impl Warmer {
             let table = state.metadata().identity();
             let hottest = heat.look(|ledger, now| ledger.hottest(table, HOT_PARTITIONS_MAX, now));
             let hottest: Vec<&str> = hottest.iter().map(|(name, _)| &**name).collect();
-            (plan::metadata(&state, change.as_ref(), &hottest, room_bytes, &at_hand), at_hand)
+            (plan::metadata(&state, change.as_ref(), &hottest, room_bytes, &cached), cached)
         })
         .await
     }
 
-    async fn warm_history(&self, id: &TableId, own: &mut Kept) {
+    async fn warm_history(&self, id: &TableId, own: &mut WarmedTable) {
         let rest = std::mem::take(&mut own.rest);
         self.fetch(id, own, rest).await;
         self.end_phase(id, own);
     }
 
     /// Reads the items, and records the result of each.
-    async fn fetch(&self, id: &TableId, own: &mut Kept, items: Vec<Item>) {
+    async fn fetch(&self, id: &TableId, own: &mut WarmedTable, items: Vec<Item>) {
         let names = own.state.as_ref().and_then(|state| state.metadata().name_mapping());
         let mut reads = JoinSet::new();
         let mut items = items.into_iter();
@@ -294,14 +296,14 @@ impl Warmer {
             let is_later = matches!(ended, Err(Failure::Read(ReadTrouble::Later(_))));
             later_in_a_row = if is_later { later_in_a_row + 1 } else { 0 };
             match &ended {
-                Ok(_) => drop(own.at_hand.insert(item.hash, item.bytes)),
+                Ok(_) => drop(own.cached.insert(item.hash, item.bytes)),
                 Err(failure) => own.failed.add(&item, failure),
             }
             self.update(id, own, |warmth| note(warmth, &item, ended));
             fetched.push(item);
         }
         self.forget_evicted(id, own, &fetched).await;
-        own.at_hand_bytes = own.at_hand.values().sum::<u64>() + own.failed.cached_bytes;
+        own.cached_bytes = own.cached.values().sum::<u64>() + own.failed.cached_bytes;
     }
 }
 

@@ -156,7 +156,7 @@ struct Running<T> {
     room_bytes: AtomicU64,
     is_for_all_zones: bool,
     pins: bool,
-    tell: T,
+    report: T,
 }
 
 impl Work {
@@ -164,14 +164,14 @@ impl Work {
     pub(super) async fn run(
         self,
         footers: Footers,
-        tell: impl Fn(Progress) + Send + Sync + 'static,
+        report: impl Fn(Progress) + Send + Sync + 'static,
     ) {
         let running = Arc::new(Running {
             footers,
             room_bytes: self.room_bytes.into(),
             is_for_all_zones: self.is_for_all_zones,
             pins: self.pins,
-            tell,
+            report,
         });
         let files_max = FILES_BEGUN_MIN.max(running.footers.reader.requests_max());
         let (mut reads, mut loaded) = (Bounded::new(files_max), Vec::new());
@@ -201,7 +201,7 @@ impl<T: Fn(Progress) + Send + Sync + 'static> Running<T> {
             ranges,
             is_done: matches!(end, Progress::Done),
         });
-        (self.tell)(ended.unwrap_or_else(|trouble| work.failure(&trouble)));
+        (self.report)(ended.unwrap_or_else(|trouble| work.failure(&trouble)));
         loaded
     }
 
@@ -215,7 +215,7 @@ impl<T: Fn(Progress) + Send + Sync + 'static> Running<T> {
             bytes += range.len().saturating_sub(held.into_iter().map(ByteRange::len).sum());
         }
         if bytes > 0 {
-            (self.tell)(Progress::Evicted { bytes, was_done: file.is_done });
+            (self.report)(Progress::Evicted { bytes, was_done: file.is_done });
         }
     }
 
@@ -229,7 +229,7 @@ impl<T: Fn(Progress) + Send + Sync + 'static> Running<T> {
         let (mut footer, mut file_bytes, mut end) = (None, work.file.bytes, Progress::Done);
         if work.has_columns {
             let tail = retried(retries, || self.footers.read(&work.file, Keep::AsItIs)).await?;
-            (self.tell)(Progress::Read { bytes: 0, origin_bytes: tail.origin_bytes });
+            (self.report)(Progress::Read { bytes: 0, origin_bytes: tail.origin_bytes });
             file_bytes = tail.file_bytes;
             match tail.footer {
                 Ok(found) => footer = Some(found),
@@ -267,7 +267,7 @@ impl<T: Fn(Progress) + Send + Sync + 'static> Running<T> {
                         origin_bytes +=
                             reader.preload_other_zones(&file.location, piece, uses).await?;
                     }
-                    (running.tell)(Progress::Read { bytes: piece.len(), origin_bytes });
+                    (running.report)(Progress::Read { bytes: piece.len(), origin_bytes });
                     Ok::<(), ReadTrouble>(())
                 };
                 reads.begin(read).await.transpose()?;

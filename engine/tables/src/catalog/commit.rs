@@ -13,7 +13,7 @@ use super::client::Client;
 /// A handle for loading and updating one table. Errors are messages for the operator.
 pub struct OpenTable {
     client: Client,
-    question: Question,
+    request: Question,
 }
 
 impl OpenTable {
@@ -22,32 +22,36 @@ impl OpenTable {
         settings: &CatalogSettings,
         name: &TableName,
     ) -> Result<OpenTable, String> {
-        let routes = client.routes(settings).await.map_err(of_catalog)?;
-        let question = Question { lends_credentials: false, ..routes.table(name, None) };
-        Ok(OpenTable { client, question })
+        let routes = client.routes(settings).await.map_err(catalog_error)?;
+        let request = Question { lends_credentials: false, ..routes.table(name, None) };
+        Ok(OpenTable { client, request })
     }
 
     /// Returns the table's current metadata, both parsed and as JSON.
     pub async fn load(&self) -> Result<(TableMetadata, Bytes), String> {
-        let answer = self.client.ask(&self.question).await.map_err(of_catalog)?;
-        let TableAnswer::Loaded(table) = TableAnswer::read(&answer, false).map_err(of_catalog)?
+        let response = self.client.ask(&self.request).await.map_err(catalog_error)?;
+        let TableAnswer::Loaded(table) =
+            TableAnswer::read(&response, false).map_err(catalog_error)?
         else {
-            return Err(of_catalog("the response has no table metadata"));
+            return Err(catalog_error("the response has no table metadata"));
         };
         let location = table.metadata_location.unwrap_or_default();
-        Ok((TableMetadata::parse(&location, &table.metadata).map_err(of_catalog)?, table.metadata))
+        Ok((
+            TableMetadata::parse(&location, &table.metadata).map_err(catalog_error)?,
+            table.metadata,
+        ))
     }
 
     /// Commits an update, provided that the table still has the UUID of `loaded`.
     pub async fn commit(&self, loaded: &TableMetadata, update: Value) -> Result<(), String> {
         let same = loaded.uuid.iter().map(|it| json!({"type": "assert-table-uuid", "uuid": it}));
         let body = json!({"requirements": same.collect::<Value>(), "updates": [update]});
-        let question = Question { query: String::new(), ..self.question.clone() };
-        let answer = self.client.post(&question, body.to_string().into()).await;
-        answer.map_err(of_catalog)?.error().map_or(Ok(()), |error| Err(of_catalog(error)))
+        let request = Question { query: String::new(), ..self.request.clone() };
+        let response = self.client.post(&request, body.to_string().into()).await;
+        response.map_err(catalog_error)?.error().map_or(Ok(()), |error| Err(catalog_error(error)))
     }
 }
 
-fn of_catalog(error: impl std::fmt::Display) -> String {
+fn catalog_error(error: impl std::fmt::Display) -> String {
     format!("catalog error: {error}")
 }

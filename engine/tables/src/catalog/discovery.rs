@@ -55,8 +55,8 @@ pub(super) async fn list(
     let mut waits_left = BUSY_WAITS_MAX;
     let mut unauthorised_left =
         if named_tables(settings).is_empty() { 0 } else { UNAUTHORISED_MAX };
-    while let Some(question) = listing.question() {
-        let response = client.poll(&question, settings.poll_age_max()).await;
+    while let Some(request) = listing.question() {
+        let response = client.poll(&request, settings.poll_age_max()).await;
         let response = response.and_then(|answer| match answer.error().map(Trouble::from) {
             Some(trouble) if trouble.is_of_catalog() => Err(trouble),
             _ => Ok(answer),

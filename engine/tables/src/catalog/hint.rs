@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn hints_are_bounded_and_a_repeated_one_is_one() {
+    async fn hints_are_bounded_and_duplicates_are_merged() {
         let (port, mut queue) = HintPort::pair();
         let status = CatalogStatus::new("lake", "http://lake");
         for number in 0..HINTS_WAITING_MAX {

@@ -42,7 +42,7 @@ impl Latest {
         mut events: mpsc::Receiver<CatalogEvent>,
         clock: Clock,
         pressure: Pressure,
-        mut tell: impl FnMut(&CatalogEvent),
+        mut on_event: impl FnMut(&CatalogEvent),
     ) {
         while let Some(event) = events.recv().await {
             let may_flood = match &event {
@@ -53,7 +53,7 @@ impl Latest {
             if may_flood {
                 pressure.give_way().await;
             }
-            tell(&event);
+            on_event(&event);
             self.take(event, clock.wall());
         }
     }

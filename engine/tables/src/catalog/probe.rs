@@ -27,8 +27,8 @@ pub async fn probe(settings: &CatalogSettings) -> Result<(), Finding> {
     let listed = async {
         let routes = client.routes(settings).await?;
         // Some catalogs serve /v1/config without authentication.
-        let answer = client.ask(&routes.namespaces(&Namespace::default(), "")).await?;
-        let Some(error) = answer.error() else { return Ok(()) };
+        let response = client.ask(&routes.namespaces(&Namespace::default(), "")).await?;
+        let Some(error) = response.error() else { return Ok(()) };
         for request in direct_requests(settings, &routes).ok_or(error)? {
             client.ask(&request).await?.error().map_or(Ok(()), Err)?;
         }

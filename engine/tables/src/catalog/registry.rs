@@ -48,11 +48,11 @@ impl Catalogs {
         runtime: &Handle,
         (clock, rng): (&Clock, Rng),
         pressure: Pressure,
-        tell: impl FnMut(&CatalogEvent) + Send + 'static,
+        on_event: impl FnMut(&CatalogEvent) + Send + 'static,
     ) -> Result<Catalogs, String> {
         let (sender, receiver) = mpsc::channel(EVENTS_WAITING_MAX);
         let catalogs = Catalogs::start_telling(settings, runtime, (clock, rng), sender)?;
-        runtime.spawn(catalogs.latest.clone().follow(receiver, clock.clone(), pressure, tell));
+        runtime.spawn(catalogs.latest.clone().follow(receiver, clock.clone(), pressure, on_event));
         Ok(catalogs)
     }
 

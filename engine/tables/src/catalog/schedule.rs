@@ -38,19 +38,19 @@ pub(super) enum Task {
 /// How a task ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ended {
-    Well,
+    Succeeded,
     /// The task failed, possibly for a transient reason.
-    Badly,
+    Failed,
     /// The catalog refused the request, which shows that the catalog itself is healthy.
     Refused,
     /// The whole catalog has failed. Holds its `Retry-After`, if any.
-    ForAll(Option<Duration>),
+    CatalogFailed(Option<Duration>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum When {
     At(Monotonic),
-    UnderWay {
+    Running {
         /// The task was scheduled again while it was running.
         is_wanted_again: bool,
         /// The task was removed while it was running.
@@ -80,8 +80,8 @@ pub(super) struct Schedule {
     tasks: HashMap<Task, Entry>,
     due: BTreeSet<(Monotonic, Task)>,
     /// Expedited tasks that have not started yet. They alternate with the other tasks, however overdue those are.
-    hastened: BTreeSet<Task>,
-    was_last_hastened: bool,
+    expedited: BTreeSet<Task>,
+    was_last_expedited: bool,
     in_flight: usize,
     paused_until: Option<Monotonic>,
     pauses: u32,
@@ -96,8 +96,8 @@ impl Schedule {
             rng,
             tasks: HashMap::default(),
             due: BTreeSet::default(),
-            hastened: BTreeSet::default(),
-            was_last_hastened: false,
+            expedited: BTreeSet::default(),
+            was_last_expedited: false,
             in_flight: 0,
             paused_until: None,
             pauses: 0,
@@ -109,22 +109,22 @@ impl Schedule {
 
     /// Returns the next task to start, or `None` if no task may start now.
     pub(super) fn next(&mut self, now: Monotonic) -> Option<Task> {
-        if self.pause(now).is_some() || self.in_flight >= self.room() {
+        if self.pause(now).is_some() || self.in_flight >= self.in_flight_limit() {
             return None;
         }
         let first = self.due.first().filter(|(at, _)| *at <= now)?.clone();
-        let hastened = self.first_hastened(now).filter(|_| !self.was_last_hastened);
-        self.was_last_hastened = hastened.is_some();
-        let (_, task) = self.due.take(&hastened.unwrap_or(first)).expect("just seen");
-        self.hastened.remove(&task);
+        let expedited = self.first_expedited(now).filter(|_| !self.was_last_expedited);
+        self.was_last_expedited = expedited.is_some();
+        let (_, task) = self.due.take(&expedited.unwrap_or(first)).expect("just seen");
+        self.expedited.remove(&task);
         let entry = self.tasks.get_mut(&task).expect("what is due is known");
-        entry.when = When::UnderWay { is_wanted_again: false, is_forgotten: false };
+        entry.when = When::Running { is_wanted_again: false, is_forgotten: false };
         self.in_flight += 1;
         Some(task)
     }
 
-    fn first_hastened(&self, now: Monotonic) -> Option<(Monotonic, Task)> {
-        self.hastened.iter().find_map(|task| match self.tasks.get(task)?.when {
+    fn first_expedited(&self, now: Monotonic) -> Option<(Monotonic, Task)> {
+        self.expedited.iter().find_map(|task| match self.tasks.get(task)?.when {
             When::At(at) if at <= now => Some((at, task.clone())),
             _ => None,
         })
@@ -132,7 +132,7 @@ impl Schedule {
 
     /// When to call [`Schedule::next`] again, unless a task finishes first.
     pub(super) fn wake_at(&self) -> Option<Monotonic> {
-        if self.in_flight >= self.room() {
+        if self.in_flight >= self.in_flight_limit() {
             return None;
         }
         let (due, _) = self.due.first()?;
@@ -140,7 +140,7 @@ impl Schedule {
     }
 
     /// The limit on requests in flight, which is one while the catalog is failing.
-    fn room(&self) -> usize {
+    fn in_flight_limit(&self) -> usize {
         if self.pauses > 0 { 1 } else { self.intervals.in_flight_max }
     }
 
@@ -152,7 +152,7 @@ impl Schedule {
     /// Whether a task is scheduled or running, and has not been removed.
     pub(super) fn has(&self, task: &Task) -> bool {
         let is_kept =
-            |entry: &Entry| !matches!(entry.when, When::UnderWay { is_forgotten: true, .. });
+            |entry: &Entry| !matches!(entry.when, When::Running { is_forgotten: true, .. });
         self.tasks.get(task).is_some_and(is_kept)
     }
 
@@ -161,7 +161,7 @@ impl Schedule {
         let new = Entry { when: When::At(at), failures: 0, ended: None };
         let entry = self.tasks.entry(task.clone()).or_insert(new);
         match &mut entry.when {
-            When::UnderWay { is_wanted_again, is_forgotten } => {
+            When::Running { is_wanted_again, is_forgotten } => {
                 (*is_wanted_again, *is_forgotten) = (true, false);
                 return;
             }
@@ -174,8 +174,8 @@ impl Schedule {
     }
 
     /// Schedules a task as soon as possible, but no sooner than `HINT_INTERVAL_MIN` after its last run.
-    pub(super) fn hasten(&mut self, task: Task, now: Monotonic) {
-        self.hastened.insert(task.clone());
+    pub(super) fn expedite(&mut self, task: Task, now: Monotonic) {
+        self.expedited.insert(task.clone());
         let entry = self.tasks.get(&task);
         let last = entry.and_then(|entry| entry.ended).map(|at| at.after(HINT_INTERVAL_MIN));
         let at = last.map_or(now, |earliest| earliest.max(now));
@@ -187,10 +187,10 @@ impl Schedule {
 
     /// Removes a task. If the task is running, it finishes and is not rescheduled.
     pub(super) fn forget(&mut self, task: &Task) {
-        self.hastened.remove(task);
+        self.expedited.remove(task);
         let Some(entry) = self.tasks.get_mut(task) else { return };
         match &mut entry.when {
-            When::UnderWay { is_forgotten, .. } => *is_forgotten = true,
+            When::Running { is_forgotten, .. } => *is_forgotten = true,
             When::At(due) => {
                 self.due.remove(&(*due, task.clone()));
                 self.tasks.remove(task);
@@ -201,23 +201,23 @@ impl Schedule {
     /// Records a task's result and reschedules it. After a successful renewal, the caller schedules the next one.
     pub(super) fn done(&mut self, task: &Task, ended: Ended, now: Monotonic) {
         self.in_flight -= 1;
-        self.judge_catalog(ended, now);
+        self.update_pause(ended, now);
         let Some(mut entry) = self.tasks.remove(task) else { return };
-        let When::UnderWay { is_wanted_again, is_forgotten } = entry.when else { return };
+        let When::Running { is_wanted_again, is_forgotten } = entry.when else { return };
         if is_forgotten {
             return;
         }
         entry.ended = Some(now);
         entry.failures = match ended {
-            Ended::Well => 0,
-            Ended::Badly | Ended::Refused => entry.failures.saturating_add(1),
-            Ended::ForAll(_) => entry.failures,
+            Ended::Succeeded => 0,
+            Ended::Failed | Ended::Refused => entry.failures.saturating_add(1),
+            Ended::CatalogFailed(_) => entry.failures,
         };
         let at = match ended {
             _ if is_wanted_again => now.after(HINT_INTERVAL_MIN),
-            Ended::ForAll(_) => self.paused_until.unwrap_or(now),
-            Ended::Well if matches!(task, Task::Renew(_)) => return,
-            Ended::Well | Ended::Badly | Ended::Refused => {
+            Ended::CatalogFailed(_) => self.paused_until.unwrap_or(now),
+            Ended::Succeeded if matches!(task, Task::Renew(_)) => return,
+            Ended::Succeeded | Ended::Failed | Ended::Refused => {
                 let mut wait = self.wait(task, entry.failures);
                 // One forbidden namespace must not delay new tables in the others.
                 if *task == Task::List && ended == Ended::Refused {
@@ -231,10 +231,10 @@ impl Schedule {
         self.tasks.insert(task.clone(), entry);
     }
 
-    fn judge_catalog(&mut self, ended: Ended, now: Monotonic) {
+    fn update_pause(&mut self, ended: Ended, now: Monotonic) {
         let is_paused = self.pause(now).is_some();
         let retry_after = match ended {
-            Ended::Well | Ended::Refused => {
+            Ended::Succeeded | Ended::Refused => {
                 self.failures_in_a_row = 0;
                 // A request that was in flight when the pause began does not show that the catalog has recovered.
                 if !is_paused {
@@ -242,14 +242,14 @@ impl Schedule {
                 }
                 return;
             }
-            Ended::Badly => {
+            Ended::Failed => {
                 self.failures_in_a_row += 1;
                 if self.failures_in_a_row < FAILURES_IN_A_ROW_MAX {
                     return;
                 }
                 None
             }
-            Ended::ForAll(retry_after) => retry_after,
+            Ended::CatalogFailed(retry_after) => retry_after,
         };
         let asked = retry_after.map(|wait| now.after(wait));
         let until = if is_paused {
@@ -307,16 +307,16 @@ mod tests {
     }
 
     #[test]
-    fn a_listing_comes_first_and_tables_come_again_about_every_interval() {
+    fn a_listing_runs_first_and_tables_are_polled_with_jitter() {
         let mut schedule = schedule();
         assert_eq!(drain(&mut schedule, at(Duration::ZERO)), [Task::List]);
         schedule.set(load("a"), at(SECOND));
-        schedule.done(&Task::List, Ended::Well, at(SECOND));
+        schedule.done(&Task::List, Ended::Succeeded, at(SECOND));
         let mut now = at(SECOND);
         let mut waits = Vec::new();
         for _ in 0..9 {
             assert_eq!(drain(&mut schedule, now), [load("a")]);
-            schedule.done(&load("a"), Ended::Well, now);
+            schedule.done(&load("a"), Ended::Succeeded, now);
             let next = schedule.wake_at().expect("it comes again");
             waits.push(next.since(now));
             assert_eq!(drain(&mut schedule, Monotonic(next.0 - 1)), []);
@@ -328,12 +328,12 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_under_way_than_may_be() {
+    fn tasks_in_flight_are_limited() {
         let mut schedule = schedule();
         (0..9).for_each(|number| schedule.set(load(&number.to_string()), at(Duration::ZERO)));
         assert_eq!(drain(&mut schedule, at(SECOND)).len(), 4);
         assert_eq!(schedule.wake_at(), None, "only an end makes room");
-        schedule.done(&Task::List, Ended::Well, at(SECOND));
+        schedule.done(&Task::List, Ended::Succeeded, at(SECOND));
         assert_eq!(drain(&mut schedule, at(SECOND)).len(), 1);
     }
 
@@ -346,7 +346,7 @@ mod tests {
         let mut now = at(Duration::ZERO);
         while waits.len() < 8 {
             for task in drain(&mut schedule, now) {
-                let ended = if task == load("bad") { Ended::Badly } else { Ended::Well };
+                let ended = if task == load("bad") { Ended::Failed } else { Ended::Succeeded };
                 good += u32::from(task == load("good"));
                 schedule.done(&task, ended, now);
                 if task == load("bad") {
@@ -360,17 +360,17 @@ mod tests {
             assert!((wait / about - 1.0).abs() < 0.11, "{waits:?}");
         }
         assert!(good > 80, "{good}");
-        schedule.hasten(load("bad"), now);
+        schedule.expedite(load("bad"), now);
         assert!(schedule.due.iter().any(|(due, task)| *task == load("bad") && *due <= now));
     }
 
     #[test]
-    fn a_catalog_that_fails_is_left_alone_and_tried_with_one_request() {
+    fn a_failing_catalog_is_paused_and_then_probed_with_one_request() {
         let mut schedule = schedule();
         (0..3).for_each(|number| schedule.set(load(&number.to_string()), at(Duration::ZERO)));
         let tasks = drain(&mut schedule, at(Duration::ZERO));
         for task in &tasks {
-            schedule.done(task, Ended::ForAll(None), at(Duration::ZERO));
+            schedule.done(task, Ended::CatalogFailed(None), at(Duration::ZERO));
         }
         assert_eq!(drain(&mut schedule, at(SECOND / 2)), [], "it is left alone");
         let mut now = schedule.wake_at().expect("it is tried again");
@@ -379,7 +379,7 @@ mod tests {
         for _ in 0..12 {
             let tried = drain(&mut schedule, now);
             assert_eq!(tried.len(), 1);
-            schedule.done(&tried[0], Ended::ForAll(None), now);
+            schedule.done(&tried[0], Ended::CatalogFailed(None), now);
             let next = schedule.wake_at().expect("it is tried again");
             pauses.push(next.since(now));
             now = next;
@@ -387,50 +387,50 @@ mod tests {
         assert!(pauses.windows(2).all(|pair| pair[1] > pair[0].mul_f64(0.7)), "{pauses:?}");
         assert!(pauses.last().expect("twelve") <= &(PAUSE_MAX * 11 / 10), "{pauses:?}");
         let tried = drain(&mut schedule, now);
-        schedule.done(&tried[0], Ended::Well, now);
+        schedule.done(&tried[0], Ended::Succeeded, now);
         assert_eq!(drain(&mut schedule, now).len(), 3, "all at once again");
     }
 
     #[test]
-    fn it_is_left_alone_for_as_long_as_it_asks() {
+    fn a_pause_lasts_until_retry_after() {
         let mut schedule = schedule();
         let tasks = drain(&mut schedule, at(Duration::ZERO));
         let asked = Duration::from_secs(77);
-        schedule.done(&tasks[0], Ended::ForAll(Some(asked)), at(Duration::ZERO));
+        schedule.done(&tasks[0], Ended::CatalogFailed(Some(asked)), at(Duration::ZERO));
         assert_eq!(schedule.wake_at(), Some(at(asked)));
-        schedule.hasten(load("hinted"), at(SECOND));
+        schedule.expedite(load("hinted"), at(SECOND));
         assert_eq!(drain(&mut schedule, at(asked - SECOND)), []);
         assert_eq!(drain(&mut schedule, at(asked)).len(), 1);
     }
 
     #[test]
-    fn many_failures_in_a_row_are_the_catalogs() {
+    fn consecutive_failures_pause_the_catalog() {
         let mut schedule = schedule();
         (0..20).for_each(|number| schedule.set(load(&number.to_string()), at(Duration::ZERO)));
         let mut ended = 0;
         while let Some(task) = schedule.next(at(SECOND)) {
-            schedule.done(&task, Ended::Badly, at(SECOND));
+            schedule.done(&task, Ended::Failed, at(SECOND));
             ended += 1;
         }
         assert_eq!(ended, FAILURES_IN_A_ROW_MAX);
     }
 
     #[test]
-    fn a_hint_while_a_table_is_asked_for_asks_once_more() {
+    fn hints_during_a_poll_cause_one_more_poll() {
         let mut schedule = schedule();
         schedule.set(load("a"), at(Duration::ZERO));
         let now = at(SECOND);
         assert_eq!(drain(&mut schedule, now).len(), 2);
         for _ in 0..5 {
-            schedule.hasten(load("a"), now);
+            schedule.expedite(load("a"), now);
         }
         assert_eq!(drain(&mut schedule, now), []);
-        schedule.done(&load("a"), Ended::Well, now);
-        schedule.done(&Task::List, Ended::Well, now);
+        schedule.done(&load("a"), Ended::Succeeded, now);
+        schedule.done(&Task::List, Ended::Succeeded, now);
         let again = schedule.wake_at().expect("once more");
         assert_eq!(again.since(now), HINT_INTERVAL_MIN);
         assert_eq!(drain(&mut schedule, again), [load("a")]);
-        schedule.done(&load("a"), Ended::Well, again);
+        schedule.done(&load("a"), Ended::Succeeded, again);
         assert!(schedule.wake_at().expect("later").since(again) > POLL / 2);
     }
 
@@ -438,12 +438,12 @@ mod tests {
     fn hinted_tables_take_turns_with_overdue_ones() {
         let mut schedule = schedule();
         ["a", "b", "y", "z"].into_iter().for_each(|it| schedule.set(load(it), at(Duration::ZERO)));
-        ["y", "z"].into_iter().for_each(|it| schedule.hasten(load(it), at(POLL)));
+        ["y", "z"].into_iter().for_each(|it| schedule.expedite(load(it), at(POLL)));
         assert_eq!(drain(&mut schedule, at(POLL)), [load("y"), Task::List, load("z"), load("a")]);
     }
 
     #[test]
-    fn what_is_forgotten_does_not_come_again() {
+    fn a_removed_task_is_not_rescheduled() {
         let mut schedule = schedule();
         schedule.set(load("a"), at(Duration::ZERO));
         schedule.set(load("b"), at(POLL));
@@ -451,8 +451,8 @@ mod tests {
         schedule.forget(&load("a"));
         schedule.forget(&load("b"));
         assert!(!schedule.has(&load("a")) && !schedule.has(&load("b")));
-        schedule.done(&load("a"), Ended::Well, at(SECOND));
-        schedule.done(&Task::List, Ended::Well, at(SECOND));
+        schedule.done(&load("a"), Ended::Succeeded, at(SECOND));
+        schedule.done(&Task::List, Ended::Succeeded, at(SECOND));
         let far = at(Duration::from_secs(9999));
         assert_eq!(drain(&mut schedule, far), [Task::List]);
     }

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 
 /// A received request.
 #[derive(Clone, Debug)]
-pub(super) struct Asked {
+pub(super) struct ReceivedRequest {
     pub(super) method: String,
     /// Not percent-decoded.
     pub(super) path: String,
@@ -21,7 +21,7 @@ pub(super) struct Asked {
     pub(super) body: String,
 }
 
-impl Asked {
+impl ReceivedRequest {
     pub(super) fn header(&self, name: &str) -> Option<&str> {
         let found = self.headers.iter().find(|(known, _)| known == name);
         found.map(|(_, value)| value.as_str())
@@ -65,12 +65,12 @@ impl Reply {
     }
 }
 
-type Script = Arc<dyn Fn(&Asked) -> Reply + Send + Sync>;
+type Script = Arc<dyn Fn(&ReceivedRequest) -> Reply + Send + Sync>;
 
 /// The server, which stops accepting connections when it is dropped.
 pub(super) struct Stub {
     pub(super) address: SocketAddr,
-    asked: Arc<Mutex<Vec<Asked>>>,
+    requests: Arc<Mutex<Vec<ReceivedRequest>>>,
     serving: JoinHandle<()>,
 }
 
@@ -81,25 +81,27 @@ impl Drop for Stub {
 }
 
 impl Stub {
-    pub(super) async fn start(script: impl Fn(&Asked) -> Reply + Send + Sync + 'static) -> Stub {
+    pub(super) async fn start(
+        script: impl Fn(&ReceivedRequest) -> Reply + Send + Sync + 'static,
+    ) -> Stub {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
         let address = listener.local_addr().expect("it is bound");
         Stub::serve(listener, address, Arc::new(script))
     }
 
     fn serve(listener: TcpListener, address: SocketAddr, script: Script) -> Stub {
-        let asked: Arc<Mutex<Vec<Asked>>> = Arc::default();
-        let record = Arc::clone(&asked);
+        let requests: Arc<Mutex<Vec<ReceivedRequest>>> = Arc::default();
+        let record = Arc::clone(&requests);
         let serving = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let (script, record) = (Arc::clone(&script), Arc::clone(&record));
                 tokio::spawn(async move {
                     // `None` only means that the connection has ended.
-                    let _: Option<()> = converse(stream, script, record).await;
+                    let _: Option<()> = serve_connection(stream, script, record).await;
                 });
             }
         });
-        Stub { address, asked, serving }
+        Stub { address, requests, serving }
     }
 
     pub(super) fn url(&self) -> String {
@@ -107,26 +109,26 @@ impl Stub {
     }
 
     /// All requests received so far.
-    pub(super) fn asked(&self) -> Vec<Asked> {
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(super) fn requests(&self) -> Vec<ReceivedRequest> {
+        self.requests.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The number of requests whose path starts with `path`.
     pub(super) fn count(&self, path: &str) -> usize {
-        self.asked().iter().filter(|asked| asked.path.starts_with(path)).count()
+        self.requests().iter().filter(|request| request.path.starts_with(path)).count()
     }
 }
 
-async fn converse(
+async fn serve_connection(
     mut stream: TcpStream,
     script: Script,
-    record: Arc<Mutex<Vec<Asked>>>,
+    record: Arc<Mutex<Vec<ReceivedRequest>>>,
 ) -> Option<()> {
     let mut ahead = Vec::new();
     loop {
-        let asked = receive(&mut stream, &mut ahead).await?;
-        let reply = script(&asked);
-        record.lock().unwrap_or_else(PoisonError::into_inner).push(asked);
+        let request = receive(&mut stream, &mut ahead).await?;
+        let reply = script(&request);
+        record.lock().unwrap_or_else(PoisonError::into_inner).push(request);
         tokio::time::sleep(reply.delay).await;
         let mut head = format!("HTTP/1.1 {} Stub\r\n", reply.status);
         for (name, value) in &reply.headers {
@@ -145,7 +147,7 @@ async fn converse(
     }
 }
 
-async fn receive(stream: &mut TcpStream, ahead: &mut Vec<u8>) -> Option<Asked> {
+async fn receive(stream: &mut TcpStream, ahead: &mut Vec<u8>) -> Option<ReceivedRequest> {
     let end = loop {
         if let Some(at) = ahead.windows(4).position(|window| window == b"\r\n\r\n") {
             break at;
@@ -168,11 +170,11 @@ async fn receive(stream: &mut TcpStream, ahead: &mut Vec<u8>) -> Option<Asked> {
     }
     let body = String::from_utf8(ahead.drain(..length).collect()).ok()?;
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    Some(Asked { method, path: path.to_owned(), query: query.to_owned(), headers, body })
+    Some(ReceivedRequest { method, path: path.to_owned(), query: query.to_owned(), headers, body })
 }
 
 /// Responds like a healthy catalog with these tables, given as pairs of full name and metadata location.
-pub(super) fn lake(tables: &[(&str, &str)], asked: &Asked) -> Reply {
+pub(super) fn lake(tables: &[(&str, &str)], request: &ReceivedRequest) -> Reply {
     let names: Vec<(Vec<&str>, &str, &str)> = tables
         .iter()
         .map(|(name, location)| {
@@ -181,24 +183,24 @@ pub(super) fn lake(tables: &[(&str, &str)], asked: &Asked) -> Reply {
             (levels, name, *location)
         })
         .collect();
-    if asked.path == "/v1/config" {
+    if request.path == "/v1/config" {
         return Reply::json(json!({"defaults": {}, "overrides": {}}));
     }
-    if asked.path == "/v1/namespaces" {
+    if request.path == "/v1/namespaces" {
         let namespaces: Vec<&Vec<&str>> = names.iter().map(|(levels, ..)| levels).collect();
         return Reply::json(json!({"namespaces": namespaces}));
     }
     for (levels, name, location) in &names {
         let namespace = format!("/v1/namespaces/{}/tables", levels.join("%1F"));
-        if asked.path == namespace {
+        if request.path == namespace {
             let of = names.iter().filter(|(other, ..)| other == levels);
             let identifiers: Vec<Value> =
                 of.map(|(levels, name, _)| json!({"namespace": levels, "name": name})).collect();
             return Reply::json(json!({"identifiers": identifiers}));
         }
-        if asked.path == format!("{namespace}/{name}") {
+        if request.path == format!("{namespace}/{name}") {
             let etag = format!("\"{location}\"");
-            if asked.header("if-none-match") == Some(&etag) {
+            if request.header("if-none-match") == Some(&etag) {
                 return Reply { status: 304, body: Vec::new(), ..Reply::json(json!({})) };
             }
             let body = json!({"metadata-location": location, "metadata": {"location": location}});

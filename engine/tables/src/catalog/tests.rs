@@ -20,11 +20,11 @@ use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use super::stub::{Asked, Reply, Stub, lake};
+use super::stub::{ReceivedRequest, Reply, Stub, lake};
 use super::*;
 
 /// The timeout for anything that a test expects to happen.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(20);
 const NEVER: Duration = Duration::from_secs(3600);
 
@@ -66,7 +66,7 @@ fn watch(settings: CatalogSettings) -> Watch {
 
 impl Watch {
     async fn next(&mut self) -> CatalogEvent {
-        let next = tokio::time::timeout(PATIENCE, self.events.recv()).await;
+        let next = tokio::time::timeout(TIMEOUT, self.events.recv()).await;
         next.expect("an event comes").expect("the watcher goes on")
     }
 
@@ -105,7 +105,7 @@ impl Watch {
 
     /// Waits until a condition holds. Pending events must have been consumed, or the watcher may block.
     async fn until(&mut self, what: &str, holds: impl Fn(&Watch) -> bool) {
-        let waited = tokio::time::timeout(PATIENCE, async {
+        let waited = tokio::time::timeout(TIMEOUT, async {
             while !holds(self) {
                 tokio::time::sleep(POLL / 4).await;
             }
@@ -121,9 +121,9 @@ fn table(name: &str) -> TableName {
 /// Starts a stub that responds like `lake`, except where the script returns a response.
 async fn lake_but(
     tables: &'static [(&str, &str)],
-    script: impl Fn(&Asked) -> Option<Reply> + Send + Sync + 'static,
+    script: impl Fn(&ReceivedRequest) -> Option<Reply> + Send + Sync + 'static,
 ) -> Stub {
-    Stub::start(move |asked| script(asked).unwrap_or_else(|| lake(tables, asked))).await
+    Stub::start(move |request| script(request).unwrap_or_else(|| lake(tables, request))).await
 }
 
 const TWO: &[(&str, &str)] = &[("a.one", "s3://lake/one/1"), ("a.b.two", "s3://lake/two/1")];
@@ -141,19 +141,19 @@ async fn every_table_is_seen_and_an_unchanged_one_costs_a_304() {
     assert!(snapshot.last_success.is_some() && snapshot.last_error.is_none());
     assert_eq!((snapshot.tables.len(), snapshot.namespaces), (2, 2));
     assert!(watch.events.try_recv().is_err(), "nothing new is nothing told");
-    let load = stub.asked().into_iter().find(|it| it.path.ends_with("/one")).expect("loaded");
+    let load = stub.requests().into_iter().find(|it| it.path.ends_with("/one")).expect("loaded");
     assert_eq!(load.query, "snapshots=all");
     assert_eq!(load.header("x-iceberg-access-delegation"), None);
 }
 
 #[tokio::test]
-async fn new_metadata_is_told_and_a_new_etag_alone_is_not() {
+async fn new_metadata_is_reported_and_a_new_etag_alone_is_not() {
     let version = Arc::new(AtomicUsize::new(0));
     let shared = Arc::clone(&version);
-    let stub = lake_but(TWO, move |asked| {
+    let stub = lake_but(TWO, move |request| {
         let version = shared.load(Ordering::SeqCst);
         let location = if version < 50 { "s3://lake/1" } else { "s3://lake/%2F#2" };
-        asked.path.ends_with("/one").then(|| {
+        request.path.ends_with("/one").then(|| {
             shared.fetch_add(1, Ordering::SeqCst);
             let metadata = json!({"metadata-location": location, "metadata": {"v": 1.50}});
             Reply::json(metadata).with("etag", &format!("W/\"{version}\""))
@@ -170,13 +170,13 @@ async fn new_metadata_is_told_and_a_new_etag_alone_is_not() {
 }
 
 #[tokio::test]
-async fn a_table_that_goes_is_told_and_what_was_never_a_table_is_not() {
+async fn a_dropped_table_is_reported_and_a_listed_view_is_not() {
     let is_there = Arc::new(AtomicBool::new(true));
     let shared = Arc::clone(&is_there);
-    let stub = lake_but(TWO, move |asked| {
+    let stub = lake_but(TWO, move |request| {
         // A view among the tables.
-        let is_missing = asked.path.ends_with("/two") || !shared.load(Ordering::SeqCst);
-        let is_load = asked.path.ends_with("/two") || asked.path.ends_with("/one");
+        let is_missing = request.path.ends_with("/two") || !shared.load(Ordering::SeqCst);
+        let is_load = request.path.ends_with("/two") || request.path.ends_with("/one");
         (is_load && is_missing).then(|| Reply::error(404, "no such table"))
     });
     let stub = stub.await;
@@ -193,11 +193,11 @@ async fn a_table_that_goes_is_told_and_what_was_never_a_table_is_not() {
 
 #[tokio::test]
 async fn names_of_any_characters_are_asked_for_as_they_are() {
-    let stub = Stub::start(|asked| match asked.path.as_str() {
+    let stub = Stub::start(|request| match request.path.as_str() {
         "/x/v1/config" => {
             Reply::json(json!({"overrides": {"prefix": "p/1", "namespace-separator": "%2E"}}))
         }
-        "/x/v1/p/1/namespaces" if asked.query.contains("parent") => {
+        "/x/v1/p/1/namespaces" if request.query.contains("parent") => {
             Reply::json(json!({"namespaces": []}))
         }
         "/x/v1/p/1/namespaces" => Reply::json(json!({"namespaces": [["größe", "a b"]]})),
@@ -215,12 +215,12 @@ async fn names_of_any_characters_are_asked_for_as_they_are() {
     let seen = watch.seen().await;
     assert_eq!(seen.table.name, "50%/#1?&ü");
     assert_eq!(seen.metadata_location.as_deref(), Some("s3a://l/#%2F"));
-    let warehouse = stub.asked().remove(0);
+    let warehouse = stub.requests().remove(0);
     assert_eq!((warehouse.path.as_str(), warehouse.query.as_str()), ("/x/v1/config", ""));
 }
 
 #[tokio::test]
-async fn what_is_excluded_or_not_included_is_never_asked_for() {
+async fn unwatched_tables_are_never_requested() {
     let tables: &[(&str, &str)] = &[("sales.a", "1"), ("sales.tmp_b", "2"), ("raw.c", "3")];
     let stub = lake_but(tables, |_| None).await;
     let mut watch = watch(CatalogSettings {
@@ -235,11 +235,11 @@ async fn what_is_excluded_or_not_included_is_never_asked_for() {
 }
 
 /// The name of a case, its response, and part of the expected error message.
-type BadAnswer = (&'static str, fn() -> Reply, &'static str);
+type BadResponse = (&'static str, fn() -> Reply, &'static str);
 
 #[tokio::test]
-async fn one_tables_bad_answers_are_told_and_stop_no_other() {
-    let cases: &[BadAnswer] = &[
+async fn bad_responses_for_one_table_are_reported_and_block_no_other() {
+    let cases: &[BadResponse] = &[
         (
             "html",
             || Reply { body: b"<html>".to_vec(), ..Reply::json(json!({})) },
@@ -262,8 +262,8 @@ async fn one_tables_bad_answers_are_told_and_stop_no_other() {
         ("slow", || Reply::json(json!({})).later(NEVER), "timed out after 2s"),
     ];
     for (name, reply, told) in cases {
-        let stub = lake_but(TWO, move |asked| asked.path.ends_with("/one").then(reply)).await;
-        let request_timeout = if *name == "slow" { Duration::from_secs(2) } else { PATIENCE };
+        let stub = lake_but(TWO, move |request| request.path.ends_with("/one").then(reply)).await;
+        let request_timeout = if *name == "slow" { Duration::from_secs(2) } else { TIMEOUT };
         let mut watch = watch(CatalogSettings { request_timeout, ..settings(&stub) });
         let mut is_two_seen = false;
         let (of, cause) = loop {
@@ -287,7 +287,7 @@ async fn one_tables_bad_answers_are_told_and_stop_no_other() {
 }
 
 #[tokio::test]
-async fn a_catalog_that_is_no_catalog_or_not_there_is_named() {
+async fn an_invalid_or_unreachable_catalog_is_reported() {
     let html = Reply { body: b"<html>".to_vec(), ..Reply::json(json!({})) };
     for (reply, told) in [
         (Reply::error(404, "nothing"), "must not end in /v1"),
@@ -308,7 +308,7 @@ async fn a_catalog_that_is_no_catalog_or_not_there_is_named() {
 }
 
 #[tokio::test]
-async fn a_catalog_that_asks_to_be_left_alone_is() {
+async fn the_watcher_honours_retry_after() {
     let is_busy = Arc::new(AtomicBool::new(true));
     let shared = Arc::clone(&is_busy);
     let stub = lake_but(TWO, move |_| {
@@ -326,16 +326,16 @@ async fn a_catalog_that_asks_to_be_left_alone_is() {
     // Tables are not polled during the pause either.
     is_busy.store(true, Ordering::SeqCst);
     watch.trouble().await;
-    let asked = stub.asked().len();
+    let before = stub.requests().len();
     tokio::time::sleep(Duration::from_millis(500)).await;
-    let more = stub.asked().len() - asked;
+    let more = stub.requests().len() - before;
     assert!(more <= 4, "{more} questions, and only what was under way may be among them");
 }
 
 #[tokio::test]
-async fn a_page_token_that_comes_again_is_named_and_keeps_nobody() {
-    let stub = lake_but(TWO, |asked| {
-        asked.path.ends_with("/a/tables").then(|| {
+async fn a_repeated_page_token_is_reported_and_blocks_no_table() {
+    let stub = lake_but(TWO, |request| {
+        request.path.ends_with("/a/tables").then(|| {
             let identifiers = json!([{"namespace": ["a"], "name": "one"}]);
             Reply::json(json!({"identifiers": identifiers, "next-page-token": "again"}))
         })
@@ -349,10 +349,12 @@ async fn a_page_token_that_comes_again_is_named_and_keeps_nobody() {
 }
 
 #[tokio::test]
-async fn a_hint_has_a_table_asked_for_at_once_a_new_one_too() {
+async fn a_hint_polls_a_known_or_new_table_immediately() {
     let tables = Arc::new(Mutex::new(vec![("a.one", "s3://lake/1")]));
     let shared = Arc::clone(&tables);
-    let script = move |asked: &Asked| lake(&shared.lock().expect("no test panics in it"), asked);
+    let script = move |request: &ReceivedRequest| {
+        lake(&shared.lock().expect("no test panics in it"), request)
+    };
     let stub = Stub::start(script).await;
     let exclude = vec![Glob::new("*.secret")];
     let mut watch = watch(CatalogSettings { poll_interval: NEVER, exclude, ..settings(&stub) });
@@ -371,7 +373,7 @@ async fn a_hint_has_a_table_asked_for_at_once_a_new_one_too() {
 }
 
 #[tokio::test]
-async fn more_tables_than_may_be_are_left_out_which_is_told() {
+async fn tables_beyond_the_limit_are_skipped_and_reported() {
     let tables: &[(&str, &str)] = &[("a.1", "1"), ("a.2", "2"), ("a.3", "3")];
     let stub = lake_but(tables, |_| None).await;
     let mut watch = watch(CatalogSettings { tables_max: 2, ..settings(&stub) });
@@ -382,10 +384,10 @@ async fn more_tables_than_may_be_are_left_out_which_is_told() {
 }
 
 #[tokio::test]
-async fn watching_ends_when_nobody_holds_the_catalogs() {
+async fn watching_ends_when_the_last_handle_is_dropped() {
     let stub = lake_but(TWO, |_| None).await;
     let Watch { catalogs, mut events } = watch(settings(&stub));
     drop(catalogs);
-    let ended = tokio::time::timeout(PATIENCE, async { while events.recv().await.is_some() {} });
+    let ended = tokio::time::timeout(TIMEOUT, async { while events.recv().await.is_some() {} });
     ended.await.expect("the watcher lets go of its events");
 }

@@ -94,7 +94,7 @@ pub(super) struct Watcher {
 }
 
 /// The event receiver or all hint senders have been dropped, so the watcher must stop.
-struct NobodyListens;
+struct ChannelClosed;
 
 impl Watcher {
     pub(super) fn new(parts: WatcherParts) -> Watcher {
@@ -136,7 +136,7 @@ impl Watcher {
                 Some(ended) = self.running.join_next_with_id() => self.end(ended).await,
                 hint = self.hints.next() => match hint {
                     Some(table) => { self.hint(table); Ok(()) }
-                    None => Err(NobodyListens),
+                    None => Err(ChannelClosed),
                 },
                 () = tokio::time::sleep(sleep) => Ok(()),
             };
@@ -177,7 +177,7 @@ impl Watcher {
         self.tasks.insert(handle.id(), task);
     }
 
-    async fn end(&mut self, ended: Result<(Id, Outcome), JoinError>) -> Result<(), NobodyListens> {
+    async fn end(&mut self, ended: Result<(Id, Outcome), JoinError>) -> Result<(), ChannelClosed> {
         let (id, outcome) = match ended {
             Ok((id, outcome)) => (id, outcome),
             // The panic hook has already reported this bug. A retry may succeed.
@@ -197,7 +197,7 @@ impl Watcher {
         }
     }
 
-    async fn found(&mut self, task: Task, found: Found) -> Result<(), NobodyListens> {
+    async fn found(&mut self, task: Task, found: Found) -> Result<(), ChannelClosed> {
         if matches!(found, Found::Routes(_) | Found::Listed { .. }) {
             let routes_root = self.status.proxy.routes_root.lock();
             *routes_root.unwrap_or_else(std::sync::PoisonError::into_inner) =
@@ -213,7 +213,9 @@ impl Watcher {
                 self.status.succeeded(Some(&table), self.clock.wall());
                 match found {
                     Found::Table(TableAnswer::Loaded(loaded)) => self.loaded(table, *loaded).await,
-                    Found::Credentials(credentials) => self.lent(table, credentials).await,
+                    Found::Credentials(credentials) => {
+                        self.update_credentials(table, credentials).await
+                    }
                     Found::Table(TableAnswer::Unchanged) => {
                         self.status.count(CatalogCount::PollsUnchanged);
                         Ok(())
@@ -226,7 +228,7 @@ impl Watcher {
     }
 
     /// Starts to poll the named tables, ahead of the first listing.
-    async fn start_named(&mut self, routes: Routes) -> Result<(), NobodyListens> {
+    async fn start_named(&mut self, routes: Routes) -> Result<(), ChannelClosed> {
         self.routes = Some(Arc::new(routes));
         let now = self.clock.now();
         self.schedule.set(Task::List, now.after(SLEEP_MIN));
@@ -234,7 +236,7 @@ impl Watcher {
             return Ok(());
         }
         let cause = "catalog.include names more tables than catalog.tables_max; raise that limit";
-        self.tell_trouble(None, cause.to_owned()).await
+        self.report_error(None, cause.to_owned()).await
     }
 
     /// Polls the named tables whose existence may have changed: a listing can hide a table that loads.
@@ -253,12 +255,12 @@ impl Watcher {
         for table in &self.named {
             let is_seen = self.known.get(table).is_some_and(|known| known.state.is_some());
             if self.absent.contains(table) || (is_seen && listed.is_gone(table)) {
-                self.schedule.hasten(Task::Load(table.clone()), self.clock.now());
+                self.schedule.expedite(Task::Load(table.clone()), self.clock.now());
             }
         }
     }
 
-    async fn listed(&mut self, routes: Routes, listed: Listed) -> Result<(), NobodyListens> {
+    async fn listed(&mut self, routes: Routes, listed: Listed) -> Result<(), ChannelClosed> {
         self.status.count(CatalogCount::Listings);
         self.status.succeeded(None, self.clock.wall());
         self.recheck_named(&listed);
@@ -274,7 +276,7 @@ impl Watcher {
             self.adopt(table, now);
         }
         for cause in &listed.troubles {
-            self.tell_trouble(None, cause.clone()).await?;
+            self.report_error(None, cause.clone()).await?;
         }
         let mut shown = self.status.shown();
         let was_listed = shown.is_listed();
@@ -310,14 +312,14 @@ impl Watcher {
     fn hint(&mut self, table: TableName) {
         let now = self.clock.now();
         if self.routes.is_none() {
-            self.schedule.hasten(Task::List, now);
+            self.schedule.expedite(Task::List, now);
         } else if self.settings.wants(&table) && self.adopt(table.clone(), now) {
             self.hinted.insert(table.clone(), now);
-            self.schedule.hasten(Task::Load(table), now);
+            self.schedule.expedite(Task::Load(table), now);
         }
     }
 
-    async fn loaded(&mut self, table: TableName, loaded: LoadedTable) -> Result<(), NobodyListens> {
+    async fn loaded(&mut self, table: TableName, loaded: LoadedTable) -> Result<(), ChannelClosed> {
         let Some(known) = self.known.get_mut(&table) else { return Ok(()) };
         let LoadedTable { etag, metadata_location, metadata, credentials, .. } = loaded;
         // Some catalogs vend credentials unrequested. Use them only if the operator has enabled that.
@@ -334,7 +336,7 @@ impl Watcher {
             .clone()
             .filter(|_| !metadata_location.as_deref().is_some_and(is_numbered_metadata));
         if known.state.as_ref() == Some(&state) {
-            return self.lent(table, credentials).await;
+            return self.update_credentials(table, credentials).await;
         }
         known.state = Some(state);
         known.credentials = credentials.clone();
@@ -343,15 +345,15 @@ impl Watcher {
         self.plan_renewal(&table, &credentials);
         let catalog = Arc::clone(&self.name);
         let seen = TableSeen { catalog, table, etag, metadata_location, metadata, credentials };
-        self.tell(CatalogEvent::TableSeen(Box::new(seen))).await
+        self.emit(CatalogEvent::TableSeen(Box::new(seen))).await
     }
 
     /// Stores the credentials of a table whose metadata is unchanged, and emits an event if they are new.
-    async fn lent(
+    async fn update_credentials(
         &mut self,
         table: TableName,
         credentials: StorageCredentials,
-    ) -> Result<(), NobodyListens> {
+    ) -> Result<(), ChannelClosed> {
         let Some(known) = self.known.get_mut(&table) else { return Ok(()) };
         let is_new = known.credentials != credentials;
         known.credentials.clone_from(&credentials);
@@ -361,7 +363,7 @@ impl Watcher {
         }
         self.status.count(CatalogCount::CredentialsRenewed);
         let catalog = Arc::clone(&self.name);
-        self.tell(CatalogEvent::CredentialsRenewed { catalog, table, credentials }).await
+        self.emit(CatalogEvent::CredentialsRenewed { catalog, table, credentials }).await
     }
 
     /// Schedules a renewal before these credentials expire.
@@ -385,7 +387,7 @@ impl Watcher {
         task: Task,
         trouble: Trouble,
         now: Monotonic,
-    ) -> Result<(), NobodyListens> {
+    ) -> Result<(), ChannelClosed> {
         let table = match &task {
             Task::Load(table) | Task::Renew(table) => Some(table.clone()),
             Task::List => None,
@@ -393,21 +395,21 @@ impl Watcher {
         if let (true, Some(table)) = (trouble.is_missing(), &table) {
             // The table was dropped after it was listed, or is not a table. The next listing adds it again if it
             // exists.
-            self.schedule.done(&task, Ended::Well, now);
+            self.schedule.done(&task, Ended::Succeeded, now);
             return self.drop_table(table.clone()).await;
         }
         let ended = if trouble.is_of_catalog() {
-            Ended::ForAll(trouble.retry_after())
+            Ended::CatalogFailed(trouble.retry_after())
         } else if trouble.may_pass() {
-            Ended::Badly
+            Ended::Failed
         } else {
             Ended::Refused
         };
         self.schedule.done(&task, ended, now);
-        self.tell_trouble(table, trouble.to_string()).await
+        self.report_error(table, trouble.to_string()).await
     }
 
-    async fn drop_table(&mut self, table: TableName) -> Result<(), NobodyListens> {
+    async fn drop_table(&mut self, table: TableName) -> Result<(), ChannelClosed> {
         if !self.named.contains(&table) {
             self.schedule.forget(&Task::Load(table.clone()));
         } else if self.absent.insert(table.clone()) {
@@ -428,14 +430,14 @@ impl Watcher {
         }
         self.status.proxy.invalidate(&table);
         self.status.count(CatalogCount::TablesGone);
-        self.tell(CatalogEvent::TableGone { catalog: Arc::clone(&self.name), table }).await
+        self.emit(CatalogEvent::TableGone { catalog: Arc::clone(&self.name), table }).await
     }
 
-    async fn tell_trouble(
+    async fn report_error(
         &self,
         table: Option<TableName>,
         cause: String,
-    ) -> Result<(), NobodyListens> {
+    ) -> Result<(), ChannelClosed> {
         let is_first = self.status.failed(table.as_ref(), &cause, self.clock.wall());
         let (catalog, of) = (&*self.name, table.as_ref().map(ToString::to_string));
         if is_first {
@@ -449,11 +451,11 @@ impl Watcher {
             tracing::debug!(catalog, table = of, "catalog error: {cause}");
         }
         let catalog = Arc::clone(&self.name);
-        self.tell(CatalogEvent::CatalogTrouble { catalog, table, cause }).await
+        self.emit(CatalogEvent::CatalogTrouble { catalog, table, cause }).await
     }
 
     /// Sends an event, and waits while the queue is full. That delays updates but loses none.
-    async fn tell(&self, event: CatalogEvent) -> Result<(), NobodyListens> {
-        self.events.send(event).await.map_err(|_| NobodyListens)
+    async fn emit(&self, event: CatalogEvent) -> Result<(), ChannelClosed> {
+        self.events.send(event).await.map_err(|_| ChannelClosed)
     }
 }

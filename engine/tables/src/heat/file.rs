@@ -31,13 +31,13 @@ impl HeatKeeper {
     pub fn checkpoint(&self) {
         let Some(path) = &self.settings().checkpoint_file else { return };
         let _alone = lock(&self.writing);
-        if !std::mem::take(&mut self.books().is_dirty) {
+        if !std::mem::take(&mut self.lock_state().is_dirty) {
             return;
         }
         match self.write(path) {
             Ok(()) => lock(&self.counts).checkpoints += 1,
             Err(error) => {
-                lock(&self.books).is_dirty = true;
+                lock(&self.heat_state).is_dirty = true;
                 let what = "written, so a restart would lose heat; check heat.checkpoint_file";
                 self.failed(path, &error, what);
             }

@@ -63,7 +63,7 @@ struct Survey {
 impl HeatKeeper {
     /// The heat of every table that has any.
     pub async fn bytes_by_table(self: &Arc<Self>) -> BTreeMap<TableId, f64> {
-        let (keeper, states) = (Arc::clone(self), self.parts.shelf.states());
+        let (keeper, states) = (Arc::clone(self), self.parts.registry.states());
         blocking(move || {
             keeper.look(|ledger, now| {
                 let heat = |(id, state): (TableId, Arc<TableState>)| {
@@ -92,7 +92,7 @@ impl HeatKeeper {
     }
 
     fn surveys(&self, only: Option<&TableId>, rows_max: usize, has_matrix: bool) -> Vec<Survey> {
-        let mut states = self.parts.shelf.states();
+        let mut states = self.parts.registry.states();
         states.retain(|(id, _)| only.is_none_or(|only| only == id));
         let mut surveys: Vec<Survey> = self.look(|ledger, now| {
             let survey = |(id, state): (TableId, Arc<TableState>)| {

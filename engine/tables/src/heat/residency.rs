@@ -83,7 +83,7 @@ impl HeatKeeper {
         let budget = Budget { partitions: rows_max, files: FILES_MAX / count, bytes };
         let mut reports = Vec::new();
         for id in tables {
-            let state = self.parts.shelf.tables().get(id).and_then(|table| table.state.clone());
+            let state = self.parts.registry.tables().get(id).and_then(|table| table.state.clone());
             let Some(state) = state else { continue };
             reports.push(self.table_residency(id, state, budget).await);
         }
@@ -123,10 +123,10 @@ impl HeatKeeper {
         let (table, now) = (state.metadata().identity(), self.parts.clock.wall());
         let mut preferred: Vec<Box<str>> = Vec::new();
         {
-            let books = self.books();
-            let hottest = books.ledger.hottest(table, budget.partitions, now);
+            let heat_state = self.lock_state();
+            let hottest = heat_state.ledger.hottest(table, budget.partitions, now);
             preferred.extend(hottest.into_iter().map(|(name, _)| name));
-            for name in books.traffic.most_fetched(table).take(budget.partitions) {
+            for name in heat_state.traffic.most_fetched(table).take(budget.partitions) {
                 if !preferred.iter().any(|it| **it == *name) {
                     preferred.push(name.into());
                 }
@@ -134,13 +134,13 @@ impl HeatKeeper {
         }
         let files = state.current_files().map(|it| (&*it.partition.text, it.size, it.path));
         let strata = sample::choose(files, &preferred, budget);
-        let books = self.books();
+        let heat_state = self.lock_state();
         let figures = |partition: Option<&str>| {
             let heat = match partition {
-                Some(partition) => books.ledger.partition(table, partition, now),
-                None => books.ledger.table(table, now),
+                Some(partition) => heat_state.ledger.partition(table, partition, now),
+                None => heat_state.ledger.table(table, now),
             };
-            let flows = books.traffic.get(table, partition);
+            let flows = heat_state.traffic.get(table, partition);
             Figures { heat: heat.unwrap_or_default(), flows, ..Figures::default() }
         };
         let strata = strata.into_iter().map(|stratum| {

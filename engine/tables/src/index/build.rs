@@ -15,27 +15,27 @@ use nilas_iceberg::mapper::{
 };
 use nilas_iceberg::state::TableState;
 
-use super::News;
+use super::TableUpdate;
 use crate::registry::{Generation, TableId};
 
 /// Builds an index; `footers` keeps those of its files that have not been rewritten.
 pub(super) fn build(
     old: &Mapper,
-    news: &[News],
+    updates: &[TableUpdate],
     places: &Locations,
     footers: &mut FooterCache,
-) -> (Mapper, Left) {
+) -> (Mapper, Invalidations) {
     let mut builder = MapperBuilder::from_old(old);
     let (mut gone, mut rewritten, mut doubtful) = (Vec::new(), Vec::new(), Vec::new());
     let mut cooled = Vec::new();
-    for news in news {
-        let table = builder.table(&news.id.to_string());
+    for update in updates {
+        let table = builder.table(&update.id.to_string());
         let mut listing =
             Listing { builder: &mut builder, old, table, places, doubtful: &mut doubtful };
         let before = rewritten.len();
-        apply(&mut listing, news, &mut gone, &mut rewritten);
+        apply(&mut listing, update, &mut gone, &mut rewritten);
         if rewritten.len() > before {
-            cooled.push(news.id.clone());
+            cooled.push(update.id.clone());
         }
     }
     let object = |path: &str| {
@@ -52,14 +52,14 @@ pub(super) fn build(
     let gone =
         gone.iter().filter_map(|path| object(path)).filter(|name| !is_listed(name)).collect();
     replaced.retain(is_listed);
-    (mapper, Left { gone, replaced, cooled })
+    (mapper, Invalidations { gone, replaced, cooled })
 }
 
 /// Updates the index for one table. Collects the paths that it may have stopped listing, and those that it may now list
 /// with other content.
 fn apply(
     listing: &mut Listing<'_>,
-    News { generation, state, shown, .. }: &News,
+    TableUpdate { generation, state, indexed, .. }: &TableUpdate,
     gone: &mut Vec<Box<str>>,
     rewritten: &mut Vec<Box<str>>,
 ) {
@@ -67,28 +67,28 @@ fn apply(
         // A table that is still in the catalog but could not be read keeps its files.
         if *generation == Generation::MAX {
             listing.builder.drop_table(listing.table);
-            shown.iter().for_each(|state| all_paths(state, gone));
+            indexed.iter().for_each(|state| all_paths(state, gone));
         }
         return;
     };
-    let is_replaced = is_replaced(shown, state);
-    match &shown[..] {
+    let is_replaced = is_replaced(indexed, state);
+    match &indexed[..] {
         [before] if !is_replaced && state.is_complete() && before.is_complete() => {
             change(listing, (before, state), gone);
         }
         _ => {
             if is_replaced || state.is_complete() {
                 listing.builder.drop_table(listing.table);
-                shown.iter().for_each(|state| all_paths(state, gone));
+                indexed.iter().for_each(|state| all_paths(state, gone));
             }
             state.live_files().for_each(|file| listing.file(file));
             state.objects().into_iter().for_each(|path| listing.object(state, path));
         }
     }
     if is_replaced {
-        return shown.iter().for_each(|state| all_paths(state, rewritten));
+        return indexed.iter().for_each(|state| all_paths(state, rewritten));
     }
-    for before in shown {
+    for before in indexed {
         for file in rewritten_files(before, state) {
             listing.file(file.file());
             rewritten.push(file.file().path.to_string().into());
@@ -110,7 +110,7 @@ fn apply(
 
 /// What the cache must invalidate when a new index replaces the previous one.
 #[derive(Default)]
-pub(super) struct Left {
+pub(super) struct Invalidations {
     /// Files that no table lists any more.
     pub(super) gone: Retired,
     /// Files that are still listed, but whose content may have changed.
@@ -120,9 +120,9 @@ pub(super) struct Left {
 }
 
 /// Whether a state contradicts those that the index has under its name.
-pub(super) fn is_replaced(shown: &[Arc<TableState>], state: &TableState) -> bool {
-    shown.iter().any(|shown| {
-        contradicts(shown.metadata(), state.metadata()) || has_resized_manifest(shown, state)
+pub(super) fn is_replaced(indexed: &[Arc<TableState>], state: &TableState) -> bool {
+    indexed.iter().any(|indexed| {
+        contradicts(indexed.metadata(), state.metadata()) || has_resized_manifest(indexed, state)
     })
 }
 

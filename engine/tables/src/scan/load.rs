@@ -61,7 +61,7 @@ pub(super) fn table_files_after(
     name: &Name,
 ) -> Option<Vec<Listed>> {
     let id = tables.find(tables.index().table(table)?.0).ok()?;
-    let state = tables.shelf.with(&id, |table| table.state.clone())??;
+    let state = tables.registry.with(&id, |table| table.state.clone())??;
     let name_of = |file: &File<'_>| {
         let location = file.path.to_string();
         tables.places.object(&location).map(|(bucket, key)| NameRef { bucket, key }.to_name())

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use nilas_base::{HashMap, Monotonic};
 
-use super::{Kept, Warmer};
+use super::{WarmedTable, Warmer};
 use crate::plan::Item;
 use crate::reader::Extent;
 use crate::registry::TableId;
@@ -35,27 +35,27 @@ impl Warmer {
     pub(super) async fn audit_next(
         &self,
         audit: &mut Audit,
-        kept: &mut BTreeMap<TableId, Kept>,
+        warmed: &mut BTreeMap<TableId, WarmedTable>,
     ) -> bool {
         let began = self.clock.now();
-        if let Some((id, own)) = kept.iter_mut().find(|(_, it)| it.needs_audit) {
+        if let Some((id, own)) = warmed.iter_mut().find(|(_, it)| it.needs_audit) {
             own.needs_audit = false;
             self.audit_table(id, own).await;
             audit.due_at = audit.due_at.after(self.clock.now().since(began) * PAUSE_FACTOR);
             return true;
         }
-        if began < audit.due_at || kept.is_empty() {
+        if began < audit.due_at || warmed.is_empty() {
             return false;
         }
         audit.due_at = began.after(INTERVAL);
         let evictions = self.footers.reader.metadata_evictions().await;
         let Some(evictions) = evictions.filter(|it| *it != audit.evictions) else { return false };
         audit.evictions = evictions;
-        kept.values_mut().for_each(|it| it.needs_audit = true);
+        warmed.values_mut().for_each(|it| it.needs_audit = true);
         true
     }
 
-    async fn audit_table(&self, id: &TableId, own: &mut Kept) {
+    async fn audit_table(&self, id: &TableId, own: &mut WarmedTable) {
         let Some(state) = own.state.as_ref().map(Arc::clone) else { return };
         let (plan, _) = self.plan((None, state), self.room_bytes, HashMap::default()).await;
         if self.forget_evicted(id, own, &plan.items).await && own.retry_at.is_none() {
@@ -67,7 +67,7 @@ impl Warmer {
     pub(super) async fn forget_evicted(
         &self,
         id: &TableId,
-        own: &mut Kept,
+        own: &mut WarmedTable,
         items: &[Item],
     ) -> bool {
         let reader = &self.footers.reader;
@@ -78,14 +78,14 @@ impl Warmer {
         for item in items {
             // A manifest may be wrong about a file's size, but a footer is always at the end.
             let extent = if item.footer_of.is_some() { Extent::Last(1) } else { item.piece.extent };
-            if own.at_hand.contains_key(&item.hash)
+            if own.cached.contains_key(&item.hash)
                 && reader.holds(&item.location, extent).await == Ok(false)
             {
                 count += 1;
-                bytes += own.at_hand.remove(&item.hash).unwrap_or(0);
+                bytes += own.cached.remove(&item.hash).unwrap_or(0);
             }
         }
-        own.at_hand_bytes = own.at_hand_bytes.saturating_sub(bytes);
+        own.cached_bytes = own.cached_bytes.saturating_sub(bytes);
         own.failed.has_evicted |= count > 0;
         self.update(id, own, |warmth| {
             warmth.done = warmth.done.saturating_sub(count);

@@ -56,7 +56,7 @@ impl Proxied {
             let (mut stream, mut text) =
                 (TcpStream::connect(address).await.unwrap(), String::new());
             stream.write_all(request.as_bytes()).await.unwrap();
-            let read = tokio::time::timeout(PATIENCE, stream.read_to_string(&mut text)).await;
+            let read = tokio::time::timeout(TIMEOUT, stream.read_to_string(&mut text)).await;
             read.expect("the proxy responds").unwrap();
             let (head, body) = text.split_once("\r\n\r\n").unwrap();
             (head.split(' ').nth(1).unwrap().parse().unwrap(), serde_json::from_str(body).unwrap())
@@ -64,12 +64,12 @@ impl Proxied {
     }
 
     async fn barrier(&mut self) -> Waiting {
-        let called = tokio::time::timeout(PATIENCE, self.barriers.recv()).await;
+        let called = tokio::time::timeout(TIMEOUT, self.barriers.recv()).await;
         called.expect("the barrier is called").unwrap()
     }
 
     fn forwarded_posts(&self) -> usize {
-        self.stub.asked().iter().filter(|asked| asked.method == "POST").count()
+        self.stub.requests().iter().filter(|request| request.method == "POST").count()
     }
 }
 

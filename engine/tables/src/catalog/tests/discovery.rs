@@ -6,7 +6,7 @@ fn including(stub: &Stub, patterns: &[&str]) -> CatalogSettings {
     CatalogSettings { include: patterns.iter().map(|it| Glob::new(it)).collect(), ..settings(stub) }
 }
 
-fn is_listing(request: &Asked) -> bool {
+fn is_listing(request: &ReceivedRequest) -> bool {
     request.path.ends_with("/namespaces") || request.path.ends_with("/tables")
 }
 
@@ -91,7 +91,8 @@ async fn a_named_table_with_a_dot_in_its_name_is_found_by_listing() {
 
 #[tokio::test]
 async fn the_namespace_of_a_pattern_is_listed_although_namespaces_cannot_be() {
-    let refuse = |it: &Asked| (it.path == "/v1/namespaces").then(|| Reply::error(403, "no"));
+    let refuse =
+        |it: &ReceivedRequest| (it.path == "/v1/namespaces").then(|| Reply::error(403, "no"));
     let stub = lake_but(TWO, refuse).await;
     let settings = including(&stub, &["a.b.t*"]);
     assert!(probe(&settings).await.is_ok());

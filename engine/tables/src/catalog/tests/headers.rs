@@ -14,7 +14,7 @@ fn headers(pairs: &[(&str, &str)]) -> RequestHeaders {
 #[tokio::test]
 async fn headers_go_with_every_request_and_a_token_needs_no_client_id() {
     let token = || Reply::json(json!({"access_token": "t"}));
-    let stub = lake_but(TWO, move |asked| (asked.path == "/v1/oauth/tokens").then(token)).await;
+    let stub = lake_but(TWO, move |request| (request.path == "/v1/oauth/tokens").then(token)).await;
     let proof = ProofSource::OAuth2(OAuth2Settings {
         client_id: String::new(),
         client_secret: Secret::new("s"),
@@ -25,7 +25,7 @@ async fn headers_go_with_every_request_and_a_token_needs_no_client_id() {
     let settings = CatalogSettings { proof, headers, ..settings(&stub) };
     assert!(probe(&settings).await.is_ok());
     watch(settings).names(2).await;
-    let requests = stub.asked();
+    let requests = stub.requests();
     assert!(requests.iter().all(|it| it.header("polaris-realm") == Some("eu")), "{requests:?}");
     let form = "grant_type=client_credentials&client_secret=s&scope=session%3Arole%3AR";
     assert_eq!(requests[0].body, form);
@@ -42,7 +42,7 @@ async fn headers_are_signed() {
     });
     let headers = headers(&[("X-Tenant", "a")]);
     watch(CatalogSettings { proof, headers, ..settings(&stub) }).names(2).await;
-    for request in stub.asked() {
+    for request in stub.requests() {
         let signature = request.header("authorization").expect("it is signed");
         assert!(signature.contains(";x-tenant,"), "{signature}");
     }
@@ -60,7 +60,7 @@ async fn the_servers_headers_are_merged_as_in_icebergs_clients() {
     let headers = headers(&[("b", "own"), ("c", "own")]);
     watch(CatalogSettings { headers, ..settings(&stub) }).names(2).await;
     let host = stub.address.to_string();
-    for request in &stub.asked()[1..] {
+    for request in &stub.requests()[1..] {
         let sent = ["a", "b", "c", "d", "authorization", "host"].map(|name| request.header(name));
         let expected = [Some("default"), Some("own"), Some("override"), None, None, Some(&*host)];
         assert_eq!(sent, expected);

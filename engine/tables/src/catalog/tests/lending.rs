@@ -5,7 +5,7 @@ use super::*;
 const ENDPOINT: &str = "GET /v1/{prefix}/namespaces/{namespace}/tables/{table}/credentials";
 const ONE: &[(&str, &str)] = &[("a.one", "s3://lake/one/1")];
 
-fn lent(number: usize, life: Option<Duration>) -> serde_json::Value {
+fn vended(number: usize, life: Option<Duration>) -> serde_json::Value {
     let mut config =
         json!({"s3.access-key-id": format!("k{number}"), "s3.secret-access-key": "geheim"});
     if let Some(life) = life {
@@ -16,19 +16,19 @@ fn lent(number: usize, life: Option<Duration>) -> serde_json::Value {
 }
 
 /// Starts a catalog that vends credentials with this lifetime, and advertises these endpoints.
-async fn lender(life: Duration, endpoints: serde_json::Value) -> Stub {
+async fn vending_catalog(life: Duration, endpoints: serde_json::Value) -> Stub {
     let given = AtomicUsize::new(0);
-    let stub = lake_but(ONE, move |asked| {
-        if asked.path == "/v1/config" {
+    let stub = lake_but(ONE, move |request| {
+        if request.path == "/v1/config" {
             return Some(Reply::json(json!({"endpoints": endpoints})));
         }
-        let next = || lent(given.fetch_add(1, Ordering::SeqCst) + 1, Some(life));
-        if asked.path.ends_with("/one/credentials") && endpoints[0] == ENDPOINT {
+        let next = || vended(given.fetch_add(1, Ordering::SeqCst) + 1, Some(life));
+        if request.path.ends_with("/one/credentials") && endpoints[0] == ENDPOINT {
             return Some(Reply::json(json!({"storage-credentials": next()})));
         }
-        let delegation = asked.header("x-iceberg-access-delegation");
-        let is_new = asked.header("if-none-match").is_none();
-        (asked.path.ends_with("/one") && is_new).then(|| {
+        let delegation = request.header("x-iceberg-access-delegation");
+        let is_new = request.header("if-none-match").is_none();
+        (request.path.ends_with("/one") && is_new).then(|| {
             assert_eq!(delegation, Some("vended-credentials"));
             let body = json!({"metadata-location": "s3://lake/one/1", "metadata": {},
                               "storage-credentials": next()});
@@ -38,7 +38,7 @@ async fn lender(life: Duration, endpoints: serde_json::Value) -> Stub {
     stub.await
 }
 
-fn borrowing(stub: &Stub) -> CatalogSettings {
+fn vending_settings(stub: &Stub) -> CatalogSettings {
     CatalogSettings { vended_credentials: true, ..settings(stub) }
 }
 
@@ -49,12 +49,12 @@ async fn credentials_are_renewed_before_they_end_by_the_endpoint_and_without_one
         [(json!([ENDPOINT]), true), (json!([]), false), (claims_too_much, true)]
     {
         let life = Duration::from_millis(2400);
-        let stub = lender(life, endpoints.clone()).await;
-        let mut watch = watch(borrowing(&stub));
+        let stub = vending_catalog(life, endpoints.clone()).await;
+        let mut watch = watch(vending_settings(&stub));
         let clock = Clock::system();
         let seen = watch.seen().await;
-        let key = |lent: &nilas_iceberg::catalog::StorageCredentials| {
-            let found = lent.of("s3://lake/one/data/1.parquet").expect("of its prefix");
+        let key = |vended: &nilas_iceberg::catalog::StorageCredentials| {
+            let found = vended.of("s3://lake/one/data/1.parquet").expect("of its prefix");
             found.config["s3.access-key-id"].clone()
         };
         assert_eq!(key(&seen.credentials), "k1");
@@ -70,28 +70,28 @@ async fn credentials_are_renewed_before_they_end_by_the_endpoint_and_without_one
                 other => panic!("{endpoints}: {other:?}"),
             }
         }
-        let asked = stub.count("/v1/namespaces/a/tables/one/credentials");
-        assert_eq!(asked > 0, by_endpoint, "{endpoints}");
+        let count = stub.count("/v1/namespaces/a/tables/one/credentials");
+        assert_eq!(count > 0, by_endpoint, "{endpoints}");
         assert!(watch.count(CatalogCount::PollsUnchanged) > 3, "304 is still an answer");
         assert_eq!(watch.count(CatalogCount::TablesSeen), 1);
     }
 }
 
 #[tokio::test]
-async fn credentials_are_not_asked_for_where_nobody_wants_any() {
+async fn credentials_are_not_requested_unless_enabled() {
     let stub = lake_but(ONE, |_| None).await;
     let mut watch = watch(settings(&stub));
     assert!(watch.seen().await.credentials.is_empty());
-    assert!(stub.asked().iter().all(|it| it.header("x-iceberg-access-delegation").is_none()));
+    assert!(stub.requests().iter().all(|it| it.header("x-iceberg-access-delegation").is_none()));
 }
 
 #[tokio::test]
-async fn what_is_lent_unasked_is_nobodys() {
-    let stub = lake_but(ONE, |asked| {
+async fn unrequested_credentials_are_ignored() {
+    let stub = lake_but(ONE, |request| {
         let body = json!({"metadata-location": "l", "metadata": {},
-                          "config": lent(1, None)[0]["config"],
-                          "storage-credentials": lent(1, None)});
-        asked.path.ends_with("/one").then(|| Reply::json(body))
+                          "config": vended(1, None)[0]["config"],
+                          "storage-credentials": vended(1, None)});
+        request.path.ends_with("/one").then(|| Reply::json(body))
     });
     let stub = stub.await;
     let seen = watch(settings(&stub)).seen().await;
@@ -99,16 +99,16 @@ async fn what_is_lent_unasked_is_nobodys() {
 }
 
 #[tokio::test]
-async fn pages_show_who_lends_and_never_what() {
-    let stub = lake_but(ONE, |asked| {
+async fn table_facts_show_vended_credentials_without_their_secrets() {
+    let stub = lake_but(ONE, |request| {
         let body = json!({"metadata-location": "l", "metadata": {},
-                          "storage-credentials": lent(1, None)});
-        asked.path.ends_with("/one").then(|| Reply::json(body))
+                          "storage-credentials": vended(1, None)});
+        request.path.ends_with("/one").then(|| Reply::json(body))
     });
     let stub = stub.await;
     let clock = Clock::system();
     let catalogs = Catalogs::start(
-        &[borrowing(&stub)],
+        &[vending_settings(&stub)],
         &Handle::current(),
         (&clock, Rng::from_seed(1)),
         nilas_cache::port::pressure::Pressure::new(clock.clone()),
@@ -116,7 +116,7 @@ async fn pages_show_who_lends_and_never_what() {
     );
     let catalogs = catalogs.expect("these settings can be used");
     let name: Arc<str> = "lake".into();
-    let waited = tokio::time::timeout(PATIENCE, async {
+    let waited = tokio::time::timeout(TIMEOUT, async {
         loop {
             if let Some(facts) = catalogs.facts(&name, &table("a.one")) {
                 return facts;

@@ -38,17 +38,18 @@ struct Guard {
 async fn guarded(expires_in: Option<f64>) -> (Stub, Arc<Mutex<Guard>>) {
     let (guard, clock) = (Arc::new(Mutex::new(Guard::default())), Clock::system());
     let shared = Arc::clone(&guard);
-    let stub = lake_but(TWO, move |asked| {
+    let stub = lake_but(TWO, move |request| {
         let mut guard = shared.lock().expect("no test panics in it");
-        if asked.path == "/v1/oauth/tokens" {
+        if request.path == "/v1/oauth/tokens" {
             let secret = "client_id=client&client_secret=se%20cret&scope=catalog";
-            assert_eq!(asked.body, format!("grant_type=client_credentials&{secret}"));
-            assert_eq!(asked.method, "POST");
+            assert_eq!(request.body, format!("grant_type=client_credentials&{secret}"));
+            assert_eq!(request.method, "POST");
             let token = format!("t{}", guard.given.len());
             guard.given.push(clock.now());
             return Some(Reply::json(json!({"access_token": token, "expires_in": expires_in})));
         }
-        let number: Option<usize> = asked.bearer().strip_prefix('t').and_then(|it| it.parse().ok());
+        let number: Option<usize> =
+            request.bearer().strip_prefix('t').and_then(|it| it.parse().ok());
         let life = Duration::from_secs_f64(expires_in.unwrap_or(1e6));
         let is_good = |number: usize| {
             let given = guard.given.get(number).filter(|_| number >= guard.forgotten);
@@ -62,7 +63,7 @@ async fn guarded(expires_in: Option<f64>) -> (Stub, Arc<Mutex<Guard>>) {
 }
 
 #[tokio::test]
-async fn a_token_is_asked_for_once_and_again_after_a_401_in_the_middle() {
+async fn a_token_is_requested_once_and_again_after_a_401() {
     for expires_in in [None, Some(3600.0)] {
         let (stub, guard) = guarded(expires_in).await;
         let guard = || guard.lock().expect("no test panics in it");
@@ -81,7 +82,7 @@ async fn a_token_is_asked_for_once_and_again_after_a_401_in_the_middle() {
 }
 
 #[tokio::test]
-async fn a_token_that_ends_is_renewed_before_it_does() {
+async fn a_token_is_renewed_before_it_expires() {
     let (stub, guard) = guarded(Some(2.0)).await;
     let guard = || guard.lock().expect("no test panics in it");
     let mut watch = watch(oauth2(&stub));
@@ -92,10 +93,10 @@ async fn a_token_that_ends_is_renewed_before_it_does() {
 }
 
 #[tokio::test]
-async fn a_server_that_gives_no_token_is_named_without_the_secret() {
-    let stub = lake_but(TWO, |asked| {
+async fn a_failed_token_request_is_reported_without_the_secret() {
+    let stub = lake_but(TWO, |request| {
         let refusal = json!({"error": "invalid_client", "error_description": "who?"});
-        (asked.path == "/v1/oauth/tokens").then(|| Reply { status: 401, ..Reply::json(refusal) })
+        (request.path == "/v1/oauth/tokens").then(|| Reply { status: 401, ..Reply::json(refusal) })
     });
     let stub = stub.await;
     let (of, cause) = watch(oauth2(&stub)).trouble().await;
@@ -128,10 +129,12 @@ async fn a_failed_renewal_is_logged_once_while_the_old_token_is_valid() {
     // With a single subscriber, `tracing` lets whichever thread logs first disable a call site.
     let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     let is_issued = AtomicBool::new(false);
-    let stub = lake_but(TWO, move |asked| {
-        (asked.path == "/v1/oauth/tokens").then(|| match is_issued.swap(true, Ordering::Relaxed) {
-            false => Reply::json(json!({"access_token": "t0ken", "expires_in": 3600})),
-            true => Reply { status: 401, ..Reply::json(json!({"error": "invalid_client"})) },
+    let stub = lake_but(TWO, move |request| {
+        (request.path == "/v1/oauth/tokens").then(|| {
+            match is_issued.swap(true, Ordering::Relaxed) {
+                false => Reply::json(json!({"access_token": "t0ken", "expires_in": 3600})),
+                true => Reply { status: 401, ..Reply::json(json!({"error": "invalid_client"})) },
+            }
         })
     });
     let stub = stub.await;
@@ -152,9 +155,9 @@ async fn a_failed_renewal_is_logged_once_while_the_old_token_is_valid() {
 /// Starts a catalog that accepts one token, which the test can change.
 async fn with_token(token: &Arc<Mutex<String>>) -> Stub {
     let shared = Arc::clone(token);
-    let stub = lake_but(TWO, move |asked| {
+    let stub = lake_but(TWO, move |request| {
         let token = shared.lock().expect("no test panics in it");
-        (asked.bearer() != *token).then(|| Reply::error(401, "not the token"))
+        (request.bearer() != *token).then(|| Reply::error(401, "not the token"))
     });
     stub.await
 }
@@ -177,12 +180,12 @@ async fn a_rotated_token_file_is_read_again() {
     watch.names(2).await;
     // The file changes first, so the client must pick up the new token without having been rejected.
     write("second\n");
-    watch.until("it is read", |_| stub.asked().iter().any(|it| it.bearer() == "second")).await;
+    watch.until("it is read", |_| stub.requests().iter().any(|it| it.bearer() == "second")).await;
     *token.lock().expect("no test panics in it") = "second".to_owned();
     let before = watch.count(CatalogCount::PollsUnchanged);
     let enough = move |it: &Watch| it.count(CatalogCount::PollsUnchanged) >= before + 3;
     // Some requests were rejected in between. Drain their error events, so that the watcher does not block.
-    let waited = tokio::time::timeout(PATIENCE, async {
+    let waited = tokio::time::timeout(TIMEOUT, async {
         while !enough(&watch) {
             let _ = tokio::time::timeout(POLL, watch.events.recv()).await;
         }
@@ -191,7 +194,7 @@ async fn a_rotated_token_file_is_read_again() {
 }
 
 #[tokio::test]
-async fn a_fixed_token_that_is_refused_is_told_and_not_tried_for_ever() {
+async fn a_rejected_fixed_token_is_reported_without_its_value() {
     let token = Arc::new(Mutex::new("other".to_owned()));
     let stub = with_token(&token).await;
     let proof = ProofSource::Token(Secret::new("geheim"));
@@ -211,21 +214,21 @@ fn key() -> SigningKey {
 }
 
 /// Whether the request's signature matches a recomputed one.
-fn is_signed(asked: &Asked, address: &str, scope: (&str, &str)) -> bool {
-    let Some(proof) = asked.header("authorization") else { return false };
-    let Some(time) = asked.header("x-amz-date") else { return false };
+fn is_signed(request: &ReceivedRequest, address: &str, scope: (&str, &str)) -> bool {
+    let Some(proof) = request.header("authorization") else { return false };
+    let Some(time) = request.header("x-amz-date") else { return false };
     let time = nilas_net::date::parse_amz_date(time.as_bytes()).expect("a date");
     let names = proof.split_once("SignedHeaders=").and_then(|(_, rest)| rest.split_once(','));
     let names: Vec<&str> = names.map_or(Vec::new(), |(names, _)| names.split(';').collect());
-    let mark = if asked.query.is_empty() { "" } else { "?" };
+    let mark = if request.query.is_empty() { "" } else { "?" };
     let mut call = Call {
-        method: asked.method.parse().expect("a method"),
+        method: request.method.parse().expect("a method"),
         endpoint: Endpoint::parse(&format!("http://{address}")).expect("an endpoint"),
-        target: format!("{}{mark}{}", asked.path, asked.query),
+        target: format!("{}{mark}{}", request.path, request.query),
         headers: Default::default(),
-        body: asked.body.clone().into(),
+        body: request.body.clone().into(),
     };
-    for (name, value) in asked.headers.iter().filter(|(name, _)| names.contains(&name.as_str())) {
+    for (name, value) in request.headers.iter().filter(|(name, _)| names.contains(&name.as_str())) {
         if name != "host" {
             let name: http::HeaderName = name.parse().expect("a name");
             call.headers.insert(name, value.parse().expect("a value"));
@@ -240,20 +243,23 @@ async fn every_request_is_signed_as_it_is_sent() {
     let address = Arc::new(Mutex::new(String::new()));
     let shared = Arc::clone(&address);
     let tables: &[(&str, &str)] = &[("a b.größe", "s3://lake/1")];
-    let stub = Stub::start(move |asked| {
+    let stub = Stub::start(move |request| {
         let address = shared.lock().expect("no test panics in it");
-        if !is_signed(asked, &address, ("eu-central-1", "glue")) {
+        if !is_signed(request, &address, ("eu-central-1", "glue")) {
             return Reply::error(403, "the signature is another");
         }
-        match asked.path.as_str() {
+        match request.path.as_str() {
             "/v1/namespaces/a%20b/tables/gr%C3%B6%C3%9Fe" => {
                 Reply::json(json!({"metadata-location": "l", "metadata": {}})).with("etag", "\"1\"")
             }
             "/v1/namespaces/a%20b/tables" => lake(
                 tables,
-                &Asked { path: "/v1/namespaces/a b/tables".to_owned(), ..asked.clone() },
+                &ReceivedRequest {
+                    path: "/v1/namespaces/a b/tables".to_owned(),
+                    ..request.clone()
+                },
             ),
-            _ => lake(tables, asked),
+            _ => lake(tables, request),
         }
     });
     let stub = stub.await;

@@ -30,7 +30,7 @@ impl Found {
     pub(super) fn ended(&self) -> Ended {
         match self {
             Found::Listed { listed, .. } if !listed.troubles.is_empty() => Ended::Refused,
-            _ => Ended::Well,
+            _ => Ended::Succeeded,
         }
     }
 }
@@ -50,14 +50,14 @@ pub(super) async fn load(
     etag: Option<String>,
     age_max: Duration,
 ) -> Outcome {
-    let answer = client.poll(&routes.table(table, etag.as_deref()), age_max).await?;
-    Ok(Found::Table(TableAnswer::read(&answer, etag.is_some())?))
+    let response = client.poll(&routes.table(table, etag.as_deref()), age_max).await?;
+    Ok(Found::Table(TableAnswer::read(&response, etag.is_some())?))
 }
 
 /// Fetches new credentials from the credentials endpoint, or else by loading the table unconditionally.
 pub(super) async fn renew(client: &Client, routes: &Routes, table: &TableName) -> Outcome {
-    if let Some(question) = routes.credentials(table) {
-        match credentials_answer(&client.ask(&question).await?) {
+    if let Some(request) = routes.credentials(table) {
+        match credentials_answer(&client.ask(&request).await?) {
             Ok(credentials) if !credentials.is_empty() => {
                 return Ok(Found::Credentials(credentials));
             }
