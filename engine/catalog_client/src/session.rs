@@ -44,7 +44,6 @@ impl CatalogSession {
         CatalogSession { settings, client, routes: Mutex::default(), clock: self.clock.clone() }
     }
 
-    /// The catalog's settings.
     pub fn settings(&self) -> &CatalogSettings {
         &self.settings
     }

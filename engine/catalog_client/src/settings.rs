@@ -55,7 +55,6 @@ pub struct CatalogSettings {
 /// The proxy of a catalog.
 #[derive(Clone, Debug)]
 pub struct ProxySettings {
-    /// The listen address.
     pub listen: SocketAddr,
     /// How long a response is served without revalidation.
     pub ttl: Duration,
@@ -85,7 +84,6 @@ pub enum ProofSource {
 pub struct OAuth2Settings {
     /// Empty if the secret alone identifies the client.
     pub client_id: String,
-    /// The client secret.
     pub client_secret: Secret,
     /// The scope to request.
     pub scope: String,
@@ -96,7 +94,6 @@ pub struct OAuth2Settings {
 /// The scope and credentials of SigV4 signatures.
 #[derive(Clone, Debug)]
 pub struct SigV4Settings {
-    /// The signing region.
     pub region: String,
     /// The signing name of the service, such as `glue`.
     pub service: String,

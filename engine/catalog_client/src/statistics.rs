@@ -21,7 +21,6 @@ const HEAT_MARK: &str = "-nilas-heat";
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct BlobEntry {
-    /// The blob's type.
     #[serde(rename = "type")]
     pub kind: String,
     /// The IDs of the fields that it describes.

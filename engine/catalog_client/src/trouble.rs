@@ -31,22 +31,13 @@ pub enum Trouble {
     },
     /// The request or its response was interrupted.
     #[error("the request was interrupted: {cause}")]
-    Broken {
-        /// The underlying error.
-        cause: String,
-    },
+    Broken { cause: String },
     /// The response exceeds the size limit.
     #[error("the response is longer than {bytes_max} bytes; raise catalog.answer_bytes_max")]
-    TooLong {
-        /// The limit.
-        bytes_max: usize,
-    },
+    TooLong { bytes_max: usize },
     /// No credentials could be obtained.
     #[error("{NO_CREDENTIALS}: {cause}")]
-    Proof {
-        /// The underlying error.
-        cause: String,
-    },
+    Proof { cause: String },
     /// The catalog returned an error or an unusable response.
     #[error(transparent)]
     Answered(#[from] CatalogError),

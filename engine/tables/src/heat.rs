@@ -54,7 +54,6 @@ pub struct HeatCounts {
     pub dropped: u64,
     /// The ledger's current size.
     pub usage: LedgerUsage,
-    /// Checkpoints that were written.
     pub checkpoints: u64,
     /// Checkpoints that could not be written or read.
     pub checkpoint_failures: u64,
@@ -130,12 +129,10 @@ impl HeatKeeper {
         })
     }
 
-    /// The heat configuration.
     pub fn settings(&self) -> &HeatSettings {
         &self.parts.settings
     }
 
-    /// Returns the current counters.
     pub fn counts(&self) -> HeatCounts {
         HeatCounts { dropped: self.parts.samples.dropped(), ..*lock(&self.counts) }
     }

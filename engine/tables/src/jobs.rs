@@ -29,7 +29,6 @@ const PIN_INTERVAL: Duration = Duration::from_secs(60);
 /// A request to warm data of one table.
 #[derive(Clone, Debug)]
 pub struct WarmOrder {
-    /// The table.
     pub table: TableId,
     /// The snapshot to warm, or `None` for the current one.
     pub snapshot_id: Option<i64>,
@@ -43,17 +42,14 @@ pub enum OrderError {
     /// The table's metadata is not loaded.
     #[error("the metadata of {0} is not loaded: {1}")]
     Unread(String, String),
-    /// No such column.
     #[error("{table} has no column {column:?}; it has {known}")]
     NoColumn {
-        /// The table.
         table: String,
         /// The requested column.
         column: String,
         /// The table's columns, separated by commas.
         known: String,
     },
-    /// No such snapshot.
     #[error("{0} has no snapshot {1}; omit the snapshot ID to use the current one")]
     NoSnapshot(String, i64),
     /// No file is in a matching partition.
@@ -93,15 +89,11 @@ pub struct PrefetchCounts {
 pub struct Job {
     /// The job's ID.
     pub number: u64,
-    /// The table.
     pub table: TableId,
-    /// Why it runs.
     pub cause: Cause,
     /// Whether it ended because its snapshot was superseded.
     pub is_cancelled: bool,
-    /// When it began.
     pub began_at: UnixMillis,
-    /// When it ended.
     pub ended_at: Option<UnixMillis>,
     /// The total number of files.
     pub files: u64,
@@ -213,7 +205,6 @@ impl Jobs {
         Ok(job)
     }
 
-    /// Starts a prefetch.
     pub(super) fn prefetch(&self, table: &TableId, work: Work) -> Result<JobHandle, OrderError> {
         let (jobs, number) = (self.clone(), self.enter(table, Cause::Prefetch, &work)?.number);
         self.known().prefetches.begun += 1;

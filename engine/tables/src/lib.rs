@@ -291,7 +291,6 @@ impl Tables {
         &self.pressure
     }
 
-    /// The warming jobs.
     pub fn jobs(&self) -> &Jobs {
         &self.jobs
     }

@@ -58,9 +58,7 @@ impl From<ReadError> for ReadTrouble {
 /// Which bytes of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
-    /// The whole object.
     Whole,
-    /// A byte range.
     Range(ByteRange),
     /// The last bytes of an object whose size is unknown.
     Last(u64),
@@ -89,7 +87,6 @@ impl Extent {
 /// The parameters of one read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// The bytes to read.
     pub extent: Extent,
     /// The offset from which the object is cached as planning metadata, whatever its name.
     pub tail_start: Option<u64>,
@@ -103,7 +100,6 @@ impl Piece {
         Piece { extent: Extent::Whole, tail_start: Some(0), gives_bytes: true };
 }
 
-/// Reads objects.
 pub struct Reader {
     port: ReadPort,
     places: Locations,

@@ -24,7 +24,6 @@ pub const FAILURES_SHOWN_MAX: usize = 16;
 /// A table of a catalog.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TableId {
-    /// The catalog's name.
     pub catalog: Arc<str>,
     /// The table's name within the catalog.
     pub name: TableName,
@@ -43,7 +42,6 @@ impl std::fmt::Display for TableId {
 }
 
 impl TableId {
-    /// Creates the ID of a table in `catalog`.
     pub fn of(catalog: &Arc<str>, table: &TableName) -> TableId {
         TableId { catalog: Arc::clone(catalog), name: table.clone() }
     }
@@ -125,7 +123,6 @@ pub struct RegisteredTable {
     pub memory_bytes: u64,
     /// When `state` was loaded.
     pub read_at: Option<UnixMillis>,
-    /// How far it has been warmed.
     pub warmth: Warmth,
     /// The vector indexes in its latest statistics file.
     pub vector_indexes: Vec<VectorIndex>,

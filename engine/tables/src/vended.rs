@@ -22,7 +22,6 @@ pub struct VendedKeyUpdater {
 }
 
 impl VendedKeyUpdater {
-    /// Creates an updater that writes to `keys`.
     pub fn new(places: Locations, keys: VendedKeys) -> VendedKeyUpdater {
         VendedKeyUpdater { places, keys, folders: HashMap::default() }
     }

@@ -83,7 +83,6 @@ impl WarmedTable {
     }
 }
 
-/// Warms tables.
 pub(super) struct Warmer {
     pub(super) registry: Registry,
     pub(super) footers: Footers,

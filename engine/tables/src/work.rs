@@ -45,7 +45,6 @@ pub(super) enum Want {
     Hot(Arc<Demand>, f64),
 }
 
-/// A file to read.
 pub(super) struct WorkFile {
     file: ParquetFile,
     has_columns: bool,
@@ -134,7 +133,7 @@ pub(super) struct Work {
 pub(super) enum Progress {
     /// A further `bytes` have been cached, and `origin_bytes` were requested from the origin.
     Read { bytes: u64, origin_bytes: u64 },
-    /// A file is done.
+    /// All selected ranges of a file have been read.
     Done,
     /// All or part of a file exceeds the budget.
     LeftOut,

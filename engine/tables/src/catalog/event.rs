@@ -13,23 +13,15 @@ pub enum CatalogEvent {
     TableSeen(Box<TableSeen>),
     /// New credentials for a table whose metadata is the same.
     CredentialsRenewed {
-        /// The catalog's name.
         catalog: Arc<str>,
-        /// The table.
         table: TableName,
         /// All current vended credentials of the table.
         credentials: StorageCredentials,
     },
     /// A previously loaded table no longer exists.
-    TableGone {
-        /// The catalog's name.
-        catalog: Arc<str>,
-        /// The table.
-        table: TableName,
-    },
+    TableGone { catalog: Arc<str>, table: TableName },
     /// A request failed. The last known state remains in effect.
     CatalogTrouble {
-        /// The catalog's name.
         catalog: Arc<str>,
         /// The table, if the request was for one.
         table: Option<TableName>,
@@ -41,11 +33,8 @@ pub enum CatalogEvent {
 /// A table as the catalog returned it.
 #[derive(Clone, Debug)]
 pub struct TableSeen {
-    /// The catalog's name.
     pub catalog: Arc<str>,
-    /// The table.
     pub table: TableName,
-    /// The response's ETag.
     pub etag: Option<String>,
     /// The location of the metadata file, exactly as the catalog stated it.
     pub metadata_location: Option<String>,

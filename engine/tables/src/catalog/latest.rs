@@ -14,7 +14,6 @@ use super::event::{CatalogEvent, TableSeen};
 /// A summary of the catalog's latest response for a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableFacts {
-    /// The response's ETag.
     pub etag: Option<String>,
     /// The location of the metadata file.
     pub metadata_location: Option<String>,

@@ -56,7 +56,6 @@ pub struct ProxyContext {
     pub issuer: SessionIssuer,
     /// Which locations the S3 port serves.
     pub places: Locations,
-    /// The node's clock.
     pub clock: Clock,
     /// What commits wait for, if writes may be acknowledged before the origin has them.
     pub barrier: Option<CommitBarrier>,

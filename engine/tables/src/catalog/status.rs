@@ -17,7 +17,6 @@ use super::trouble::is_login_failure;
 pub enum CatalogCount {
     /// Requests to the catalog, excluding token requests.
     Requests,
-    /// Requests for tokens.
     TokenRequests,
     /// Polls of a table.
     Polls,
@@ -94,7 +93,6 @@ pub struct TableStatus {
 /// The status of a catalog at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct CatalogSnapshot {
-    /// The catalog's name.
     pub name: Arc<str>,
     /// The catalog's base URL.
     pub url: Arc<str>,
@@ -119,7 +117,6 @@ pub struct CatalogSnapshot {
 }
 
 impl CatalogSnapshot {
-    /// Returns one counter.
     pub fn count(&self, what: CatalogCount) -> u64 {
         self.counts[what as usize]
     }

@@ -1,4 +1,5 @@
-//! A dataset against a model of the cache, in which a prefetch arrives at once.
+//! Tests a dataset's prefetch plans against a model of the cache, in which a prefetch completes
+//! immediately. The tests count the reads that wait for the origin and the chunks that go unread.
 
 use std::time::Duration;
 

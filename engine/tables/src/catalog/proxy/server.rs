@@ -37,9 +37,7 @@ const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A running catalog proxy.
 pub struct ProxyServer {
-    /// The catalog's name.
     pub catalog: String,
-    /// The listen address.
     pub address: SocketAddr,
     slots: Arc<Semaphore>,
     draining: watch::Sender<()>,
@@ -80,7 +78,6 @@ impl ProxyServer {
         self.draining.send_replace(());
     }
 
-    /// Connections that are open.
     pub fn connections(&self) -> u64 {
         (CONNECTIONS_MAX - self.slots.available_permits()) as u64
     }
