@@ -31,12 +31,12 @@ use persist::Persist;
 use replica::Replicas;
 use written::WrittenTable;
 
-/// What a shard knows of the objects whose home it is.
+/// A shard's state for the objects whose home it is.
 pub struct HomeState {
     pub mappings: RefCell<MappingTable>,
     /// Origin requests for mappings, and the reads that wait for the responses.
     pub flights: RefCell<HashMap<Arc<ObjectName>, Rc<Flight>>>,
-    /// The bodies of writes, while the origin is asked about them.
+    /// The bodies of recent writes, while their headers are fetched from the origin.
     pub(crate) written: RefCell<WrittenTable>,
     /// Which objects are being read from front to back.
     pub(crate) sequential_reads: RefCell<SequentialReads>,

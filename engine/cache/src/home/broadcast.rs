@@ -1,4 +1,4 @@
-//! Tells the other members about this node's writes and purges. Without a cluster, nothing here has an effect.
+//! Announces this node's writes and purges to the other members. Without a cluster, nothing here has an effect.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::shard::Shard;
 
 /// Bytes of keys in one event, so that it fits into a frame. A bulk delete may need several.
 const EVENT_KEY_BYTES_MAX: usize = 64 << 10;
-/// What a key takes in an event beside its text.
+/// A key's size in an event, in addition to its text.
 const KEY_OVERHEAD_BYTES: usize = 8;
 /// How long a purge waits for the members at least. They must make it durable.
 const PURGE_TIME_MIN: Duration = Duration::from_secs(5);
@@ -54,7 +54,7 @@ pub fn end(shard: &Shard, write: WriteId, stage: Stage) {
     }
 }
 
-/// Has all members purge. Returns the names of those that did not confirm it.
+/// Sends a purge to all members. Returns the names of those that did not confirm it.
 pub async fn purge(shard: &Shard, what: &Purge) -> Vec<String> {
     let (cluster, clock) = (&shard.member().shared, shard.reactor.clock());
     let key_bytes = match &what.scope {

@@ -1,8 +1,9 @@
-//! What a write does to the cache: the key's home forgets the mapping and bumps the write epoch,
-//! before the write is relayed and again before it is answered. Blocks need nothing: they are found
-//! under their version only. A write of unknown outcome is held as well; see `hold`. Where mappings
-//! outlive the node, the home has it on the disk that a write begins before it is; see `persist`.
-//! In a cluster, `broadcast` tells the other nodes.
+//! Invalidates the cache for writes.
+//!
+//! The key's home shard drops the mapping and increments the write epoch before the write is relayed, and again before
+//! the client gets the response. Blocks need no invalidation, because they are found only under their version. A write
+//! with an unknown outcome also holds its keys; see `hold`. With a cache device, the home shard journals the start of
+//! the write first; see `persist`. In a cluster, `broadcast` notifies the other nodes.
 
 use std::rc::Rc;
 
@@ -22,11 +23,9 @@ use crate::shard::Shard;
 /// What a relayed request may have changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Touched<'a> {
-    /// Nothing.
     Nothing,
-    /// One object.
     Key(NameRef<'a>),
-    /// The objects of a bucket with these keys.
+    /// These keys of a bucket.
     Keys(&'a str, Vec<String>),
     /// Any object of a bucket.
     Bucket(&'a str),
@@ -42,49 +41,47 @@ impl nilas_service::access::KeysInBody for Touched<'_> {
     }
 }
 
-/// A relayed request, as far as it may change anything.
+/// A relayed request and the objects that it may change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write<'a> {
-    /// Which: its request's id.
+    /// The request's ID.
     pub id: WriteId,
-    /// What it may have changed.
     pub touched: Touched<'a>,
 }
 
 impl Write<'_> {
-    /// One that changes nothing.
+    /// A request that changes nothing.
     pub const NONE: Write<'static> = Write { id: WriteId(0), touched: Touched::Nothing };
 
-    /// Whether it changes nothing.
     pub fn is_none(&self) -> bool {
         self.touched == Touched::Nothing
     }
 }
 
-/// Tells whoever must know that a write is about to be relayed, and waits until they do. Gives the
-/// moment after that of a single key.
+/// Invalidates the affected keys, journals the start of the write, and announces it to the cluster. For a single key,
+/// returns its moment after the invalidation.
 ///
 /// # Errors
-/// Where a home cannot have it on its disk: the write must not be relayed.
+/// If a home shard cannot journal the start. The write must not be relayed.
 pub async fn begin(shard: &Rc<Shard>, write: &Write<'_>) -> Result<Option<Moment>, NotDurable> {
     let (moment, is_refused) = tell(shard, write, Stage::Begins, Lane::Journal).await;
     if !is_refused {
         broadcast::begin(shard, write).await;
         return Ok(moment);
     }
-    // Those who know of it are not to wait for its end.
+    // Shards that have recorded the start must not wait for an end.
     end(shard, write, Stage::Settled).await;
     Err(NotDurable)
 }
 
-/// Tells whoever must know what is known of a write now, and waits until they do.
+/// Reports a write's stage to the affected home shards, waits for them, and announces an end to the cluster.
 pub async fn announce(shard: &Rc<Shard>, write: &Write<'_>, stage: Stage) {
     tell(shard, write, stage, Lane::Journal).await;
     broadcast::end(shard, write.id, stage);
 }
 
-/// The same for a write that has begun. Its homes need no device for that, so it does not queue behind the writes that
-/// wait for one. Until they know, they would serve what was read during the write.
+/// As [`announce`], for a write that has begun. Its home shards need no device for that, so the call does not queue
+/// behind writes that wait for one. Until it arrives, they would serve what was read during the write.
 pub(crate) async fn end(shard: &Rc<Shard>, write: &Write<'_>, stage: Stage) {
     tell(shard, write, stage, Lane::Immediate).await;
     broadcast::end(shard, write.id, stage);
@@ -122,15 +119,15 @@ async fn tell(
     }
 }
 
-/// Tells the home that the origin has refused an object to an identity.
+/// Reports to the home shard that the origin has denied an identity access to an object.
 pub async fn refuse(shard: &Rc<Shard>, name: NameRef<'_>, identity: IdentityId) {
     let home = shard.geometry.home(shard.geometry.home_hash(name));
     let name = NameCall { bucket: name.bucket.to_owned(), key: name.key.to_owned() };
     shard.call(home, Box::new(Call::Refuse(name, identity))).await;
 }
 
-/// One call for all the keys of one home, and to all homes at once: each may have to wait for its disk.
-/// Says whether one refuses the write.
+/// Sends one call per home shard, concurrently, because each may wait for its disk. Returns whether any refuses the
+/// write.
 async fn tell_homes(
     shard: &Rc<Shard>,
     (bucket, keys): (&str, &[String]),
@@ -152,7 +149,7 @@ async fn tell_homes(
     told.iter().any(|call| matches!(&**call, Call::InvalidateKeys(keys, _) if keys.is_refused))
 }
 
-/// Answers [`Call::InvalidateKeys`]: at once, or when it is on the disk what must be.
+/// Handles [`Call::InvalidateKeys`]. Replies once any required journal entries are durable.
 pub fn serve_keys(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::InvalidateKeys(keys, stage) = &mut *delivered else { return };
     let (stage, write) = (*stage, keys.write);
@@ -163,7 +160,7 @@ pub fn serve_keys(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     if stage == Stage::Begins {
         return begin_here(shard, write, Written::Keys(hashes), delivered);
     }
-    // One that did not begin as a write has shown that the keys are not to be had.
+    // An invalidation without an open write means that the objects were found to be gone.
     if !end_here(persist, write, stage) && persist.must_know_gone(&hashes) {
         let (shard, told) = (Rc::clone(shard), delivered);
         return Rc::clone(&shard).spawn(async move {
@@ -176,7 +173,7 @@ pub fn serve_keys(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     delivered.reply();
 }
 
-/// Answers [`Call::InvalidateBucket`], in the same way.
+/// Handles [`Call::InvalidateBucket`]. Replies once any required journal entries are durable.
 pub fn serve_bucket(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::InvalidateBucket(call, stage) = &*delivered else { return };
     let (stage, write) = (*stage, call.write);
@@ -199,7 +196,7 @@ fn begin_here(shard: &Rc<Shard>, id: WriteId, written: Written, mut delivered: D
     shard.spawn(async move {
         let Some(persist) = &waiting.home.persist else { return };
         let is_refused = persist.have_begun(id).await.is_err();
-        // Once more: the write is relayed from now on, and what was asked during the wait was asked before it.
+        // Invalidate again: origin requests that were sent during the wait precede the write.
         match &mut *delivered {
             Call::InvalidateKeys(keys, stage) => {
                 keys_here(&waiting, keys, *stage);
@@ -215,7 +212,7 @@ fn begin_here(shard: &Rc<Shard>, id: WriteId, written: Written, mut delivered: D
     });
 }
 
-/// Says whether the write was under way, or still is.
+/// Journals the end of a write, if `stage` is one. Returns whether the write was or still is open.
 fn end_here(persist: &Persist, write: WriteId, stage: Stage) -> bool {
     match stage {
         Stage::Begins | Stage::GoesOn => true,
@@ -224,7 +221,7 @@ fn end_here(persist: &Persist, write: WriteId, stage: Stage) -> bool {
     }
 }
 
-/// The home's part for keys.
+/// Invalidates keys on their home shard, and holds them if the write's outcome is unknown.
 fn keys_here(shard: &Shard, keys: &mut KeysCall, stage: Stage) {
     for key in &keys.keys {
         let name = NameRef { bucket: &keys.bucket, key };
@@ -236,12 +233,12 @@ fn keys_here(shard: &Shard, keys: &mut KeysCall, stage: Stage) {
     }
 }
 
-/// The home's part for a key.
+/// Invalidates a key on its home shard.
 pub fn key_here(shard: &Shard, bucket: &str, key: &str) {
     let name = NameRef { bucket, key };
     shard.home.epochs.borrow_mut_for_dropped_key().bump_key(shard.geometry.home_hash(name));
     forget(shard, name);
-    // Who asks from now on must not join a question that was sent before the write.
+    // Later readers must not join an origin request that was sent before the write.
     shard.home.flights.borrow_mut().remove(&name);
 }
 
@@ -258,7 +255,7 @@ fn hold_key(shard: &Shard, name: NameRef<'_>) {
     }
 }
 
-/// Every shard's part for a bucket.
+/// Invalidates a bucket on this shard, and holds it if the write's outcome is unknown.
 fn bucket_here(shard: &Shard, bucket: &str, stage: Stage) {
     all_of_bucket_here(shard, bucket);
     if stage == Stage::Unknown {
@@ -274,8 +271,7 @@ pub(super) fn all_of_bucket_here(shard: &Shard, bucket: &str) {
     shard.home.flights.borrow_mut().retain(|name, _| &*name.bucket != bucket);
 }
 
-/// Answers [`Call::Forget`], at the home: a version has gone, and its mapping is void, unless a newer
-/// one took its place.
+/// Handles [`Call::Forget`]: drops the mapping of a version that is gone, unless another version has replaced it.
 pub fn serve_forget(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Forget(gone) = &*delivered else { return };
     let name = gone.name.as_ref().as_ref();
@@ -288,7 +284,7 @@ pub fn serve_forget(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     reply_when_gone(shard, (!is_newer_known).then_some(gone.home_hash), delivered);
 }
 
-/// Answers [`Call::Refuse`], at the home: others may still be shown the object.
+/// Handles [`Call::Refuse`]. Other identities may stay authorised.
 pub fn serve_refuse(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Refuse(name, identity) = &*delivered else { return };
     let name = NameRef { bucket: &name.bucket, key: &name.key };
@@ -313,15 +309,15 @@ fn reply_when_gone(shard: &Rc<Shard>, gone: Option<HomeHash>, delivered: Deliver
     });
 }
 
-/// The home's part when an object that was forgotten is not to be believed at the next start either.
+/// Journals that a mapping was dropped, so that a restart does not restore it.
 pub async fn gone_here(shard: &Shard, hash: HomeHash) {
     if let Some(persist) = shard.home.persist.as_ref().filter(|it| it.must_know_gone(&[hash])) {
         persist.gone(&[hash]).await;
     }
 }
 
-/// The home's part when the origin refuses an object to an identity: others may still be shown it.
-/// Says whether nobody is any more.
+/// Withdraws the authorisation of an identity that the origin has denied. Drops the mapping and returns true if no
+/// other identity may still be authorised.
 pub fn refuse_here(shard: &Shard, name: NameRef<'_>, identity: IdentityId) -> bool {
     let is_unshared =
         || shard.home.mappings.borrow_mut().peek(name).is_some_and(|it| it.is_vended_only);
@@ -333,8 +329,7 @@ pub fn refuse_here(shard: &Shard, name: NameRef<'_>, identity: IdentityId) -> bo
     !is_left
 }
 
-/// The home's part when the origin refuses to show an object, or has it no more: nothing that was
-/// known of it is to be served.
+/// Drops an object's mapping, for example because the origin has denied access or no longer has the object.
 pub fn forget(shard: &Shard, name: NameRef<'_>) {
     if shard.home.mappings.borrow_mut().forget(name) {
         shard.counters.mappings_invalidated(1);

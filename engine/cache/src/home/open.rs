@@ -1,8 +1,9 @@
-//! The home's story: which version of an object is current, and what of it is at hand?
-//! From the mapping while it is authoritative, else from the origin, one question however many ask.
-//! How the question is put is `plan`; whether a folder is a table's, `table`; where the bytes of the
-//! answer go, `spread`; which of an object's end is planning metadata, `tail`. In a cluster, `peer` comes before the
-//! origin. `install` records the result.
+//! Opens an object on its home shard: resolves the current version, and returns its first bytes if they are cached.
+//!
+//! A fresh mapping is used at once. Otherwise concurrent readers share one origin request, a [`Flight`]. `plan` builds
+//! the request, and in a cluster `peer` tries other nodes first. `spread` distributes the response body to the block
+//! owners, and `install` records the mapping. `table` detects table folders, and `tail` tracks which part of a file's
+//! end is planning metadata.
 
 mod ahead;
 pub(crate) mod by_table;
@@ -61,10 +62,10 @@ use peer::{Asked, PeerLease};
 use plan::Plan;
 use tail::Tails;
 
-/// One question to the origin, and who waits for its answer. Its task answers them all, also after
-/// a write has taken it out of the table, so that later readers ask anew.
+/// One origin request and the readers that wait for it. Its task replies to all of them, even after a write has removed
+/// the flight from the table so that later readers send a new request.
 pub struct Flight {
-    /// As whom the origin is asked: what it shows to one it need not show to another.
+    /// The identity of the request. The origin may allow one identity and deny another.
     signer: Signer,
     waiters: RefCell<Vec<Delivered<Call>>>,
     purpose: Purpose,
@@ -79,7 +80,7 @@ pub struct Flight {
 enum Purpose {
     /// A reader waits for it.
     Read,
-    /// The object was just written. Readers that join it ask again if it fails.
+    /// The object was just written. Readers that join the flight send their own request if it fails.
     AfterWrite,
     /// The mapping is about to expire.
     Refresh,
@@ -99,7 +100,7 @@ impl Flight {
     }
 }
 
-/// Answers [`Call::Open`].
+/// Handles [`Call::Open`].
 pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Open(call) = &mut *delivered else { return };
     let name = NameRef { bucket: &call.name.bucket, key: &call.name.key };
@@ -116,7 +117,7 @@ pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     }
 }
 
-/// The current version by what is at hand, if that is authoritative and enough.
+/// Opens an object from its cached mapping, if that is fresh and sufficient for the request.
 pub fn find(
     shard: &Rc<Shard>,
     name: NameRef<'_>,
@@ -164,12 +165,12 @@ fn first_bytes(shard: &Shard, mapping: &Arc<Mapping>, want: &OpenWant, signer: &
     }
 }
 
-/// Joins the question that is under way for this name, or asks one.
+/// Joins the origin request in flight for this name, or starts one.
 fn board(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     join_flight(shard, delivered);
 }
 
-/// The same, and returns the flight.
+/// Joins or starts an origin request for this name, and returns its flight.
 fn join_flight(shard: &Rc<Shard>, delivered: Delivered<Call>) -> Option<Rc<Flight>> {
     let Call::Open(call) = &*delivered else { return None };
     let name = NameRef { bucket: &call.name.bucket, key: &call.name.key };
@@ -194,8 +195,8 @@ fn join_flight(shard: &Rc<Shard>, delivered: Delivered<Call>) -> Option<Rc<Fligh
     Some(flight)
 }
 
-/// A question that nobody waits for yet: what a reader is to be told of an object that was just
-/// written. Whoever wants to know before it is answered joins it.
+/// Prepares a HEAD for an object that was just written, before any reader waits for it. Readers that arrive before the
+/// response join the flight. The caller must run the returned future.
 pub fn ask_beforehand(
     shard: &Rc<Shard>,
     name: &Arc<ObjectName>,
@@ -210,17 +211,17 @@ pub fn ask_beforehand(
     (asked, fly(Rc::clone(shard), flight, Arc::clone(name), want))
 }
 
-/// A question that was asked beforehand.
+/// A flight that [`ask_beforehand`] started.
 pub struct Beforehand(Rc<Flight>);
 
-/// Lets those go who wait for this question: each asks for itself, or waits for what a later write has had asked.
+/// Releases a flight's waiters. Each starts its own request, or joins that of a later write.
 pub fn let_go(shard: &Rc<Shard>, name: &ObjectName, asked: &Beforehand) {
     let Beforehand(flight) = asked;
     unlist(shard, name, flight);
     flight.waiters.take().into_iter().for_each(|waiter| board(shard, waiter));
 }
 
-/// Nobody joins this question any more; another of the same name stays.
+/// Stops readers from joining this flight. A newer flight for the same name is unaffected.
 fn unlist(shard: &Shard, name: &ObjectName, flight: &Rc<Flight>) {
     let mut flights = shard.home.flights.borrow_mut();
     if flights.get(&name.as_ref()).is_some_and(|listed| Rc::ptr_eq(listed, flight)) {
@@ -228,8 +229,8 @@ fn unlist(shard: &Shard, name: &ObjectName, flight: &Rc<Flight>) {
     }
 }
 
-/// Whether readers may share one question. Not while a write of unknown outcome may happen at any
-/// time: each is told what is so after it asked.
+/// Whether readers may share one origin request. While a write with an unknown outcome may still take effect, each
+/// reader needs a request that was sent after its own arrived.
 fn may_share(shard: &Shard, name: NameRef<'_>) -> bool {
     shard.home.judge.borrow().may_share(name)
         && !shard.is_held(name, shard.geometry.home_hash(name))
@@ -239,7 +240,7 @@ async fn fly(shard: Rc<Shard>, flight: Rc<Flight>, name: Arc<ObjectName>, want: 
     let outcome = flight.ticket.clone().scope(pin!(ask(&shard, &name, want, &flight))).await;
     unlist(&shard, &name, &flight);
     match outcome {
-        // A question that was not theirs is not to be their failure.
+        // The waiters did not send this request, so they retry instead of failing.
         Outcome::Failed(_) if flight.purpose == Purpose::AfterWrite => {
             flight.waiters.take().into_iter().for_each(|waiter| board(&shard, waiter));
         }
@@ -253,9 +254,9 @@ async fn fly(shard: Rc<Shard>, flight: Rc<Flight>, name: Arc<ObjectName>, want: 
 
 #[expect(clippy::large_enum_variant, reason = "it is returned once, and never stored")]
 enum Outcome {
-    /// The version, and from where bytes of it came along, if any did.
+    /// The current version, and the source of the bytes that came with it, if any.
     Current(Arc<Mapping>, Option<FillSource>),
-    /// The version at hand, for want of a word of the origin's; as it is, without what it lacks.
+    /// The cached version, because the origin is unavailable. It is served even if it lacks checksums.
     AtHand(Arc<Mapping>),
     PassOn(OriginAnswer),
     /// An error with this status, which each client has to get from the origin for its own request.
@@ -264,8 +265,8 @@ enum Outcome {
     Failed(OriginError),
 }
 
-/// Answers all who waited. Only the first may be given the origin's own answer; what it says was
-/// said to that request, so the others relay theirs.
+/// Replies to all waiters. Only the first may get the origin's own response, which is specific to its request; the
+/// others relay theirs.
 fn land(shard: &Rc<Shard>, waiters: Vec<Delivered<Call>>, outcome: Outcome) {
     let is_at_hand = matches!(outcome, Outcome::AtHand(_));
     let mut outcome = Some(outcome);
@@ -284,7 +285,7 @@ fn land(shard: &Rc<Shard>, waiters: Vec<Delivered<Call>>, outcome: Outcome) {
                 board(shard, delivered);
                 continue;
             }
-            // The peer would take it for confirmed.
+            // The peer would treat the mapping as revalidated.
             Some(_) if is_at_hand && call.want.requester == Requester::DoubtingPeer => {
                 call.answer = OpenAnswer::Relay;
             }
@@ -313,8 +314,8 @@ fn land(shard: &Rc<Shard>, waiters: Vec<Delivered<Call>>, outcome: Outcome) {
     }
 }
 
-/// An answer is passed on to the first who waited; that there was none holds for all. The node's own reads cannot
-/// be relayed, so they all get the status, which says whether to try again later.
+/// The first waiter gets the origin's response, while a failure to get one applies to all. The node's own reads cannot
+/// be relayed, so they all get the status, which shows whether to retry later.
 fn first_or_relay(outcome: &mut Option<Outcome>, is_own: bool) -> OpenAnswer {
     match outcome {
         Some(Outcome::Failed(error)) => OpenAnswer::Failed(error.clone()),
@@ -332,7 +333,7 @@ fn first_or_relay(outcome: &mut Option<Outcome>, is_own: bool) -> OpenAnswer {
     }
 }
 
-/// Asks the origin, and installs what it proves.
+/// Requests the object's mapping, and installs it if the response proves a version.
 async fn ask(
     shard: &Rc<Shard>,
     name: &Arc<ObjectName>,
@@ -387,7 +388,7 @@ async fn ask(
     put_question(shard, asking, plan, known).await
 }
 
-/// Asks other nodes first, and for new headers if a write may have gone unnoticed.
+/// Tries other nodes before the origin, and requests new headers if a write may have gone unnoticed.
 async fn ask_in_cluster(
     shard: &Rc<Shard>,
     mut asking: Asking<'_>,
@@ -396,7 +397,7 @@ async fn ask_in_cluster(
 ) -> Outcome {
     let Asking { name, want, .. } = asking;
     if let Some(known) = &known {
-        // A mapping that is rebuilt must find the blocks of the known one, which was learnt after any purge of the key.
+        // A rebuilt mapping must find the blocks of the known one, which was fetched after any purge of the key.
         // Without an ETag, `untagged` decides whether it may.
         let has_etag = &*known.etag != EMPTY_ETAG;
         if has_etag {
@@ -431,13 +432,13 @@ fn may_be_on_device(shard: &Shard, name: &ObjectName) -> bool {
         && shard.home.judge.borrow().mutability(name.as_ref()) != Mutability::Immutable
 }
 
-/// Whom a question is about, when it was sent, and as whom the origin is asked.
+/// The context of a request for a mapping: the object, its moment when the request was sent, and the identity.
 #[derive(Clone, Copy)]
 struct Asking<'a> {
     name: &'a Arc<ObjectName>,
     hash: HomeHash,
     moment: Moment,
-    /// The era of the version that it learns.
+    /// The era of the resulting version.
     era: Era,
     signer: &'a Signer,
     tails: Tails,
@@ -449,7 +450,7 @@ struct Asking<'a> {
     is_doubted: bool,
     /// Set once the owner node has provided the mapping.
     lease: Option<PeerLease>,
-    /// What a write has just brought, of which only the facts are asked for.
+    /// The body of a write that has just completed, so that only the headers are requested.
     written: Option<&'a Written>,
 }
 
@@ -495,7 +496,7 @@ async fn conclude(
         (Ok(Reply::Unchanged), None) => Outcome::Relay,
         (Ok(Reply::Other(answer)), known) => {
             note_refusal(shard, asking, &answer).await;
-            // An error that does not depend on how the question was put is the client's answer too.
+            // An error that does not depend on the form of the request also applies to the client's request.
             let is_general = matches!(answer.status, 403 | 404 | 429 | 500..)
                 || answer.error_code().is_some_and(is_token_error);
             if plan.is_as_asked && is_general {
@@ -531,7 +532,7 @@ async fn take_in(shard: &Rc<Shard>, asking: Asking<'_>, proven: Proven) -> Outco
         None => (range, body),
     };
     let source = asking.lease.map_or(FillSource::Origin, |lease| lease.source);
-    // Offered before anybody finds the version: who did would fetch what is on its way.
+    // Offer the bytes before the mapping is installed. Otherwise a reader would fetch bytes that are already in flight.
     spread::spread(shard, &mapping, asking.signer, bytes, (source, uses)).await;
     if let Some(written) = asking.written {
         written.check_kept(shard, &mapping).await;

@@ -1,9 +1,19 @@
-//! What of a shard's knowledge outlives it: the mappings of immutable objects, that writes have begun,
-//! and what was purged, as entries of the shard's journal. An entry is soon on the disk; before a write
-//! is relayed to a key that has a mapping there, or may have, it is durable that it begins, so that no
-//! mapping rises again that the write has made untrue. Begin here; then `recover` for the start,
-//! `checkpoint` for what keeps the journal short, `entry` and `outline` for what it says, `mirror` for
-//! its copies on several devices, `reshard` for a change of the shard count.
+//! The journal, which lets a shard's cache survive a restart. It records the mappings of immutable objects, the start
+//! and end of writes, and purges.
+//!
+//! Mappings are appended without waiting, because losing one only costs an origin request. But recovery must never
+//! restore a mapping that a write has made stale. So before a write is relayed to a key that may have a journaled
+//! mapping, the start of the write must be durable. A Bloom filter (`kept`) tracks those keys, because an exact set has
+//! no bound.
+//!
+//! Log order decides which entry of a key is current. Sequence numbers would have to be kept for deleted keys.
+//! Tombstones hold hashes, and a collision costs one origin request.
+//!
+//! A write is refused only if the journal can be neither written nor voided. Refusing more would turn a failing disk
+//! into an outage, and refusing less could bring back an old version.
+//!
+//! `entry` defines the format and `outline` its meaning. `recover` runs at startup, `checkpoint` keeps the journal
+//! short, `mirror` copies it to several devices, and `reshard` handles a change of the shard count.
 
 pub mod checkpoint;
 mod entry;
@@ -48,15 +58,14 @@ use writes::OpenWrites;
 
 /// How long a write waits for the disk, or for the journal to be read, before it is refused.
 const DURABLE_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Keys of which something is learnt before the journal is read, at most: more, and none of its mappings
-/// is believed.
+/// Keys that may be superseded before the journal has been read. Beyond that, all recovered mappings are discarded.
 const OVERTAKEN_MAX: usize = 1 << 16;
 /// Mappings that wait for room in the journal's queue, at most. Beyond that the oldest wait for the next checkpoint.
 const DEFERRED_MAX: usize = 4096;
-/// Purges that an era has room for before the next node's may begin: in one millisecond of wall time.
+/// Eras per millisecond of wall time. A run's first era comes from the clock, so it follows those of earlier runs.
 const PURGES_A_MILLISECOND: u64 = 1 << 20;
 
-/// It cannot be made durable, and what is on the disk cannot be taken back either.
+/// An entry could not be made durable, and the journal could not be voided either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "The node cannot write to its cache device, so it cannot invalidate the cached state that \
@@ -65,22 +74,22 @@ const PURGES_A_MILLISECOND: u64 = 1 << 20;
 )]
 pub struct NotDurable;
 
-/// The door of one shard to its journal.
+/// One shard's interface to its journal.
 pub struct Persist {
     reactor: Reactor,
-    /// Set when it was read and everything is known that it takes back.
+    /// Set after the first pass of recovery, when all invalidations are known.
     pub journal: OnceCell<Mirror>,
     /// The outcome of recovery, once it has finished.
     pub recovered: Cell<Option<Recovered>>,
-    /// Entries that it held.
+    /// The number of entries that recovery read.
     replayed: Cell<u64>,
     is_damaged: Cell<bool>,
     /// Whether recovery ends by copying the mappings to a device that lacks them.
     is_copying: Cell<bool>,
     is_known: Notify,
-    /// What it said, while its mappings are being installed.
+    /// The result of the first pass, while the second installs the mappings.
     pub outline: RefCell<Option<Outline>>,
-    /// Of which something was learnt before that.
+    /// Hashes of the keys that were fetched or dropped before the first pass ended.
     overtaken: RefCell<HashSet<u64>>,
     /// The keys that may have a mapping in the journal.
     pub kept: RefCell<KeptKeys>,
@@ -92,16 +101,15 @@ pub struct Persist {
     kept_bytes: Cell<u64>,
     /// Counts the checkpoints, from one.
     checkpoint: Cell<CheckpointNumber>,
-    /// Whether one is due for what the journal holds, not for its length.
+    /// Whether a checkpoint is needed because of the journal's content, regardless of its length.
     wants_checkpoint: Cell<bool>,
-    /// Until when keys are held that were held in the journal at the start: then one is due, too.
+    /// When the recovered holds expire. A checkpoint is due then, to remove them.
     holds_until: Cell<Option<Monotonic>>,
-    /// How often it was not waited for any longer.
+    /// The number of waits for the journal that timed out.
     timeouts: Cell<u64>,
 }
 
-/// Whose entries a journal holds: of this origin, placed in this way, in these words. Others are not
-/// understood, and forgotten.
+/// A digest of the origin, the shard count and the entry format. A journal with another owner is discarded.
 pub fn owner(geometry: &Geometry) -> Digest16 {
     let mut hash = Sha256::new();
     hash.update(geometry.origin_id);
@@ -112,21 +120,21 @@ pub fn owner(geometry: &Geometry) -> Digest16 {
     owner
 }
 
-/// What of the memory for mappings is for the mappings themselves.
+/// The part of the mapping budget that remains after the Bloom filter's share.
 pub fn mapping_bytes(persist: Option<&Persist>, budget_bytes: u64) -> u64 {
     let kept_bytes = persist.map_or(0, |_| KeptKeys::bytes_max(budget_bytes));
     budget_bytes.saturating_sub(kept_bytes)
 }
 
-/// The purges that a shard begins with. Where it does not know yet which there were before it, it is in
-/// an era that no other run of the node has, so that no block of theirs is found.
+/// A shard's initial purge log. Until the journal has been read, the shard uses an era that no other run has used, so
+/// that it finds no blocks that may have been purged.
 pub fn purges(persist: Option<&Persist>) -> PurgeLog {
     let Some(persist) = persist else { return PurgeLog::default() };
     let wall_ms = persist.reactor.clock().wall().0;
     PurgeLog::beginning_at(Era(wall_ms.saturating_mul(PURGES_A_MILLISECOND).max(1)))
 }
 
-/// Keeps what is known of an immutable object, where that is not done already.
+/// Journals the mapping of an immutable object, unless it is journaled already. Defers it if the queue is full.
 pub fn keep(shard: &Shard, known: &mut Known) {
     if let Some(persist) = &shard.home.persist
         && !persist.keep(shard, known)
@@ -140,7 +148,7 @@ pub fn keep(shard: &Shard, known: &mut Known) {
     }
 }
 
-/// Waits until everything that was to be kept is durable, for a clean stop.
+/// Waits until all pending mappings are durable, for a clean shutdown.
 pub async fn flush(shard: &Shard) {
     if let Some(persist) = &shard.home.persist {
         persist.known().await;
@@ -152,11 +160,11 @@ pub async fn flush(shard: &Shard) {
     }
 }
 
-/// How often is looked whether all mappings are back.
+/// How often to poll for the end of recovery.
 const TAKEN_BACK_LOOK: Duration = Duration::from_millis(10);
 
 impl Persist {
-    /// One whose journal is not read yet; see [`recover`].
+    /// The journal is unavailable until [`recover`] has read it.
     pub fn new(reactor: &Reactor, mapping_bytes: u64) -> Persist {
         Persist {
             reactor: reactor.clone(),
@@ -179,8 +187,7 @@ impl Persist {
         }
     }
 
-    /// Waits until it is known what the journal takes back, and says what it was worth. Its mappings
-    /// follow one by one.
+    /// Waits for the first pass of recovery, and returns its outcome. The mappings are installed afterwards.
     pub async fn known(&self) -> Recovered {
         loop {
             let told = self.is_known.notified();
@@ -191,7 +198,7 @@ impl Persist {
         }
     }
 
-    /// Whether every mapping that the journal takes back is there.
+    /// Whether recovery has installed all mappings.
     pub fn is_taken_back(&self) -> bool {
         self.recovered.get().is_some() && self.outline.borrow().is_none()
     }
@@ -204,17 +211,17 @@ impl Persist {
         }
     }
 
-    /// What each device's copy of the journal takes and has done, once they were read.
+    /// The usage of each device's copy of the journal. Empty until the journal has been read.
     pub fn usages(&self) -> impl Iterator<Item = JournalUsage> {
         self.journal.get().into_iter().flat_map(Mirror::usages)
     }
 
-    /// The journal, once it is known.
+    /// Panics unless the first pass of recovery has ended; see [`Persist::known`].
     pub fn journal(&self) -> &Mirror {
         self.journal.get().expect("whoever asks has waited until it is known")
     }
 
-    /// Says whether there was room for it, if it was to be kept.
+    /// Appends a mapping if it qualifies. Returns false only if the journal did not accept the entry.
     fn keep(&self, shard: &Shard, known: &mut Known) -> bool {
         let (mapping, now) = (&known.mapping, self.checkpoint.get());
         let (name, hash) = (mapping.name.as_ref().as_ref(), mapping.home_hash);
@@ -234,7 +241,7 @@ impl Persist {
             false => shard.home.judge.borrow().voucher(name),
         };
         let bytes = Entry::Learnt(Learnt::of(mapping, voucher)).encode();
-        // One with longer headers than an entry may have is asked for again after a start.
+        // A mapping that is too long for an entry is fetched again after a restart.
         let Some(bytes) = bytes.filter(|bytes| bytes.len() <= ENTRY_BYTES_MAX) else { return true };
         let is_appended = journal.append(&bytes);
         if is_appended {
@@ -245,14 +252,14 @@ impl Persist {
         is_appended
     }
 
-    /// A write begins: from now on no mapping that it concerns is kept. Says whether it may be relayed
-    /// at once; else see [`Persist::have_begun`].
+    /// Records the start of a write, after which no mapping that it affects is journaled. Returns whether the write may
+    /// be relayed at once. If not, the caller must await [`Persist::have_begun`].
     pub fn begin(&self, write: WriteId, written: Written) -> bool {
         let may_be_kept = self.journal.get().is_none() || self.may_be_kept(&written);
         self.writes.borrow_mut().begin(write, written);
         if !may_be_kept {
             self.overtake_all(write);
-            // For the sake of the hold that a crash would leave behind; nothing relies on it.
+            // This only restores the hold after a crash, so the write does not wait for it.
             let journal = self.journal();
             self.beginnings(write).iter().for_each(|entry| {
                 journal.append(entry);
@@ -261,10 +268,10 @@ impl Persist {
         !may_be_kept
     }
 
-    /// Waits until it is durable that a write has begun.
+    /// Waits until the start of a write is durable.
     ///
     /// # Errors
-    /// Where that cannot be: the write must not be relayed.
+    /// If it cannot be made durable. The write must not be relayed.
     pub async fn have_begun(&self, write: WriteId) -> Result<(), NotDurable> {
         let durable = async {
             self.known().await;
@@ -274,33 +281,33 @@ impl Persist {
         self.in_time(durable).await
     }
 
-    /// A write has ended; says whether it was under way.
+    /// Records the end of a write. Returns whether the write was open.
     pub fn end(&self, write: WriteId, end: End) -> bool {
         let is_open = self.writes.borrow_mut().end(write).is_some();
         if let Some(journal) = self.journal.get().filter(|_| is_open)
             && let Some(bytes) = Entry::Ended(write, end).encode()
         {
-            // One that is lost is taken for unknown at the next start.
+            // If this entry is lost, recovery treats the outcome as unknown.
             journal.append(&bytes);
         }
         is_open
     }
 
-    /// Whether [`Persist::gone`] has anything to do for one of these.
+    /// Whether any of these keys may have a journaled mapping, and so needs [`Persist::gone`].
     pub fn must_know_gone(&self, hashes: &[HomeHash]) -> bool {
         let kept = self.kept.borrow();
         self.journal.get().is_none() || hashes.iter().any(|hash| kept.may_have(*hash))
     }
 
-    /// Objects are not to be had any more, or not to be shown: waits until they are not believed at the
-    /// next start either, as far as that can be.
+    /// Journals that objects are missing or denied, so that a restart does not restore their mappings. Waits for the
+    /// entries to be durable, but ignores a failure.
     pub async fn gone(&self, hashes: &[HomeHash]) {
         hashes.iter().for_each(|hash| self.overtake(*hash));
         if self.journal.get().is_some() {
             let entries: Vec<_> =
                 hashes.iter().filter_map(|hash| Entry::Gone(*hash).encode()).collect();
             let durable = self.append(&entries);
-            // There is nothing to refuse: the origin has spoken already.
+            // There is no request to refuse, because the origin has already responded.
             let _ = self.in_time(durable).await;
         }
     }
@@ -308,7 +315,7 @@ impl Persist {
     /// Waits until a purge is durable.
     ///
     /// # Errors
-    /// Where that cannot be: it holds until the node ends.
+    /// If it cannot be made durable. The purge then applies only until the node stops.
     pub async fn purge(&self, era: Era, purged: Purged<'_>) -> Result<(), NotDurable> {
         self.known().await;
         if let Purged::Key(hash) = purged {
@@ -326,7 +333,7 @@ impl Persist {
         }
     }
 
-    /// How often the journal was not waited for any longer.
+    /// The number of waits for the journal that timed out.
     pub fn timeouts(&self) -> u64 {
         self.timeouts.get()
     }
@@ -342,8 +349,8 @@ impl Persist {
         })
     }
 
-    /// Appends durably. Where the journal has failed and nothing of it will be believed any more, there
-    /// is nothing that would have to be taken back.
+    /// Appends durably. A failure counts as success if the journal was voided, because recovery will then restore
+    /// nothing.
     async fn append(&self, entries: &[Vec<u8>]) -> Result<(), NotDurable> {
         let journal = self.journal();
         let entries: Vec<&[u8]> = entries.iter().map(Vec::as_slice).collect();
@@ -368,7 +375,7 @@ impl Persist {
         }
     }
 
-    /// Something newer is known of a key than what the journal says that is being read.
+    /// Marks a key's journaled mapping as superseded, so that a recovery in progress does not install it.
     fn overtake(&self, hash: HomeHash) {
         if let Some(outline) = &mut *self.outline.borrow_mut() {
             outline.overtake(hash);

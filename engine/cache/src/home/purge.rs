@@ -1,6 +1,6 @@
-//! Purges: an operator has a key, a prefix or a bucket forgotten, with every byte of it. One number
-//! is written on each shard, whatever the size of what it names; `object/purge_log` is why that is
-//! enough. `port/purge` is the door for whoever is not a shard.
+//! Purges, by which an operator removes a key, a prefix or a bucket from the cache, including its bytes. Each shard
+//! records one number, whatever the size of the scope; `object/purge_log` explains why that is enough. `port/purge` is
+//! the interface for callers outside the shards.
 
 use std::rc::Rc;
 
@@ -13,10 +13,10 @@ use crate::object::identity::{HomeHash, NameRef};
 use crate::object::purge_log::{Era, Purge, PurgeScope, Purged};
 use crate::shard::Shard;
 
-/// Purges on every shard; what is asked for afterwards sees nothing that was known before.
+/// Purges on every shard. Later requests see nothing that was cached before.
 ///
 /// # Errors
-/// Where a shard cannot have it on its disk: it holds until the node ends.
+/// If a shard cannot make the purge durable. It then applies only until the node stops.
 pub async fn purge(shard: &Rc<Shard>, what: &Purge) -> Result<(), NotDurable> {
     shard.counters.purged(what.scope.kind());
     let mut is_passing = false;
@@ -54,7 +54,7 @@ pub(crate) async fn lift_fence(shard: &Shard, what: &Purge) {
     shard.call_all(|| Call::Cluster(ClusterCall::LiftFence(what.clone()))).await;
 }
 
-/// Answers [`Call::Purge`]: at once, or when it is on the disk.
+/// Handles [`Call::Purge`]. With a journal, replies once the purge is durable.
 pub fn serve_here(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Purge(call) = &*delivered else { return };
     if shard.home.persist.is_none() {
@@ -64,7 +64,7 @@ pub fn serve_here(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let purging = Rc::clone(shard);
     shard.spawn(async move {
         if let (Call::Purge(call), Some(persist)) = (&mut *delivered, &purging.home.persist) {
-            // Its number follows those of the purges before the start.
+            // The purge's era must follow the recovered ones.
             persist.known().await;
             let PurgeCall { what, is_passing } = call;
             let (era, at_home) = purge_here(&purging, what);
@@ -78,7 +78,7 @@ pub fn serve_here(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     });
 }
 
-/// One shard's part; gives the purge's number, and the hash of a single key that is at home here.
+/// Purges on this shard. Returns the era, and the hash of a single purged key if this shard is its home.
 fn purge_here(shard: &Shard, what: &Purge) -> (Era, Option<HomeHash>) {
     let Purge { bucket, scope } = what;
     let at_home = match scope {
@@ -93,7 +93,7 @@ fn purge_here(shard: &Shard, what: &Purge) -> (Era, Option<HomeHash>) {
     match (scope, at_home) {
         (PurgeScope::Key(key), Some(_)) => invalidate::key_here(shard, bucket, key),
         (PurgeScope::Key(_), None) => {}
-        // Who asks from now on must not join a question that was sent before the purge.
+        // Later readers must not join an origin request that was sent before the purge.
         (PurgeScope::Prefix(_) | PurgeScope::Bucket, _) => shard
             .home
             .flights

@@ -55,7 +55,7 @@ struct Replica {
 }
 
 impl Replicas {
-    /// None yet. A request is replicated after `hot_reads_min` reads within a second.
+    /// A request is replicated after `hot_reads_min` reads within a second.
     pub fn new(hot_reads_min: u32) -> Replicas {
         Replicas {
             hot_reads_min,
@@ -225,7 +225,7 @@ async fn ask_home(shard: &Shard, mapping: &Mapping, signer: Signer) -> Option<Pe
     }
 }
 
-/// Keeps a permit, unless there is no room.
+/// Stores a replica for a permit. Returns false if there is no room.
 fn install(shard: &Shard, permit: Permit, identity: IdentityId) -> bool {
     let mapping = &permit.mapping;
     let mut replicas = shard.home.replicas.mappings.borrow_mut();

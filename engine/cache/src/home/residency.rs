@@ -1,5 +1,6 @@
-//! What of an object the node holds, and advice that it is of little use from now on. The home names the version,
-//! then each shard that owns blocks of it is asked once. Neither counts as a read, and the origin is never asked.
+//! Reports which parts of an object are cached, and demotes objects that are no longer useful. The home shard provides
+//! the version, and each shard that owns some of its blocks is called once. Neither operation counts as a read or
+//! contacts the origin.
 
 use std::sync::Arc;
 
@@ -34,7 +35,7 @@ pub(crate) async fn resident_by_tier(
     [in_memory, in_either]
 }
 
-/// The same of a known version, including the parts that are being filled.
+/// The parts of a range of a version that are cached or being filled.
 pub(crate) async fn resident_or_filling(
     shard: &Shard,
     mapping: &Arc<Mapping>,
@@ -84,14 +85,14 @@ async fn ask_owners(
     }
 }
 
-/// Has an object's blocks leave memory before any others, unless they are read again.
+/// Makes an object's blocks the first to be evicted from memory, unless they are read again.
 pub async fn demote(shard: &Shard, name: Arc<ObjectName>) {
     if let Some(mapping) = peek(shard, name).await {
         demote_version(shard, &mapping).await;
     }
 }
 
-/// The same of a version that is known.
+/// As [`demote`], for a known version.
 pub async fn demote_version(shard: &Shard, mapping: &Arc<Mapping>) {
     call_owners(shard, mapping, whole(mapping), Call::Demote(Arc::clone(mapping))).await;
 }
@@ -112,7 +113,7 @@ pub(crate) async fn peek(shard: &Shard, name: Arc<ObjectName>) -> Option<Arc<Map
     }
 }
 
-/// Sends one call round the owners of a range's blocks, which follow each other in turn.
+/// Passes one call to each owner of a range's blocks in turn. Consecutive blocks have consecutive owners.
 async fn call_owners(shard: &Shard, mapping: &Mapping, range: ByteRange, call: Call) -> Call {
     let geometry = &shard.geometry;
     let last = geometry.block_index(range.end.saturating_sub(1));
@@ -123,14 +124,14 @@ async fn call_owners(shard: &Shard, mapping: &Mapping, range: ByteRange, call: C
     *call
 }
 
-/// Answers [`Call::Peek`].
+/// Handles [`Call::Peek`].
 pub fn peek_here(shard: &Shard, name: NameRef<'_>) -> Option<Arc<Mapping>> {
     let mappings = shard.home.mappings.borrow();
     let entry = mappings.entry(name)?;
     (!open::is_void(shard, &entry)).then(|| Arc::clone(&entry.mapping))
 }
 
-/// Answers [`Call::Resident`].
+/// Handles [`Call::Resident`].
 pub fn resident_here(shard: &Shard, call: &mut ResidentCall) {
     for mut want in owned(shard, &call.mapping, call.range) {
         let block = shard.geometry.block_range(want.index, call.mapping.length);
@@ -172,7 +173,7 @@ fn gap_end(shard: &Shard, want: &BlockWant, scope: ResidentScope) -> u64 {
     end.max(at + 1).next_multiple_of(shard.settings.sector_bytes(want.class))
 }
 
-/// Answers [`Call::Demote`].
+/// Handles [`Call::Demote`].
 pub fn demote_here(shard: &Shard, mapping: &Arc<Mapping>) {
     for want in owned(shard, mapping, whole(mapping)) {
         shard.owner.stores.borrow_mut().of(want.class).demote(want.id());

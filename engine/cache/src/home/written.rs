@@ -1,8 +1,9 @@
-//! What a write has brought, at its key's home: the bytes of an upload, from the origin's answer to it
-//! until the origin has also told what a reader is to be told of the object. That is asked at once,
-//! beside the writer; who reads in the meantime waits for the same answer. The bytes then go where
-//! a fill's go, under the version that the origin names, if it is the one that it named to the writer
-//! and no other write to the key has begun since before this one was sent.
+//! Write allocation: caches the body of an upload.
+//!
+//! After the origin has accepted a write, the key's home shard keeps the body and sends a HEAD for the headers that
+//! readers need. The writer does not wait for the HEAD, and readers that arrive meanwhile share it. The body is then
+//! stored like a fill, provided that the HEAD returns the write's ETag and length, and that no other write to the key
+//! has overlapped.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -29,36 +30,36 @@ use crate::port::read::{self, ReadRequest};
 use crate::shard::Shard;
 use crate::upload::ShardUploads;
 
-/// Writes of which one home asks at a time; what others bring is not kept.
+/// Concurrent write allocations per home shard. The bodies of further writes are not cached.
 pub const WRITTEN_MAX: usize = 64;
 
-/// How long readers wait for the origin's answer about a write before they ask for themselves.
+/// How long readers wait for the HEAD after a write before they send their own request.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// How much of a multipart upload is read back into the cache.
 const READ_BACK_BYTES_MAX: u64 = 64 << 20;
 
-/// What one write has brought.
+/// The body of one write.
 pub struct Written {
     brought: Brought,
-    /// When it was told; in another moment another write has begun.
+    /// The key's moment when the write ended. A different moment means that another write has begun.
     moment: Moment,
-    /// What has become of it so far.
+    /// The outcome so far.
     end: Cell<WriteAllocation>,
 }
 
-/// What the writes to the keys of one home have brought.
+/// The bodies of recent writes to the keys of one home shard.
 #[derive(Default)]
 pub struct WrittenTable {
     by_name: HashMap<Arc<ObjectName>, Rc<Written>>,
-    /// Questions under way, those about writes that another has overtaken included.
+    /// Origin requests in flight, including those for writes that have been superseded.
     asking: usize,
     /// The state of the writes that are staged instead.
     pub(crate) uploads: Option<Rc<ShardUploads>>,
 }
 
-/// Tells the key's home that a write has happened and what it has brought; the writer's answer may be
-/// sent when this returns. `began` is the home's moment after it was told that the write begins.
+/// Reports a successful write and its body to the key's home shard. The writer may get its response once this returns.
+/// `began` is the key's moment after the write's first invalidation.
 pub async fn settle(
     shard: &Rc<Shard>,
     name: NameRef<'_>,
@@ -79,7 +80,7 @@ pub async fn settle(
     broadcast::end(shard, write, stage);
 }
 
-/// Answers [`Call::Written`].
+/// Handles [`Call::Written`].
 pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Written(call) = &mut *delivered else { return };
     let name = NameRef { bucket: &call.name.bucket, key: &call.name.key };
@@ -120,7 +121,7 @@ fn keep(shard: &Rc<Shard>, name: NameRef<'_>, brought: Brought, signer: Signer) 
     shard.spawn(async move {
         let mut asking = pin!(asking);
         if keeping.reactor.timeout(ANSWER_TIME_MAX, asking.as_mut()).await.is_err() {
-            // Nobody is to wait for what nobody asked for.
+            // Readers must not wait long for a request that none of them sent.
             forget(&keeping, &name, &written);
             open::let_go(&keeping, &name, &asked);
             asking.await;
@@ -152,7 +153,7 @@ pub(crate) fn read_back(shard: &Rc<Shard>, name: NameRef<'_>) {
     });
 }
 
-/// A later write may have brought something else in the meantime.
+/// Removes a write's body, unless that of a later write has replaced it.
 fn forget(shard: &Shard, name: &ObjectName, written: &Rc<Written>) {
     let mut table = shard.home.written.borrow_mut();
     if table.by_name.get(&name.as_ref()).is_some_and(|kept| Rc::ptr_eq(kept, written)) {
@@ -160,15 +161,14 @@ fn forget(shard: &Shard, name: &ObjectName, written: &Rc<Written>) {
     }
 }
 
-/// What the last write to a key has brought, if that is still what a question asked at `moment` may be
-/// answered with.
+/// The body of the last write to a key, if the key's moment is still `moment`.
 pub fn find(shard: &Shard, name: &ObjectName, moment: Moment) -> Option<Rc<Written>> {
     let table = shard.home.written.borrow();
     table.by_name.get(&name.as_ref()).filter(|written| written.moment == moment).map(Rc::clone)
 }
 
 impl Written {
-    /// The bytes of a version that the origin names now, if they are that version's.
+    /// The written bytes, if they belong to the version in `mapping` and no other write has begun.
     pub fn bytes_of(&self, shard: &Shard, mapping: &Mapping) -> Option<Bytes> {
         let is_late =
             shard.moment(mapping.name.as_ref().as_ref(), mapping.home_hash) != self.moment;

@@ -1,18 +1,19 @@
-//! Write epochs and bucket generations: what makes a late answer of the origin too late.
-//! A home bumps a key's epoch before a write is relayed and again before it is answered; a mapping
-//! is installed only if the epoch is still what it was when its question was sent. What was purged
-//! in the meantime is late too, and what was asked in a hold that has ended since: the write of
-//! unknown outcome may have happened after the origin looked.
+//! Write epochs and bucket generations, which detect origin responses that a write has made stale.
+//!
+//! The home shard increments a key's epoch before a write is relayed, and again before the client gets the response. A
+//! mapping is installed only if the epoch has not changed since its request was sent. A response is also stale if the
+//! key was purged meanwhile, or if a hold has ended since the request: the write with an unknown outcome may have taken
+//! effect after the origin served it.
 
 use nilas_base::HashMap;
 
 use crate::object::identity::HomeHash;
 use crate::object::purge_log::Era;
 
-/// Epochs of a shard. Keys share them by hash: a neighbour's write costs a question, never a byte.
+/// Epochs per shard. Keys share them by hash; a collision costs an origin request, but never a wrong result.
 const EPOCHS: usize = 4096;
 
-/// Buckets whose generation is kept apart. Above it all others share one, with the same effect.
+/// Buckets that have their own generation. A change to any further bucket advances the generations of all.
 const BUCKETS_MAX: usize = 4096;
 
 /// The epochs of one home shard.
@@ -35,8 +36,7 @@ impl Default for WriteEpochs {
     }
 }
 
-/// What the epochs of a key and its bucket were at one moment, after which purge, and whether the key
-/// was held.
+/// A snapshot of a key's epoch, bucket generation, purge era, hold state and confirmation number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment {
     key: u64,
@@ -47,14 +47,13 @@ pub struct Moment {
 }
 
 impl Moment {
-    /// The era of what is learnt from a question asked now.
+    /// The era of a mapping that is requested at this moment.
     pub fn era(self) -> Era {
         self.era
     }
 }
 
 impl WriteEpochs {
-    /// The present moment of a key.
     pub fn moment(&self, hash: HomeHash, bucket: &str, era: Era, is_held: bool) -> Moment {
         let (key, bucket) = (self.keys[slot(hash)], self.bucket_generation(bucket));
         Moment { key, bucket, era, is_held, confirmation: self.confirmation }
@@ -65,22 +64,21 @@ impl WriteEpochs {
         self.confirmation
     }
 
-    /// Any key may have been written through another node without this one hearing of it.
+    /// Marks all mappings as unconfirmed, because this node may have missed writes through other nodes.
     pub fn unconfirm_all(&mut self) {
         self.confirmation += 1;
     }
 
-    /// The generation of a bucket.
     pub fn bucket_generation(&self, bucket: &str) -> u64 {
         self.buckets.get(bucket).copied().unwrap_or(0) + self.other_buckets
     }
 
-    /// A write to a key begins or ends.
+    /// Called when a write to a key begins or ends.
     pub fn bump_key(&mut self, hash: HomeHash) {
         self.keys[slot(hash)] += 1;
     }
 
-    /// Something that may concern every key of a bucket begins or ends.
+    /// Called when a request that may affect every key of a bucket begins or ends.
     pub fn bump_bucket(&mut self, bucket: &str) {
         if self.buckets.len() >= BUCKETS_MAX && !self.buckets.contains_key(bucket) {
             self.other_buckets += 1;

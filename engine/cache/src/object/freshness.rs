@@ -1,7 +1,20 @@
-//! How long a mapping may be believed (docs/SEMANTICS.md): watched catalogs vouch for the files of their
-//! tables; Iceberg's names and the operator's globs show what else never changes; the rest has a time to
-//! live. Whether a `data/` folder belongs to a table is learnt once, from a request for its metadata or
-//! by a listing, and kept.
+//! Decides how long a mapping may be served without revalidation (docs/SEMANTICS.md).
+//!
+//! An immutable object is served until a write through the cache or a purge invalidates it. Any other object is
+//! revalidated after `cache.mutable_ttl`, or for every read under a strict prefix. The first rule that applies
+//! classifies an object:
+//!
+//! - It is immutable if it matches one of the operator's globs, or if a watched table lists it.
+//! - It is mutable if it is an unlisted file in the folder of a watched table whose files are all known.
+//! - Iceberg metadata is immutable by its name, except for `vN.metadata.json`, which a recreated table reuses.
+//! - A file under `data/` is immutable if the folder's parent, its *root*, is known to be a table's location.
+//! - Everything else is mutable.
+//!
+//! A root is recognised once, from a request for the table's metadata or by listing `metadata/`. No read waits for that
+//! listing: revalidating the file costs about as much, and cannot queue behind the listings of thousands of folders.
+//!
+//! Roots are not persisted. Each journaled mapping records why its object is immutable ([`Voucher`]), so after a
+//! restart only the first new file of a table costs a listing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,48 +32,48 @@ use crate::object::purge_log::PurgeScope;
 /// Memory for the roots that one shard remembers, tables and others together: about 100,000 short ones. Files under any
 /// further root are revalidated as mutable objects.
 const ROOT_BYTES_MAX: usize = 8 << 20;
-/// What a remembered root takes beside its name.
+/// Memory per remembered root, in addition to its name.
 const ROOT_OVERHEAD_BYTES: usize = 64;
 
 /// The operator's rules.
 #[derive(Clone, Debug)]
 pub struct FreshnessRules {
-    /// How long a mutable object's mapping is believed; zero for not at all.
+    /// How long a mutable object's mapping is served without revalidation. Zero revalidates every read.
     pub mutable_ttl: Duration,
-    /// How long after that it is still served while the origin gives no answer.
+    /// How long an expired mapping is still served while the origin is unavailable.
     pub stale_if_error: Duration,
-    /// Patterns on `bucket/key` of what never changes.
+    /// Patterns on `bucket/key` that match immutable objects.
     pub immutable_globs: Vec<Glob>,
-    /// Whether catalogs are watched, which may vouch for more.
+    /// Whether catalogs are watched, which can declare further files immutable.
     pub watches_catalogs: bool,
 }
 
 /// What is known of an object's mutability.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutability {
-    /// It never changes, but by a write that passes through the node.
+    /// The object changes only by a write through the node.
     Immutable,
-    /// It may change at any time.
+    /// The object may change at any time.
     Mutable,
-    /// A data file, if the root above it is a table's; nobody has asked yet.
+    /// A file under `data/` whose root has not been checked yet.
     Undecided,
 }
 
-/// What says of an object that it never changes.
+/// The reason why an object counts as immutable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Voucher {
-    /// Its name, or a pattern of the operator's: it says so as long as the rules do.
+    /// Its name or one of the operator's globs. Valid while the rules are unchanged.
     Rule,
-    /// The table whose data file it is: seen once, it has said so for good.
+    /// It is a data file of a table that was recognised. Valid after a restart without a new listing.
     Table,
-    /// A watched catalog, one of whose tables lists it: it says so as long as a snapshot has it.
+    /// A table of a watched catalog lists it. Valid while a snapshot contains the file.
     Catalog,
 }
 
 /// How a cached mapping compares with the watched catalogs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Nothing speaks against it.
+    /// The catalogs do not contradict the mapping.
     Stands,
     /// It was cached before a table listed the file, which may have been rewritten in between. It is revalidated once,
     /// but served if the origin is down.
@@ -69,14 +82,14 @@ pub enum Verdict {
     Contradicted,
 }
 
-/// What the watched catalogs say.
+/// The files and table locations that the watched catalogs list.
 #[derive(Clone, Default)]
 pub struct Vouchers {
     /// Every file of every table that was read, by its path.
     pub files: Option<Arc<Mapper>>,
-    /// The folders of the tables of which everything is known: what lies there and is not listed is nobody's.
+    /// The locations of the tables whose files are all known. An unlisted file there belongs to no table.
     pub roots: Arc<TableRoots>,
-    /// Whether that is all of them: what is missing is then no table's.
+    /// Whether all tables have been read, so that an unlisted file belongs to none.
     pub is_whole: bool,
 }
 
@@ -90,7 +103,7 @@ impl std::fmt::Debug for Vouchers {
     }
 }
 
-/// The rules, and the roots of tables that were seen.
+/// Classifies objects by the operator's rules, the watched catalogs and the known table roots.
 #[derive(Debug)]
 pub struct FreshnessJudge {
     rules: FreshnessRules,
@@ -103,7 +116,6 @@ pub struct FreshnessJudge {
 }
 
 impl FreshnessJudge {
-    /// A judge that has seen no table yet.
     pub fn new(rules: FreshnessRules) -> FreshnessJudge {
         let vouchers = Vouchers::default();
         FreshnessJudge {
@@ -115,12 +127,12 @@ impl FreshnessJudge {
         }
     }
 
-    /// Takes what the catalogs say now in the place of what they said.
+    /// Replaces the catalogs' file lists.
     pub fn take_vouchers(&mut self, vouchers: Vouchers) {
         self.vouchers = vouchers;
     }
 
-    /// Whether a watched catalog vouches for an object.
+    /// Whether a watched table lists the object.
     pub fn is_vouched(&self, name: NameRef<'_>) -> bool {
         let files = self.vouchers.files.as_ref();
         files.is_some_and(|it| it.file(name.bucket.as_bytes(), name.key.as_bytes()).is_some())
@@ -139,12 +151,11 @@ impl FreshnessJudge {
         fact.is_none_or(|fact| [0, length].contains(&fact.file.bytes))
     }
 
-    /// What is known of an object's mutability now.
     pub fn mutability(&self, name: NameRef<'_>) -> Mutability {
         if self.matches_a_glob(name) || self.is_vouched(name) {
             return Mutability::Immutable;
         }
-        // There the catalog has the last word, not the name.
+        // In a fully known table location, the catalog takes precedence over the file's name.
         if self.vouchers.roots.contains(name) {
             return Mutability::Mutable;
         }
@@ -197,7 +208,7 @@ impl FreshnessJudge {
             && !(self.rules.watches_catalogs && entry.basis == Basis::Assumed)
     }
 
-    /// Whether rules alone show that an object never changes, whatever catalogs say.
+    /// Whether the object is immutable by a glob, its name or its root, and no watched table lists it.
     pub fn is_immutable_by_rule(&self, name: NameRef<'_>) -> bool {
         self.mutability(name) == Mutability::Immutable && !self.is_vouched(name)
     }
@@ -219,7 +230,7 @@ impl FreshnessJudge {
         }
     }
 
-    /// What vouches for an object that is immutable.
+    /// The reason why an immutable object is immutable.
     pub fn voucher(&self, name: NameRef<'_>) -> Voucher {
         match name_class(name.key) {
             _ if self.matches_a_glob(name) => Voucher::Rule,
@@ -230,9 +241,8 @@ impl FreshnessJudge {
         }
     }
 
-    /// Whether an object is still immutable that something vouched for before the node was started.
-    /// A table that was seen then need not be seen anew, nor a catalog's word be heard again that is still
-    /// watched and has not said everything yet.
+    /// Whether an object that was journaled as immutable still counts as such after a restart. A table root need not be
+    /// recognised again. A catalog's listing stays valid while catalogs are watched and have not been read completely.
     pub fn still_believes(&self, name: NameRef<'_>, voucher: Voucher) -> bool {
         let may_vouch = self.rules.watches_catalogs && !self.vouchers.is_whole;
         match (self.mutability(name), voucher) {
@@ -250,7 +260,7 @@ impl FreshnessJudge {
         }
     }
 
-    /// The freshness of a mapping learnt or confirmed at `now`.
+    /// The freshness of a mapping that is fetched or revalidated at `now`.
     pub fn freshness(&self, name: NameRef<'_>, now: Monotonic) -> Freshness {
         match self.mutability(name) {
             Mutability::Immutable => Freshness::Immutable,
@@ -259,7 +269,7 @@ impl FreshnessJudge {
         }
     }
 
-    /// The roots above a key that nobody has asked about yet.
+    /// The roots above a key that have not been checked yet, the innermost first.
     pub fn undecided_roots(&self, name: NameRef<'_>) -> Vec<String> {
         let known = self.roots.get(name.bucket);
         table_roots(name.key)
@@ -286,19 +296,19 @@ impl FreshnessJudge {
         Some(files.file(name.bucket.as_bytes(), name.key.as_bytes())?.table.0)
     }
 
-    /// Whether it has been settled if a root is a table's.
+    /// Whether a root has been checked, with either result.
     pub fn knows_root(&self, bucket: &str, root: &str) -> bool {
         self.roots.get(bucket).is_some_and(|roots| roots.contains_key(root))
     }
 
-    /// Remembers whether a root is a table's; says whether that is news.
+    /// Records whether a root is a table's. Returns whether the recorded state changed.
     pub fn note_root(&mut self, bucket: &str, root: &str, is_table: bool) -> bool {
         match self.roots.get(bucket).and_then(|roots| roots.get(root)) {
-            // A table may appear where there was none; what was one keeps its files unchanged.
+            // A folder can become a table. The reverse is ignored, because a former table's files stay immutable.
             Some(false) if is_table => self.root_bytes[0] -= root_bytes(root),
             Some(_) => return false,
             None if self.has_room_for_a_root() => {}
-            // The other folders only cost another listing each.
+            // Evict the roots that are not tables: each only costs another listing.
             None if is_table && self.root_bytes[0] > 0 => {
                 self.roots.values_mut().for_each(|roots| roots.retain(|_, is_table| *is_table));
                 self.root_bytes[0] = 0;
@@ -314,7 +324,7 @@ impl FreshnessJudge {
         self.root_bytes[0] + self.root_bytes[1] < ROOT_BYTES_MAX
     }
 
-    /// Forgets what was learnt of roots that a purge concerns.
+    /// Forgets the roots that a purge affects.
     pub fn forget_roots(&mut self, bucket: &str, purged: &PurgeScope) {
         let Some(roots) = self.roots.get_mut(bucket) else { return };
         for (root, is_table) in roots.extract_if(|root, _| concerns_root(purged, root)) {
@@ -325,8 +335,8 @@ impl FreshnessJudge {
         }
     }
 
-    /// Whether readers may share one answer of the origin. Where a mutable object is not believed
-    /// for any time, each of its readers is to be told what is so after it asked.
+    /// Whether concurrent readers may share one origin response. If a mutable object is revalidated for every read,
+    /// each reader needs a request that was sent after its own arrived.
     pub fn may_share(&self, name: NameRef<'_>) -> bool {
         (!self.rules.mutable_ttl.is_zero() && !self.is_strict(name))
             || self.mutability(name) == Mutability::Immutable
@@ -352,7 +362,7 @@ fn root_bytes(root: &str) -> usize {
     root.len() + ROOT_OVERHEAD_BYTES
 }
 
-/// Whether a root lies under what was purged, or was learnt from what lies there.
+/// Whether a root is within the purged scope, or may have been recognised from a file within it.
 fn concerns_root(purged: &PurgeScope, root: &str) -> bool {
     match purged {
         PurgeScope::Bucket => true,
@@ -370,24 +380,24 @@ fn concerns_root(purged: &PurgeScope, root: &str) -> bool {
     }
 }
 
-/// The folders of tables: a bucket, and what the keys in it begin with.
+/// Table locations: key prefixes by bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableRoots(BTreeMap<Box<str>, Vec<Box<str>>>);
 
 impl TableRoots {
-    /// Of buckets and prefixes, which end with a slash.
+    /// Takes pairs of a bucket and a prefix that ends with a slash.
     pub fn new(roots: impl IntoIterator<Item = (Box<str>, Box<str>)>) -> TableRoots {
         let mut of: BTreeMap<Box<str>, Vec<Box<str>>> = BTreeMap::new();
         roots.into_iter().for_each(|(bucket, root)| of.entry(bucket).or_default().push(root));
         for roots in of.values_mut() {
             roots.sort_unstable();
-            // What lies in another lies in that one.
+            // A nested location is covered by the outer one.
             roots.dedup_by(|inner, outer| inner.starts_with(&**outer));
         }
         TableRoots(of)
     }
 
-    /// Whether an object lies under one of them.
+    /// Whether an object is under one of the locations.
     pub fn contains(&self, name: NameRef<'_>) -> bool {
         let Some(roots) = self.0.get(name.bucket) else { return false };
         let after = roots.partition_point(|root| &**root <= name.key);

@@ -1,6 +1,6 @@
-//! Which of an origin's answer headers are told anew by this node instead of passed on.
+//! The origin's response headers that this node generates itself instead of forwarding them.
 
-/// Set by whoever sends the answer, or dependent on the request it answers.
+/// Headers that the responding server sets, or that depend on the request.
 const TOLD_ANEW: [&str; 7] = [
     "content-length",
     "content-range",
@@ -11,7 +11,7 @@ const TOLD_ANEW: [&str; 7] = [
     "alt-svc",
 ];
 
-/// Whether a header of an origin's answer, named in lower case, is the node's own to tell.
+/// Whether the node must not forward a header of an origin response. `name` is in lower case.
 pub fn is_told_anew(name: &str) -> bool {
     TOLD_ANEW.contains(&name) || nilas_net::hop::is_hop_by_hop(name)
 }

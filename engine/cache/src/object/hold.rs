@@ -1,22 +1,24 @@
-//! Keys whose last write may or may not have happened, and may still happen: the origin fell silent,
-//! or broke off before its answer. Until the hold ends they are not believed for any time, whatever
-//! their name; each read asks, for itself. Nothing ends a hold early: the write may come last.
-//! Memory is bounded: keys are kept by hash, and too many widen to their bucket, then to all.
+//! Holds on keys whose last write has an unknown outcome, because the origin timed out or disconnected.
+//!
+//! Such a write may still take effect. Until the hold expires, every read of the key sends its own origin request, even
+//! if the object is immutable. Nothing ends a hold early, because the write may take effect after any later one.
+//!
+//! Memory is bounded: keys are stored by hash, too many keys widen to their bucket, and too many buckets to everything.
 //! A key that another node is writing is held too, until that write ends; `cluster/received` bounds those.
 
 use nilas_base::{HashMap, Monotonic};
 
 use crate::object::identity::HomeHash;
 
-/// Keys held apart on one shard; one more holds its bucket.
+/// Individual key holds per shard. A further key holds its whole bucket.
 const KEYS_HELD_MAX: usize = 16_384;
-/// Buckets held apart on one shard; one more holds them all.
+/// Individual bucket holds per shard. A further bucket holds everything.
 const BUCKETS_HELD_MAX: usize = 256;
 
 /// The holds of one home shard.
 #[derive(Debug, Default)]
 pub struct WriteHolds {
-    /// By hash: who shares it with a held key costs the origin questions, nothing else.
+    /// By hash. A collision only costs origin requests.
     keys: HashMap<u64, Monotonic>,
     buckets: HashMap<Box<str>, Monotonic>,
     all: Option<Monotonic>,
@@ -31,17 +33,16 @@ pub struct WriteHolds {
 pub enum Held {
     /// The key alone.
     Key,
-    /// Its whole bucket, or more: there was no room.
+    /// The whole bucket or everything, because the key limit was reached.
     Wider,
 }
 
 impl WriteHolds {
-    /// Whether nothing has ever been held: the usual case, which costs not even a look at the clock.
+    /// Whether nothing has ever been held. This is the usual case, and lets callers avoid reading the clock.
     pub fn is_empty(&self) -> bool {
         !self.has_been_used
     }
 
-    /// Whether a key is held at `now`.
     pub fn is_held(&self, hash: HomeHash, bucket: &str, now: Monotonic) -> bool {
         let holds = |until: &Monotonic| now < *until;
         self.keys.get(&hash.0).is_some_and(holds)
@@ -106,7 +107,7 @@ impl WriteHolds {
         extend(self.buckets.entry_ref(bucket).or_insert(until), until);
     }
 
-    /// Holds a key of which the bucket is not known: where there is no room, everything.
+    /// Holds a key whose bucket is unknown. Holds everything if the key limit is reached.
     pub fn hold_hash(&mut self, hash: HomeHash, until: Monotonic) {
         self.has_been_used = true;
         if !self.keys.contains_key(&hash.0) && self.keys.len() >= KEYS_HELD_MAX {
@@ -115,7 +116,6 @@ impl WriteHolds {
         extend(self.keys.entry(hash.0).or_insert(until), until);
     }
 
-    /// Holds everything.
     pub fn hold_all(&mut self, until: Monotonic) {
         self.has_been_used = true;
         extend(self.all.get_or_insert(until), until);

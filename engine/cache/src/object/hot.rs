@@ -1,4 +1,4 @@
-//! Which requests are hot on one shard, and the bounded table of what the shard keeps for them. Both count reads per
+//! Detects hot requests on one shard, and stores their replicas in a bounded table. Both structures count reads per
 //! interval; their owner ends an interval about once a second.
 
 use std::hash::Hash;
@@ -95,7 +95,8 @@ impl<K: Copy + Eq + Hash, V> HotTable<K, V> {
         self.slots.remove(key).map(|slot| slot.value)
     }
 
-    /// Has the coldest entry leave at the end of the interval. The hottest of the refused asks first for its room.
+    /// Evicts the coldest entry at the end of the interval. The hottest refused request will be first to claim its
+    /// slot.
     pub(crate) fn note_refusal(&mut self) {
         self.is_crowded = true;
     }

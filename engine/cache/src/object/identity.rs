@@ -1,6 +1,7 @@
-//! Who an object is and where it lives: its name, the hash that chooses its home shard, the version
-//! under which its blocks are found, and the shard that owns each block.
-//! A block index never travels without a version: old bytes cannot be found under a new one.
+//! An object's identity and placement: its name, the hash that chooses its home shard, the version under which its
+//! blocks are stored, and the shard that owns each block.
+//!
+//! A block is always addressed by version and index, so a new version cannot find old bytes.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -19,30 +20,24 @@ pub type Digest16 = [u8; 16];
 /// A bucket and a key, decoded once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectName {
-    /// The bucket.
     pub bucket: Box<str>,
-    /// The key.
     pub key: Box<str>,
 }
 
-/// An [`ObjectName`] that is borrowed, to look one up without making one.
+/// A borrowed [`ObjectName`], for lookups without allocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct NameRef<'a> {
-    /// The bucket.
     pub bucket: &'a str,
-    /// The key.
     pub key: &'a str,
 }
 
 impl NameRef<'_> {
-    /// The name as a value of its own.
     pub fn to_name(self) -> Arc<ObjectName> {
         Arc::new(ObjectName { bucket: self.bucket.into(), key: self.key.into() })
     }
 }
 
 impl ObjectName {
-    /// Borrowed.
     pub fn as_ref(&self) -> NameRef<'_> {
         NameRef { bucket: &self.bucket, key: &self.key }
     }
@@ -64,7 +59,7 @@ impl hashbrown::Equivalent<Arc<ObjectName>> for NameRef<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HomeHash(pub u64);
 
-/// How objects are cut and spread: the same on every shard of a node.
+/// How objects are split into blocks and distributed over shards. It is the same on every shard of a node.
 #[derive(Clone, Copy, Debug)]
 pub struct Geometry {
     /// Identifies the origin; see `Origin::id`.
@@ -76,7 +71,6 @@ pub struct Geometry {
 }
 
 impl Geometry {
-    /// The hash of a name.
     pub fn home_hash(&self, name: NameRef<'_>) -> HomeHash {
         let (seed, _) = self.origin_id.split_at(8);
         let seed = u64::from_le_bytes(seed.try_into().expect("eight bytes were split off"));
@@ -91,14 +85,13 @@ impl Geometry {
         ShardId((hash.0 % u64::from(self.shards)) as u16)
     }
 
-    /// The shard that owns a block of it. Neighbours lie on different shards, so that one large
-    /// read uses them all.
+    /// The shard that owns a block. Adjacent blocks are on different shards, so that one large read uses them all.
     pub fn owner(&self, hash: HomeHash, index: u32) -> ShardId {
         ShardId((hash.0.wrapping_add(u64::from(index)) % u64::from(self.shards)) as u16)
     }
 
-    /// The version of an object as its blocks know it: a digest of the full identity, geometry included.
-    /// What was purged in between is another version, so that none of its bytes is found again.
+    /// The version under which an object's blocks are stored: a digest of its full identity, including the geometry. A
+    /// purge changes the era and therefore the version, so purged bytes are not found again.
     pub fn version(&self, name: NameRef<'_>, etag: &str, length_bytes: u64, era: Era) -> Digest16 {
         let mut version = Digest16::default();
         let identity = self.full_identity(name, etag, length_bytes, era);
@@ -106,7 +99,7 @@ impl Geometry {
         version
     }
 
-    /// What the version is a digest of, and what stands beside the bytes wherever more than a digest is to be sure.
+    /// The input of the version digest. It is stored with the bytes where comparing digests is not enough.
     pub fn full_identity(
         &self,
         name: NameRef<'_>,
@@ -142,8 +135,7 @@ impl Geometry {
         ByteRange::new(start, (start + self.block_bytes).min(length_bytes).max(start))
     }
 
-    /// The first block of a slice of an object of this length, and what of it is wanted, as bytes of the block; `None`
-    /// of an empty slice.
+    /// The index of a slice's first block, and the slice's range relative to that block. `None` for an empty slice.
     pub fn first_block(&self, slice: ByteRange, length_bytes: u64) -> Option<(u32, ByteRange)> {
         if slice.is_empty() {
             return None;

@@ -1,7 +1,7 @@
-//! The mapping: the one mutable fact of the cache, `(origin, bucket, key) → version, headers`.
-//! It is replaced whole and never changed in place. `table` keeps those of one home shard.
-//! How one is learnt from an origin's answer, or refused for want of proof, is `learned`; what was told
-//! of an object's parts is in `part`.
+//! The mapping, `(origin, bucket, key) → version, headers`, which is the cache's only mutable fact.
+//!
+//! A mapping is replaced as a whole and never changed in place. `table` stores those of one home shard, `learned`
+//! builds one from an origin response, and `part` caches the positions of a multipart object's parts.
 
 mod activity;
 mod delta;
@@ -48,20 +48,19 @@ pub fn version_tag<'a>(etag: &'a str, last_modified: Option<&str>) -> Cow<'a, st
 /// Which of a shard's stores holds an object's blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum StoreClass {
-    /// What engines plan with; no data can evict it.
+    /// Files that engines read to plan queries. Data cannot evict them.
     Metadata,
     /// Everything else.
     Data,
 }
 
-/// What is known of one version of an object.
+/// The ETag, length and headers of one version of an object.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Mapping {
-    /// Whose.
     pub name: Arc<ObjectName>,
     /// Chooses the shards of its blocks.
     pub home_hash: HomeHash,
-    /// The version as its blocks know it: a digest of name, ETag, length and geometry.
+    /// Identifies the version's blocks: a digest of the name, ETag, length, era and geometry.
     pub version: Digest16,
     /// The ETag, quoted as the origin gave it.
     pub etag: Box<str>,
@@ -69,27 +68,26 @@ pub struct Mapping {
     pub length: u64,
     /// `Last-Modified` as the origin gave it.
     pub last_modified: Option<Box<str>>,
-    /// The header lines that every answer carries, `name: value\r\n` each, as the origin gave them.
+    /// The origin's header lines that every response carries, each as `name: value\r\n`.
     pub headers: Box<[u8]>,
-    /// The header lines of the whole object's checksums, for readers that ask for them. `None` when
-    /// they were never asked of the origin: the mapping is partial.
+    /// The header lines of the whole object's checksums. `None` if they have not been fetched: the mapping is
+    /// *partial*.
     pub checksums: Option<Box<[u8]>>,
-    /// After which purge it was asked for.
+    /// The last purge that affected the key before the mapping was requested.
     pub era: Era,
     /// Which store its blocks are in.
     pub class: StoreClass,
-    /// From where on its bytes are in the metadata store all the same: the footer of a data file. A multiple of that
-    /// store's sector, or the length, where there is no such part.
+    /// The offset from which bytes are in the metadata store regardless of `class`: the footer of a data file. It is a
+    /// multiple of that store's sector size, or the object's length if there is no such tail.
     pub tail_start: u64,
 }
 
 impl Mapping {
-    /// A block of this version.
     pub fn block(&self, index: u32) -> BlockId {
         block_id(self.version, index)
     }
 
-    /// The header lines for a client. One that did not offer to pay is not told of another's charge.
+    /// The header lines for a client. The requester-pays line is omitted unless the client offered to pay.
     pub fn headers_for(&self, signer: &Signer) -> &[u8] {
         match self.headers.strip_suffix(CHARGED_LINE) {
             Some(others) if !signer.pays() => others,
@@ -97,7 +95,7 @@ impl Mapping {
         }
     }
 
-    /// The beginning of a slice that lies in one store, and in which.
+    /// The store of a slice's first byte, and the leading part of the slice that is in that store.
     pub fn first_of_a_class(&self, slice: ByteRange) -> (StoreClass, ByteRange) {
         if slice.start >= self.tail_start {
             (StoreClass::Metadata, slice)
@@ -106,7 +104,7 @@ impl Mapping {
         }
     }
 
-    /// The same, more of whose end is in the metadata store: from `tail_start` on.
+    /// A copy whose tail in the metadata store extends back to at least `tail_start`.
     pub fn with_tail(&self, tail_start: u64) -> Mapping {
         Mapping {
             name: Arc::clone(&self.name),
@@ -123,29 +121,29 @@ impl Mapping {
         }
     }
 
-    /// The same in another era, and therefore with another version.
+    /// A copy in another era, and therefore with another version.
     pub fn in_era(&self, geometry: &Geometry, era: Era) -> Mapping {
         let tag = version_tag(&self.etag, self.last_modified.as_deref());
         let version = geometry.version(self.name.as_ref().as_ref(), &tag, self.length, era);
         Mapping { version, era, ..self.with_tail(self.tail_start) }
     }
 
-    /// What its version is a digest of.
+    /// The input of the version digest.
     pub fn full_identity(&self, geometry: &Geometry) -> Vec<u8> {
         let tag = version_tag(&self.etag, self.last_modified.as_deref());
         geometry.full_identity(self.name.as_ref().as_ref(), &tag, self.length, self.era)
     }
 
-    /// Whether it can answer a reader who asks for the whole object's checksums.
+    /// Whether the mapping includes the whole object's checksums.
     pub fn is_complete(&self) -> bool {
         self.checksums.is_some()
     }
 
-    /// Memory that it holds, in bytes, beside its name, its headers and what else has a length of its own.
+    /// A mapping's memory, excluding variable-length fields such as its name and headers.
     pub const FIXED_BYTES: usize =
         size_of::<Mapping>() + size_of::<ObjectName>() + MAPPING_OVERHEAD_BYTES;
 
-    /// Memory that it holds, in bytes, with its allocations' overhead.
+    /// The mapping's memory, including allocator overhead.
     pub fn weight_bytes(&self) -> u64 {
         let parts = [
             self.name.bucket.len() + self.name.key.len(),
@@ -157,12 +155,12 @@ impl Mapping {
     }
 }
 
-/// What an allocation takes beside its bytes, about, and how many a mapping is made of.
+/// The approximate overhead of one allocation.
 const ALLOCATION_BYTES: usize = 20;
 const ALLOCATIONS: usize = 7;
 /// Every entry's slot in the table's order of eviction.
 const ORDER_BYTES: usize = queue::Queue::<packed::Record>::ITEM_BYTES;
 /// Both slots of an entry that is not packed.
 const TABLE_BYTES: usize = ORDER_BYTES + queue::Queue::<Entry>::ITEM_BYTES;
-/// Allocator headers and the table's share. Held against ten million by hand; see `persist::tests::size`.
+/// Allocator headers and the table's slots. Checked against ten million mappings; see `persist::tests::size`.
 const MAPPING_OVERHEAD_BYTES: usize = ALLOCATIONS * ALLOCATION_BYTES + TABLE_BYTES;

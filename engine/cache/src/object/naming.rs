@@ -1,5 +1,5 @@
-//! What a key's name alone shows, by Iceberg's conventions (docs/SEMANTICS.md): whether the file can
-//! ever change, and which store holds it. Pure; `freshness` adds what was learnt from the origin.
+//! Classifies keys by Iceberg's naming conventions (docs/SEMANTICS.md): whether a file can change, and which store
+//! holds it. These are pure functions; `freshness` adds information from the origin and the catalogs.
 
 /// What a key's name shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,7 +12,6 @@ pub enum NameClass {
     Plain,
 }
 
-/// Classifies a key.
 pub fn name_class(key: &str) -> NameClass {
     let Some((folder, file)) = key.rsplit_once('/') else {
         return NameClass::Plain;
@@ -76,8 +75,8 @@ pub(crate) fn table_root(key: &str) -> Option<&str> {
     }
 }
 
-/// That root, and its `data/` or `metadata/` above the key. `None` for a key that an origin might resolve to a path in
-/// another folder.
+/// The result of [`table_root`], and its `data/` or `metadata/` folder above the key. `None` for a key that an origin
+/// might resolve to a path in another folder.
 pub(crate) fn table_folder(key: &str) -> Option<(&str, &str)> {
     if ["..", "\\", "%2e", "%2E"].iter().any(|text| key.contains(text)) {
         return None;

@@ -1,6 +1,6 @@
-//! Which identities the origin has let into which table folders. One table serves all shards, so that a new key costs
-//! the same on a node of any size. It is consulted only when an object has no permission of its own for the identity,
-//! so a hit never takes its lock. `home/open/by_table` has the rules for its use.
+//! Records which identities the origin has authorised for which table folders. All shards share the permits, so new
+//! credentials cost the same on a node of any size. They are consulted only when an object has no authorisation of its
+//! own for the identity, so a hit never takes the lock. `home/open/by_table` has the rules for their use.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -37,7 +37,7 @@ pub(crate) struct Rules {
 
 #[derive(Debug)]
 enum State {
-    /// A request is at the origin. The semaphore has no places, and is closed when the request ends.
+    /// An origin request is in flight. The semaphore has no permits, and is closed when the request ends.
     Checking(Arc<Semaphore>),
     Allowed(Monotonic, Rules),
     Refused(Monotonic),
@@ -52,7 +52,7 @@ pub(crate) enum Standing {
     First(Check),
     /// Wait until the first reader's semaphore is closed.
     Behind(Arc<Semaphore>),
-    /// Ask the origin about this object alone.
+    /// Send an origin request that authorises only this object.
     Alone,
 }
 
@@ -88,7 +88,6 @@ impl State {
 }
 
 impl TablePermits {
-    /// None yet.
     pub fn new(checks: TableChecks) -> TablePermits {
         TablePermits { checks, states: Mutex::default() }
     }

@@ -1,7 +1,8 @@
-//! Which purges concern a key, as numbers that only grow. A version carries the number of the last
-//! purge before it was asked for (its era), in its digest too: what was learnt or fetched before a
-//! purge, or is still on its way, cannot be found after it. A purge writes one entry; nothing is
-//! searched for.
+//! Records purges as increasing numbers, called *eras*.
+//!
+//! A version's digest includes the era of the last purge that affected its key before it was requested. So mappings and
+//! blocks from before a purge, including those still in flight, cannot be found after it. A purge writes one entry and
+//! searches for nothing.
 
 mod inherited;
 
@@ -14,38 +15,35 @@ use crate::object::identity::{HomeHash, NameRef};
 pub use inherited::Home;
 use inherited::Inherited;
 
-/// Keys share their entries by hash: a neighbour of a purged key may lose bytes when it is learnt
-/// anew, nothing before.
+/// Keys share entries by hash. A key that collides with a purged one loses its blocks when its mapping is next fetched.
 const KEY_ENTRIES: usize = 4096;
-/// Prefixes kept apart in one bucket; one more purges the bucket.
+/// Prefixes tracked per bucket. A further one purges the bucket.
 const PREFIXES_MAX: usize = 64;
-/// Buckets kept apart; one more purges them all.
+/// Buckets tracked individually. A further one purges everything.
 const BUCKETS_MAX: usize = 64;
 
 /// The number of a purge, from one; zero stands for none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Era(pub u64);
 
-/// What a purge named, as it is kept beyond the node's end.
+/// The scope of a purge, as it is journaled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purged<'a> {
-    /// A key that is at home here, by its hash.
+    /// A key whose home is this shard, by its hash.
     Key(HomeHash),
-    /// The keys that share this entry: what is left of purges of single ones.
+    /// All keys that share this entry. Checkpoints record purges of single keys in this form.
     Slot(u16),
-    /// In this bucket the keys that begin so.
+    /// A bucket and a key prefix.
     Prefix(&'a str, &'a str),
-    /// This bucket.
     Bucket(&'a str),
-    /// Everything.
     All,
 }
 
-/// How many purges a shard has heard of since it was started: the same on every shard.
+/// The number of purges that a shard has received since it started. It is the same on every shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Heard(u64);
 
-/// The purges that one shard has heard of.
+/// The purges that one shard has received.
 #[derive(Debug, Default)]
 pub struct PurgeLog {
     heard: Heard,
@@ -65,8 +63,8 @@ struct BucketPurges {
 }
 
 impl PurgeLog {
-    /// The log of a shard that does not know yet what was purged before it was started, or never
-    /// will. Nothing was ever learnt in this era: what is learnt in it finds no bytes of earlier ones.
+    /// The log of a shard that has not recovered its earlier purges. `era` must be unused, so that mappings fetched in
+    /// it find no blocks of earlier runs.
     pub fn beginning_at(era: Era) -> PurgeLog {
         PurgeLog { last: era, all: era, ..PurgeLog::default() }
     }
@@ -82,25 +80,24 @@ impl PurgeLog {
         Era(self.last.0 + 1).max(self.provisional.end)
     }
 
-    /// How many purges it has heard of.
     pub fn heard(&self) -> Heard {
         self.heard
     }
 
-    /// Whether it says of anything that it was purged.
+    /// Whether no purge is recorded.
     pub fn is_empty(&self) -> bool {
         self.last == Era::default()
     }
 
-    /// The era of what is learnt of a key from a question that is asked now.
+    /// The era of a mapping that is requested now.
     pub fn era(&self, name: NameRef<'_>, hash: HomeHash) -> Era {
         let of_key = self.keys.get(&slot(hash)).copied().unwrap_or_default();
         of_key.max(self.era_of_folder(name)).max(self.inherited.era(name, hash))
     }
 
-    /// Whether what was learnt of a key in an era has been purged since by prefix, bucket, or for
-    /// want of room. A purge of the key alone has made its home forget it already. What was learnt in
-    /// an era that is not known here was learnt before this log was.
+    /// Whether a mapping from the era `learnt` has since been purged by prefix, by bucket, or because the log
+    /// overflowed. A purge of the key alone has already removed its mapping. An era that this log does not know
+    /// predates the log, and counts as purged.
     pub fn is_purged(&self, name: NameRef<'_>, learnt: Era) -> bool {
         learnt > self.last
             || (self.last > learnt
@@ -114,7 +111,7 @@ impl PurgeLog {
         prefixes.fold(self.all.max(bucket.whole), Era::max)
     }
 
-    /// Notes a purge, a key's where it is at home here, and gives its number.
+    /// Records a purge and returns its era. A key's purge is recorded only at its home shard.
     pub fn note(&mut self, bucket: &str, scope: &PurgeScope, key_at_home: Option<HomeHash>) -> Era {
         self.heard.0 += 1;
         let era = self.next_era();
@@ -132,13 +129,13 @@ impl PurgeLog {
         (era, record)
     }
 
-    /// Whatever was learnt so far is not to be believed any more.
+    /// Purges everything, without counting towards [`PurgeLog::heard`].
     pub fn begin_anew(&mut self) {
         self.last = self.next_era();
         self.all = self.last;
     }
 
-    /// Notes a purge of an earlier time; in whatever order they come, the outcome is the same.
+    /// Records a purge that already has an era. The result does not depend on the order of the calls.
     pub fn keep(&mut self, era: Era, purged: Purged<'_>) {
         self.last = self.last.max(era);
         match purged {
@@ -150,7 +147,7 @@ impl PurgeLog {
         }
     }
 
-    /// All that a log needs to be told to know what this one knows.
+    /// Visits the records from which [`PurgeLog::keep`] rebuilds this log.
     pub fn each(&self, mut tell: impl FnMut(Era, Purged<'_>)) {
         if self.all > Era::default() {
             tell(self.all, Purged::All);
@@ -183,7 +180,7 @@ impl PurgeLog {
         if is_contained {
             return;
         }
-        // An older purge of less is contained in this one.
+        // This purge covers older purges of longer prefixes.
         purges.prefixes.retain(|(older, its)| !older.starts_with(prefix) || *its > era);
         if purges.prefixes.len() < PREFIXES_MAX {
             purges.prefixes.push((prefix.into(), era));
@@ -200,7 +197,7 @@ impl PurgeLog {
         }
     }
 
-    /// The purges of a bucket; `None` where there was no room, and all have been purged.
+    /// The purges of a bucket. At the bucket limit, purges everything and returns `None`.
     fn bucket(&mut self, bucket: &str) -> Option<&mut BucketPurges> {
         if !self.buckets.contains_key(bucket) && self.buckets.len() >= BUCKETS_MAX {
             self.buckets.clear();
@@ -212,7 +209,7 @@ impl PurgeLog {
 }
 
 impl<'a> Purged<'a> {
-    /// What a purge names; nothing of a key that is at home elsewhere.
+    /// `None` for a key whose home is another shard.
     pub fn of(bucket: &'a str, scope: &'a PurgeScope, at_home: Option<HomeHash>) -> Option<Self> {
         match scope {
             PurgeScope::Key(_) => at_home.map(Purged::Key),
@@ -227,28 +224,23 @@ fn slot(hash: HomeHash) -> usize {
     (hash.0 >> 52) as usize % KEY_ENTRIES
 }
 
-/// What is to be forgotten.
+/// A request to remove objects from the cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Purge {
-    /// In which bucket.
     pub bucket: String,
-    /// What of it.
     pub scope: PurgeScope,
 }
 
-/// How much of a bucket a purge names.
+/// The part of a bucket that a purge covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PurgeScope {
-    /// One object.
     Key(String),
-    /// Every object whose key begins so.
     Prefix(String),
-    /// All of it.
     Bucket,
 }
 
 impl PurgeScope {
-    /// Whether it names a key.
+    /// Whether the scope covers a key.
     pub fn contains(&self, key: &str) -> bool {
         match self {
             PurgeScope::Key(purged) => purged == key,
@@ -257,7 +249,7 @@ impl PurgeScope {
         }
     }
 
-    /// How it is counted.
+    /// The label for metrics.
     pub fn kind(&self) -> crate::metrics::PurgeKind {
         use crate::metrics::PurgeKind;
         match self {

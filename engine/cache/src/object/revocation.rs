@@ -63,7 +63,7 @@ pub(crate) struct Stamp {
 }
 
 impl Stamp {
-    /// Tells the home of a read that it did not see.
+    /// Reports a read of a replica to the home shard.
     pub(crate) fn note_read(&self, now: Monotonic) {
         if now.0 >= self.counter.last_read.load(Ordering::Relaxed) + READ_TIME_STEP_NANOS {
             self.counter.last_read.store(now.0, Ordering::Relaxed);

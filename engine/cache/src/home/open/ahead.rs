@@ -1,6 +1,11 @@
-//! Reading ahead of a reader who reads an object from front to back in many requests. The home sees
-//! every request, so it sees that one begins where another ended; then the next bytes are fetched
-//! before they are asked for: as many as the reader had asked for before, never more than some.
+//! Read-ahead for clients that read an object sequentially in many range requests.
+//!
+//! The home shard detects a request that starts where an earlier one ended. If that request misses the cache, the shard
+//! follows the reader, and prefetches as many further bytes as the earlier requests had. Readers that only hit start
+//! nothing, so a repeated query does not fetch a little more each time.
+//!
+//! Adjacent requests are read ahead by at most 8 MiB, not by the 16 blocks that apply within one response, because
+//! Trino reads long chunks as adjacent ranges and then stops.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,17 +21,16 @@ use crate::object::mapping::Mapping;
 use crate::owner::{disk, fill};
 use crate::shard::Shard;
 
-/// Bytes that are fetched ahead of one reader at most. At 30 ms and 100 MB/s a connection, four
-/// blocks in flight feed a reader of 150 MB/s.
+/// The most bytes prefetched for one reader. At 30 ms and 100 MB/s per connection, four blocks in flight sustain 150
+/// MB/s.
 const AHEAD_BYTES_MAX: u64 = 8 * MIB;
-/// Readers that are followed on one shard, as a power of two. One that loses its place to another
-/// is found again at its next two requests.
+/// Readers tracked per shard, a power of two. A displaced reader is detected again after two requests.
 const READERS_MAX: usize = 512;
 
-/// How long a reader is followed who asks for nothing: what it left is no trace for the next one.
+/// How long an idle reader is followed. After that, its state does not make a later hit start read-ahead.
 const FOLLOWED_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// The readers that are followed: where each of them is expected next.
+/// The offset at which each tracked reader is expected to continue.
 #[derive(Debug)]
 pub struct SequentialReads {
     readers: Box<[Reader]>,
@@ -35,22 +39,21 @@ pub struct SequentialReads {
 #[derive(Clone, Copy, Debug, Default)]
 struct Reader {
     version: [u8; 16],
-    /// Where its last request ended.
+    /// The end of the last request.
     next: u64,
-    /// What it has asked for since it began, in bytes.
+    /// The total length of the sequence's requests.
     asked_bytes: u64,
-    /// What has been fetched ahead of it ends here.
+    /// The end of the prefetched range.
     ahead_end: u64,
-    /// Until when it is followed if it goes on.
+    /// Until when the next adjacent request continues read-ahead, even if it is a hit.
     followed_until: Option<Monotonic>,
 }
 
-/// When a request came, and whether it found its bytes.
+/// When a request arrived, and whether it missed the cache.
 #[derive(Clone, Copy, Debug)]
 pub struct Arrival {
-    /// When it came.
     pub at: Monotonic,
-    /// Whether its first bytes were not at hand.
+    /// Whether its first bytes were not cached.
     pub is_missing: bool,
 }
 
@@ -61,8 +64,8 @@ impl Default for SequentialReads {
 }
 
 impl SequentialReads {
-    /// Notes a request; gives the bytes to fetch ahead. Who finds everything at hand is not followed:
-    /// nothing is fetched for those who read again what was read before.
+    /// Records a request and returns the range to prefetch. Only a miss starts read-ahead, so repeated reads of cached
+    /// data fetch nothing.
     pub fn note(
         &mut self,
         version: [u8; 16],
@@ -87,9 +90,9 @@ impl SequentialReads {
         if goes_on {
             reader.asked_bytes = before.asked_bytes.saturating_add(slice.len());
             reader.ahead_end = before.ahead_end.max(slice.end);
-            // Not counting this request: two column chunks side by side look like a sequence too.
+            // The window excludes this request, because two adjacent column chunks also look like a sequence.
             let window = before.asked_bytes.min(AHEAD_BYTES_MAX);
-            // In few large steps rather than many small ones.
+            // Prefetch in few large steps rather than many small ones.
             if reader.ahead_end - slice.end <= window / 2 {
                 let end = slice.end.saturating_add(window).min(length);
                 if end > reader.ahead_end {
@@ -102,7 +105,7 @@ impl SequentialReads {
         ahead
     }
 
-    /// Until when the reader is followed whose request, which ends at `end`, was noted last.
+    /// Until when the reader is followed whose request was just recorded and ends at `end`.
     fn followed_until(&self, version: [u8; 16], end: u64) -> Option<Monotonic> {
         self.readers[place(version, end)].followed_until
     }
@@ -114,7 +117,7 @@ fn place(version: [u8; 16], offset: u64) -> usize {
     (mixed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) as usize % READERS_MAX
 }
 
-/// Notes a request for bytes of an object, and begins what is to be fetched ahead of the next.
+/// Records a range request, and starts any read-ahead that it triggers.
 pub fn note(
     shard: &Rc<Shard>,
     mapping: &Arc<Mapping>,
@@ -148,8 +151,7 @@ pub fn note(
     }
 }
 
-/// Whether the first wanted bytes would be here if they were anywhere, and are neither in memory nor on the
-/// device: then the origin is asked for them, and may be asked for what follows.
+/// Whether this shard owns the first requested block and has its bytes neither in memory nor on the device.
 pub(super) fn is_missing_here(
     shard: &Shard,
     mapping: &Arc<Mapping>,

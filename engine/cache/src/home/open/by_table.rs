@@ -26,7 +26,7 @@ use crate::object::naming::table_folder;
 use crate::object::permits::{PermitId, Rules, Standing};
 use crate::shard::Shard;
 
-/// How long a reader waits for another's check before it asks the origin itself.
+/// How long a reader waits for another's check before it sends its own origin request.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Serves an open that its mapping alone could not.
@@ -84,14 +84,14 @@ fn apply_permit(shard: &Shard, call: &OpenCall, may_queue: bool) -> Standing {
     standing
 }
 
-/// Records that the origin has shown an immutable object to an identity.
+/// Records that the origin has authorised an identity to read an immutable object.
 pub(super) fn allow(shard: &Shard, name: NameRef<'_>, identity: IdentityId, until: Monotonic) {
     if let Some(id) = permit_id(shard, name, identity) {
         shard.home.root_checks.permits.allow(id, present(shard, name), until);
     }
 }
 
-/// Records that the origin has refused an object to an identity.
+/// Records that the origin has denied an identity access to an object.
 pub(crate) fn refuse(shard: &Shard, name: NameRef<'_>, identity: IdentityId) {
     if let Some(id) = permit_id(shard, name, identity) {
         let now = shard.reactor.clock().now();
@@ -107,7 +107,8 @@ fn permit_id(shard: &Shard, name: NameRef<'_>, identity: IdentityId) -> Option<P
     }
     let (root, folder) = table_folder(name.key)?;
     let judge = shard.home.judge.borrow();
-    // Many buckets have a `data/` at the top that is no table's. For a vended key, the catalog has named the location.
+    // Many buckets have a top-level `data/` that is not a table's. For vended credentials, the catalog has named the
+    // location.
     if !identity.is_for_table() && !judge.is_table_location(name.bucket, root) {
         return None;
     }

@@ -17,7 +17,7 @@ use crate::object::mapping::{Activity, Basis, Entry, Freshness, Mapping};
 use crate::shard::Shard;
 use crate::source::is_missing;
 
-/// Installs what an answer proved, and notes to whom it was shown.
+/// Installs the mapping from a response, and records the identity as authorised.
 pub(super) fn learn(shard: &Rc<Shard>, mapping: &Arc<Mapping>, asking: Asking<'_>) {
     let Asking { hash, moment, signer, lease, .. } = asking;
     let name = mapping.name.as_ref().as_ref();
@@ -58,14 +58,14 @@ pub(super) fn learn(shard: &Rc<Shard>, mapping: &Arc<Mapping>, asking: Asking<'_
     }
 }
 
-/// What the origin refuses to one is not served to it from here; what it has no more, to nobody.
+/// Handles an error response. A denial withdraws the identity's authorisation, and a missing object loses its mapping.
 pub(super) async fn note_refusal(shard: &Shard, asking: Asking<'_>, answer: &OriginAnswer) {
     let name = asking.name.as_ref().as_ref();
     if let Some(identity) = asking.signer.identity().filter(|_| answer.is_denied()) {
         by_table::refuse(shard, name, identity);
     }
     let is_gone = match asking.signer.identity() {
-        // That says nothing of the identity that this node's own clients share.
+        // The denial does not affect the identity that this node's own clients share.
         Some(identity) if answer.is_denied() && is_foreign(shard, asking.signer) => {
             shard.home.mappings.borrow_mut().refuse(name, identity);
             false
@@ -82,8 +82,8 @@ pub(super) async fn note_refusal(shard: &Shard, asking: Asking<'_>, answer: &Ori
     }
 }
 
-/// Installs a mapping, unless a write began or ended since its question was sent.
-/// Says how long it is believed; `None` where it was not installed.
+/// Installs a mapping and returns its freshness. Returns `None` and installs nothing if the key's moment has changed
+/// since the request was sent, as when a write began or ended.
 pub fn install(
     shard: &Rc<Shard>,
     mapping: &Arc<Mapping>,
@@ -95,7 +95,7 @@ pub fn install(
     install_leased(shard, mapping, moment, signer, None)
 }
 
-/// The same for a mapping that may come from a peer.
+/// As [`install`], for a mapping that may come from a peer.
 fn install_leased(
     shard: &Rc<Shard>,
     mapping: &Arc<Mapping>,

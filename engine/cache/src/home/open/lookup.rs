@@ -1,5 +1,5 @@
-//! Which cached mapping may be used, and for what: to answer at once, to answer while the origin is down, or only
-//! to ask the origin conditionally. Nothing here waits.
+//! Decides whether a cached mapping may be served at once, served while the origin is down, or used only for a
+//! conditional request. Nothing here waits.
 
 use std::sync::Arc;
 
@@ -42,7 +42,8 @@ enum Use {
     InOutage,
 }
 
-/// Replicas rely on this: it reads only the entry, `Watched` state, the roster, and time limits that [`permit`] passes on.
+/// Replicas rely on this function reading only the entry, `Watched` state, the current credentials, and time limits
+/// that [`permit`] passes on.
 #[inline]
 fn fresh(shard: &Shard, name: NameRef<'_>, signer: &Signer, when: Use) -> Option<Arc<Mapping>> {
     let mut mappings = shard.home.mappings.borrow_mut();
@@ -78,14 +79,14 @@ fn fresh(shard: &Shard, name: NameRef<'_>, signer: &Signer, when: Use) -> Option
     is_accepted.then(|| Arc::clone(&entry.mapping))
 }
 
-/// Whether this node has heard of every write through other nodes since it learnt the mapping.
+/// Whether this node has been notified of every write through other nodes since it fetched the mapping.
 fn is_confirmed(shard: &Shard, entry: &Entry) -> bool {
     entry.confirmation == shard.home.epochs.borrow().confirmation()
 }
 
-/// Whether a known mapping is replaced and not only revalidated. A write that went unnoticed may have changed the
-/// headers and left the ETag, which a 304 would not show. So may the write for which the key was held when the mapping
-/// was learnt.
+/// Whether a known mapping must be replaced and not only revalidated. An unnoticed write may have changed the headers
+/// but not the ETag, which a 304 would not show. So may the write for which the key was held when the mapping was
+/// fetched.
 pub(super) fn needs_new_headers(shard: &Shard, name: NameRef<'_>) -> bool {
     let mut mappings = shard.home.mappings.borrow_mut();
     mappings.peek(name).is_some_and(|entry| {
@@ -126,7 +127,7 @@ pub(super) fn lifetime(shard: &Shard, mapping: &Mapping, signer: &Signer) -> Lif
 
 /// Lets another shard serve a mapping to a signer for as long as this one would.
 pub(crate) fn permit(shard: &Shard, name: NameRef<'_>, signer: &Signer) -> Option<Permit> {
-    // Read first: another thread may replace the roster meanwhile, which must void the permit.
+    // Read this first: another thread may replace the credentials meanwhile, which must void the permit.
     let roster_edition = shard.access.edition();
     let mapping = authoritative(shard, name, signer)?;
     let mut mappings = shard.home.mappings.borrow_mut();
@@ -157,8 +158,8 @@ fn allowed_until(shard: &Shard, entry: &Entry, signer: &Signer) -> Option<Monoto
     until.filter(|_| !is_shared(shard, entry, signer))
 }
 
-/// Believes from now on what was learnt of an object before its table was seen, whether or not it is ever read
-/// again: it may be asked for after a restart only.
+/// Marks an object that was cached before its table was recognised as immutable, without waiting for another read. The
+/// next read may come only after a restart, and the mapping must be journaled by then.
 pub(super) fn believe(shard: &Shard, name: NameRef<'_>) {
     let mut mappings = shard.home.mappings.borrow_mut();
     if let Some(entry) = mappings.peek(name)
@@ -170,8 +171,8 @@ pub(super) fn believe(shard: &Shard, name: NameRef<'_>) {
     }
 }
 
-/// Whether an object that might have changed is known by now never to: then it is kept as such. Not on a
-/// catalog's word, which may be of another version than was learnt before it: there the origin is asked once.
+/// Marks and journals an entry as immutable if the rules now say so, and returns whether they do. A catalog's listing
+/// is not enough: it may refer to another version than the cached one, so that case needs one revalidation.
 fn is_seen_immutable(shard: &Shard, entry: &mut Entry) -> bool {
     let name = entry.mapping.name.as_ref().as_ref();
     let is_immutable =
@@ -183,7 +184,7 @@ fn is_seen_immutable(shard: &Shard, entry: &mut Entry) -> bool {
     is_immutable
 }
 
-/// Whether the origin has shown an object to an identity, and would still do so at `now`.
+/// Whether the signer is authorised to read the entry at `now`.
 pub(super) fn is_allowed(shard: &Shard, entry: &Entry, signer: &Signer, now: Monotonic) -> bool {
     is_shared(shard, entry, signer)
         || signer
@@ -192,7 +193,7 @@ pub(super) fn is_allowed(shard: &Shard, entry: &Entry, signer: &Signer, now: Mon
             .is_some_and(|until| until > now)
 }
 
-/// Whether an entry needs no authorisation: it was learnt with the one identity that all configured clients have.
+/// Whether an entry needs no authorisation: it was fetched with the one identity that all configured clients have.
 fn is_shared(shard: &Shard, entry: &Entry, signer: &Signer) -> bool {
     shard.access.has_one_identity()
         && !signer.is_isolated()
@@ -200,7 +201,7 @@ fn is_shared(shard: &Shard, entry: &Entry, signer: &Signer) -> bool {
         && !is_foreign(shard, signer)
 }
 
-/// Whether a peer asks with another identity than the one that all of this node's clients have.
+/// Whether a peer's request has another identity than the one that all of this node's clients have.
 pub(super) fn is_foreign(shard: &Shard, signer: &Signer) -> bool {
     shard.cluster.is_some() && {
         let roster = shard.access.current();
@@ -208,8 +209,8 @@ pub(super) fn is_foreign(shard: &Shard, signer: &Signer) -> bool {
     }
 }
 
-/// Whether something has happened to an entry's bucket, or to all that it is part of, since it was
-/// learnt. Nothing of it is to be used then, not even its ETag.
+/// Whether the entry's bucket was invalidated, or its key purged by prefix or more widely, since it was fetched.
+/// Nothing of a void entry may be used, not even its ETag.
 pub fn is_void(shard: &Shard, entry: &Entry) -> bool {
     let name = entry.mapping.name.as_ref().as_ref();
     let generation = shard.home.epochs.borrow().bucket_generation(name.bucket);
@@ -217,8 +218,8 @@ pub fn is_void(shard: &Shard, entry: &Entry) -> bool {
         || shard.home.purges.borrow().is_purged(name, entry.mapping.era)
 }
 
-/// The version to serve while the origin gives no answer: what is authoritative, and what was not
-/// long ago, as far as the operator allows.
+/// The version to serve while the origin is unavailable: a fresh one, or one that expired within
+/// `cache.stale_if_error`.
 pub(super) fn at_hand(shard: &Shard, name: NameRef<'_>, signer: &Signer) -> Option<Arc<Mapping>> {
     if let Some(mapping) = fresh(shard, name, signer, Use::InOutage) {
         return Some(mapping);

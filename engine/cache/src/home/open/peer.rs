@@ -27,7 +27,7 @@ use crate::source::{Proven, Reply};
 /// reconnect and catch up, and the promise for both together is five.
 const LEASE_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// Until when the owner node vouches for a mapping.
+/// The time limits of a mapping from the owner node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PeerLease {
     /// When the owner would revalidate it; `None` if it served one request only.
@@ -40,14 +40,14 @@ pub(super) struct PeerLease {
     pub(super) source: FillSource,
 }
 
-/// What asking other nodes came to.
+/// The result of trying other nodes.
 #[expect(clippy::large_enum_variant, reason = "it is returned once and never stored")]
 pub(super) enum Asked {
     /// The owner's response, with its lease if it is a version.
     Replied(Reply, Option<PeerLease>),
-    /// A previous owner has the object, so the origin is asked for its headers only.
+    /// A previous owner has the object, so only its headers are requested from the origin.
     DonorHasBytes,
-    /// The origin is asked as planned.
+    /// The origin request is sent as planned.
     Nothing,
 }
 

@@ -1,6 +1,6 @@
-//! How the home puts its question: the client's own range, rounded so that whole sectors come and
-//! about one block at most; the first part of a whole object; a HEAD where only facts are missing;
-//! `If-None-Match` where a version is known.
+//! Chooses the origin request that opens an object: the client's range, rounded to whole sectors and limited to about
+//! one block; the first part of a whole object; or a HEAD if only headers are missing. The request has `If-None-Match`
+//! if a version is known.
 
 use nilas_base::ByteRange;
 use nilas_net::range::{RangeForm, Resolved, SingleRange};
@@ -15,29 +15,29 @@ use crate::object::naming::{NameClass, name_class};
 use crate::shard::Shard;
 use crate::source::{Condition, Question};
 
-/// The most that the answer to a question may bring along into the cache; of a longer body the
-/// first block is kept and the rest is fetched by those who want it.
+/// The most bytes that the first response may bring into the cache. Readers fetch the rest of a longer object through
+/// fills.
 pub const FIRST_BODY_BYTES_MAX: u64 = 8 << 20;
 
-/// One question to the sources.
+/// One request to the sources.
 #[derive(Debug)]
 pub struct Plan {
-    /// Whether only the head is asked for.
+    /// Whether the request is a HEAD.
     head: bool,
     range: Option<SingleRange>,
-    /// Whether the range is the node's own idea: an empty object has none.
+    /// Whether the node added the range itself. An empty object cannot satisfy it.
     range_is_ours: bool,
     if_none_match: Option<Box<str>>,
     /// Whether it is a HEAD in place of a conditional GET.
     replaces_get: bool,
     /// The store of the object's class.
     pub class: StoreClass,
-    /// Whether an error answer to it is one to the client's own request.
+    /// Whether an error response also applies to the client's own request.
     pub is_as_asked: bool,
 }
 
 impl Plan {
-    /// The question for a client's want. `known` is the mapping at hand, stale or partial.
+    /// The request for a client's read. `known` is the cached mapping, which is stale or partial.
     pub fn new(shard: &Shard, name: &ObjectName, want: OpenWant, known: Option<&Mapping>) -> Plan {
         let class = class_of(&name.key);
         let facts_only = !want.body || known.is_some_and(|known| is_facts_only(known, &want));
@@ -50,7 +50,7 @@ impl Plan {
             let class = if want.tail_start.is_some() { StoreClass::Metadata } else { class };
             asked_range(want.range, shard.geometry.block_bytes, shard.settings.sector_bytes(class))
         };
-        // A partial mapping is completed by a full answer, which a 304 would not be.
+        // A partial mapping needs a full response, because a 304 has no checksums.
         let if_none_match = known
             .filter(|known| !want.checksums || known.is_complete())
             .filter(|known| &*known.etag != EMPTY_ETAG)
@@ -67,7 +67,7 @@ impl Plan {
         }
     }
 
-    /// The question for the facts of an object whose bytes are at hand; no answer to any reader.
+    /// A HEAD for an object whose bytes the node already has. Its response is not forwarded to any reader.
     pub fn of_facts(name: &ObjectName) -> Plan {
         Plan {
             head: true,
@@ -85,7 +85,7 @@ impl Plan {
         Plan { is_as_asked: !want.body, ..Plan::of_facts(name) }
     }
 
-    /// The same to revalidate a known version.
+    /// As [`Plan::of_headers`], to revalidate a known version.
     pub(super) fn of_revalidation(name: &ObjectName, want: OpenWant) -> Plan {
         Plan { replaces_get: want.body, ..Plan::of_headers(name, want) }
     }
@@ -103,7 +103,7 @@ impl Plan {
         self.range
     }
 
-    /// The question that it asks.
+    /// Builds the request.
     pub fn question<'a>(
         &'a self,
         subject: Subject<'a>,
@@ -118,8 +118,8 @@ impl Plan {
         Question { subject, signer, facts_only, is_own, range, condition }
     }
 
-    /// Whether a response that cannot be cached may be a correct one that only fails to prove the object's length: a
-    /// body of unknown length, or less of the range than was asked for. A HEAD then gives the length, and fills the bytes.
+    /// Whether an uncacheable response may be correct and only fail to prove the object's length: a body of unknown
+    /// length, or less than the requested range. A HEAD then provides the length, and fills fetch the bytes.
     pub(super) fn needs_head_after(&self, answer: &OriginAnswer, is_own: bool) -> bool {
         if self.head || strong_etag(&answer.headers).is_none() {
             return false;
@@ -135,7 +135,7 @@ impl Plan {
         }
     }
 
-    /// The plan without a range that was the node's own idea, where that is why it came to nothing.
+    /// The plan for a retry without the range, if the node added the range itself and the origin responded with 416.
     pub fn without_range(mut self, status: u16) -> Option<Plan> {
         if !self.range_is_ours || status != 416 {
             return None;
@@ -145,8 +145,8 @@ impl Plan {
     }
 }
 
-/// Whether a whole object is first asked for its first part: of a large one the rest is fetched side
-/// by side, and no answer is broken off. Where checksums are wanted too, one answer brings all.
+/// Whether a read of a whole object starts with a request for its first part. The rest of a large object is then
+/// fetched in parallel, and no response is aborted. If checksums are wanted too, one response brings everything.
 fn asks_for_first_part(want: OpenWant, class: StoreClass, known: Option<&Mapping>) -> bool {
     want.range == RangeForm::Absent
         && !want.checksums
@@ -162,12 +162,12 @@ pub fn class_of(key: &str) -> StoreClass {
     }
 }
 
-/// Whether the bytes are likely at hand and only the whole object's checksums are missing.
+/// Whether the bytes are probably cached and only the whole object's checksums are missing.
 fn is_facts_only(known: &Mapping, want: &OpenWant) -> bool {
     want.checksums && !known.is_complete()
 }
 
-/// The range to ask for: `Some(None)` for the whole object, `None` where only a HEAD can tell.
+/// The range to request: `Some(None)` for the whole object, or `None` if a HEAD must come first.
 fn asked_range(
     form: RangeForm,
     block_bytes: u64,
@@ -180,7 +180,7 @@ fn asked_range(
     };
     let (start, end) = match single {
         SingleRange::Last { length } if length <= FIRST_BODY_BYTES_MAX => {
-            // So much more that a sector's border lies at or before the first wanted byte.
+            // Extend the suffix so that it includes a sector border at or before the first wanted byte.
             return Some(Some(SingleRange::Last { length: length + sector_bytes - 1 }));
         }
         SingleRange::Last { .. } => return None,
@@ -191,8 +191,8 @@ fn asked_range(
     Some(Some(SingleRange::FromTo { first: asked.start, last: asked.end - 1 }))
 }
 
-/// What is asked for of an object of which nothing is known, of the bytes from the first until the second: whole
-/// sectors. A range that is longer than a block ends with its first block, and the others are fetched side by side.
+/// The first range to request of an unknown object, for a read of `start..end`, in whole sectors. A read that is longer
+/// than a block is cut at the end of its first block, and the other blocks are fetched in parallel.
 pub fn first_question((start, end): (u64, u64), block_bytes: u64, sector_bytes: u64) -> ByteRange {
     let block_end = (start / block_bytes).saturating_add(1).saturating_mul(block_bytes);
     let end = if end.saturating_sub(start) <= block_bytes { end } else { block_end };

@@ -10,7 +10,7 @@ use crate::metrics::Tier;
 use crate::object::identity::NameRef;
 use crate::shard::Shard;
 
-/// Asks the object's home, which may be this shard, unless a replica serves the read.
+/// Opens an object on its home shard, which may be this one, unless a replica serves the read.
 pub(crate) async fn open(
     shard: &Rc<Shard>,
     name: NameRef<'_>,

@@ -1,6 +1,8 @@
-//! Where the bytes of a question's answer go: cut at block borders, each piece is offered to the
-//! block's owner, who takes it unless it has it, or fetches it, or has no room. The body passes from
-//! owner to owner, so that each receives into its own memory. Pieces that nobody takes are not read from the origin to the end.
+//! Distributes the body of the response that opened an object.
+//!
+//! The body is cut at block borders, and each piece is offered to its block's owner. The owner accepts unless it has
+//! the piece, is fetching it, or has no room. The body passes from owner to owner, so that each receives into its own
+//! memory. Trailing pieces that no owner accepts are not read from the origin.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,8 +16,8 @@ use crate::call::{AdoptCall, BlockWant, BodyAt, Call, FillSource, Requester};
 use crate::object::mapping::{Mapping, StoreClass};
 use crate::shard::Shard;
 
-/// Offers the body, which holds `range` of the object, to the owners of its blocks; returns when
-/// all have decided, so that whoever asks them now finds the bytes announced. `uses` is [`BlockWant::uses`].
+/// Offers the body, which contains `range` of the object, to the owners of its blocks. Returns when all have decided,
+/// so that later reads find the fills in progress. `uses` is [`BlockWant::uses`].
 pub async fn spread(
     shard: &Rc<Shard>,
     mapping: &Arc<Mapping>,
@@ -46,8 +48,8 @@ fn pieces(shard: &Shard, mapping: &Mapping, range: ByteRange) -> Vec<(StoreClass
     pieces
 }
 
-/// The whole sectors of a part of a block; where the object ends, one does. Where its tail begins within a sector of
-/// data, that sector is left to its readers: pieces do not overlap.
+/// The whole sectors within part of a block. The object's end counts as a sector border. If the tail begins within a
+/// data sector, readers fetch that sector later, because pieces must not overlap.
 fn whole_sectors(
     shard: &Shard,
     mapping: &Mapping,

@@ -35,7 +35,6 @@ pub struct RootChecks {
 }
 
 impl RootChecks {
-    /// None yet, on a shard of the node that has these permits.
     pub fn new(permits: Arc<TablePermits>) -> RootChecks {
         RootChecks { permits, ..RootChecks::default() }
     }
@@ -90,7 +89,7 @@ async fn check(shard: &Shard, root: NameRef<'_>) {
     shard.call(lister, Box::new(Call::DecideRoot(name))).await;
 }
 
-/// Answers [`Call::DecideRoot`]: at once where it is known, else when the origin has been asked.
+/// Handles [`Call::DecideRoot`]. Lists the root's `metadata/` folder unless the result is already known.
 pub fn serve_decide(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let deciding = Rc::clone(shard);
     shard.spawn(async move {
@@ -110,7 +109,7 @@ pub fn serve_decide(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     });
 }
 
-/// Tells every shard about a root, where that is news, unless it was purged since that was learnt.
+/// Sends a new result for a root to every shard, unless there has been a purge after `since`.
 pub async fn tell(shard: &Rc<Shard>, root: NameRef<'_>, is_table: bool, since: Heard) {
     let NameRef { bucket, key: root } = root;
     if shard.home.purges.borrow().heard() > since {

@@ -1,5 +1,6 @@
-//! Which of an object's end is planning metadata. The node's own reads say it, of files whose tables are known; it is
-//! kept with the version and grows towards the front only, so that no byte of it moves back among the data.
+//! Tracks an object's *tail*: the part at its end that is planning metadata. The node's own reads of files of known
+//! tables report where it starts. The offset is stored in the mapping and only decreases, so no byte moves back to the
+//! data store.
 
 use std::sync::Arc;
 
@@ -8,23 +9,22 @@ use crate::object::identity::Digest16;
 use crate::object::mapping::{Mapping, StoreClass};
 use crate::shard::Shard;
 
-/// From where on an object is planning metadata.
+/// The offsets at which an object's tail may start.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tails {
-    /// As is said now, of whichever version is current.
+    /// The offset that the current request reports, for whichever version is current.
     said: Option<u64>,
-    /// As is known of one.
+    /// The cached version and its offset.
     known: Option<(Digest16, u64)>,
 }
 
 impl Tails {
-    /// Of what is said now, and of what is known.
     pub(super) fn of(shard: &Shard, said: Option<u64>, known: Option<&Mapping>) -> Tails {
         let said = said.map(|start| sector_start(shard, start));
         Tails { said, known: known.map(|known| (known.version, known.tail_start)) }
     }
 
-    /// A version with as much of its end in the metadata store as is known of it.
+    /// The mapping with the longest tail that is known for its version.
     pub(super) fn tailed(&self, mapping: Arc<Mapping>) -> Arc<Mapping> {
         let Tails { said, known } = *self;
         let known = known.filter(|(version, _)| *version == mapping.version);
@@ -36,7 +36,7 @@ impl Tails {
     }
 }
 
-/// Notes how much of an object's end is planning metadata, where that is more than was known.
+/// Extends a cached mapping's tail if `tail_start` is earlier than the recorded start.
 pub(super) fn note(shard: &Shard, mapping: Arc<Mapping>, tail_start: Option<u64>) -> Arc<Mapping> {
     let said = tail_start.map(|start| sector_start(shard, start));
     let Some(start) = said.filter(|start| is_news(&mapping, *start)) else { return mapping };
@@ -48,12 +48,12 @@ pub(super) fn note(shard: &Shard, mapping: Arc<Mapping>, tail_start: Option<u64>
     tailed
 }
 
-/// Whether that is more of an object's end than was known. What is metadata as a whole has no such part.
+/// Whether `tail_start` extends the tail. An object that is entirely metadata has no tail.
 fn is_news(mapping: &Mapping, tail_start: u64) -> bool {
     mapping.class == StoreClass::Data && tail_start < mapping.tail_start
 }
 
-/// Where the sector of the metadata store begins that a tail begins in.
+/// Rounds a tail's start down to a sector border of the metadata store.
 fn sector_start(shard: &Shard, tail_start: u64) -> u64 {
     let sector_bytes = shard.settings.sector_bytes(StoreClass::Metadata);
     tail_start / sector_bytes * sector_bytes

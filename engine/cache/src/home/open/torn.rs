@@ -9,11 +9,11 @@ use crate::object::identity::HomeHash;
 use crate::object::mapping::Mapping;
 use crate::shard::Shard;
 
-/// How long an ETag is ahead of its length.
+/// How long the new ETag is paired with the old length.
 const GAP: Duration = Duration::from_millis(2);
 
-/// The new mapping; where an older one is replaced, the new one with
-/// the old length, and the rest a little later.
+/// Returns the mapping to install. If it replaces one with another ETag and length, the result keeps the old length,
+/// and the correct mapping is installed after [`GAP`].
 pub(super) fn whole_or_torn(
     shard: &Rc<Shard>,
     mapping: &Arc<Mapping>,

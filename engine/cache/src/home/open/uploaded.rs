@@ -15,7 +15,7 @@ use crate::object::mapping::{EMPTY_ETAG, Mapping, Subject};
 use crate::shard::Shard;
 use crate::source::{Proven, Reply};
 
-/// What a HEAD has shown.
+/// The result of a HEAD.
 pub(crate) struct Head {
     pub(crate) mapping: Arc<Mapping>,
     moment: Moment,

@@ -1,6 +1,7 @@
-//! Keeps the journal short: now and then everything that is live is appended anew, and what came before
-//! is forgotten. It goes on in steps beside the shard's work, and each step looks at what is true then:
-//! what is taken back afterwards says so behind it.
+//! Keeps the journal short. A checkpoint appends all live state again, and then discards the earlier entries.
+//!
+//! It runs in steps between the shard's other work. Each step appends the state of that instant, so any later
+//! invalidation follows it in the log.
 
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -16,16 +17,16 @@ use crate::object::freshness::Voucher;
 use crate::object::mapping::{CheckpointNumber, Entry as Known, Freshness, Walk};
 use crate::shard::Shard;
 
-/// How often it is looked whether one is due.
+/// How often to check whether a checkpoint is due.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Mappings that are looked at before others have a turn.
+/// Mappings visited before yielding to other tasks.
 const MAPPINGS_A_STEP: usize = 128;
 const PAUSE: Duration = Duration::from_micros(200);
-/// The mappings of a checkpoint take this part of the journal at most, so that what is appended
-/// meanwhile, and the log that it takes the place of, have room beside them.
+/// A checkpoint's mappings take at most this fraction of the journal. The rest is for the log that it replaces, and for
+/// entries that are appended meanwhile.
 const LIVE_DIVISOR: u64 = 4;
 
-/// Makes a checkpoint whenever one is due, as long as there are a shard and a journal.
+/// Runs a checkpoint whenever one is due, until the shard stops or the journal fails.
 pub async fn keep_short(shard: Weak<Shard>) {
     while let Some(shard) = shard.upgrade() {
         let Some(persist) = &shard.home.persist else { return };
@@ -37,7 +38,7 @@ pub async fn keep_short(shard: Weak<Shard>) {
         let now = shard.reactor.clock().now();
         let are_holds_over = persist.holds_until.get().is_some_and(|until| until <= now);
         if journal.wants_checkpoint() || persist.wants_checkpoint.get() || are_holds_over {
-            // One that fails is told by the journal's failure.
+            // A failure shows in `has_failed`.
             let _ = checkpoint(&shard, persist, &journal).await;
         }
         deferred(&shard, persist).await;
@@ -47,7 +48,7 @@ pub async fn keep_short(shard: Weak<Shard>) {
     }
 }
 
-/// That a device cannot be written is told for all shards at once, by `disk::watch`.
+/// Logs an error if the journal is full. `disk::watch` reports unwritable devices, once for all shards.
 fn tell_if_full(shard: &Shard, journal: &Mirror) {
     if journal.usages().any(|usage| usage.is_full) {
         tracing::error!(
@@ -59,7 +60,7 @@ fn tell_if_full(shard: &Shard, journal: &Mirror) {
     }
 }
 
-/// Appends all that is live, and has the rest forgotten.
+/// Appends all live state, and discards the earlier entries.
 pub async fn checkpoint(
     shard: &Rc<Shard>,
     persist: &Persist,
@@ -83,7 +84,7 @@ pub async fn checkpoint(
 
 pub(super) fn purge_entries(shard: &Shard) -> Vec<Vec<u8>> {
     let mut entries = Vec::new();
-    // In whatever order they stand with later ones, the outcome is the same.
+    // The order of these entries relative to later purges does not matter.
     shard
         .home
         .purges
@@ -105,7 +106,7 @@ async fn put_all(
     Ok(())
 }
 
-/// The writes under way. One that ends before its turn has no more to be told of.
+/// Appends the starts of the open writes, skipping those that end meanwhile.
 async fn writes(persist: &Persist, journal: &Mirror) -> Result<(), JournalFailed> {
     let open: Vec<_> = persist.writes.borrow().iter().map(|(write, _)| write).collect();
     for write in open {
@@ -184,8 +185,8 @@ fn entry_bytes(shard: &Shard, known: &Known) -> u64 {
     entry.encode().map_or(0, |bytes| bytes.len() as u64)
 }
 
-/// Whether all were visited. Each is appended as it is now, at once: between a look at it and its place
-/// in the journal nothing can take it back.
+/// Appends the next mappings, and returns whether all were visited. Nothing yields between reading a mapping and
+/// appending it, so no invalidation can come between them.
 fn step(shard: &Shard, persist: &Persist, skip_bytes: &mut u64) -> bool {
     let mut mappings = shard.home.mappings.borrow_mut();
     mappings.walk(Walk::Checkpoint, MAPPINGS_A_STEP, |known| {
@@ -215,7 +216,7 @@ pub(super) async fn deferred(shard: &Shard, persist: &Persist) {
     }
 }
 
-/// Appends an entry, as it is when there is room for it; nothing where there is none any more.
+/// Waits for room, and then builds and appends an entry. Appends nothing if `entry` returns `None`.
 async fn put(journal: &Mirror, entry: impl Fn() -> Option<Vec<u8>>) -> Result<(), JournalFailed> {
     loop {
         journal.room(ENTRY_BYTES_MAX).await?;

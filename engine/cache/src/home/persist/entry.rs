@@ -1,7 +1,8 @@
-//! The journal's entries as bytes. Little-endian, a version first; every text and list comes after its
-//! length, and nothing may be left over. The journal checks that bytes are those that were written; here
-//! it is checked that they say what an entry can say, so that no mapping comes back that could not have
-//! been learnt. What entries mean together is `outline`.
+//! The encoding of journal entries.
+//!
+//! An entry starts with the format version. Numbers are little-endian, strings and lists have a length prefix, and
+//! trailing bytes are an error. The journal verifies integrity. This module validates the content, so that recovery
+//! restores no mapping that a response could not have produced. `outline` interprets a sequence of entries.
 
 use std::borrow::Cow;
 
@@ -12,28 +13,26 @@ use crate::object::identity::HomeHash;
 use crate::object::mapping::{Mapping, StoreClass};
 use crate::object::purge_log::{Era, Home, Purged};
 
-/// The version of all entries together. A journal of another one is another owner's; see
-/// [`owner`](super::owner).
+/// The format version. A journal with another version has another [`owner`](super::owner).
 pub const ENTRY_VERSION: u8 = 2;
-/// Keys of one entry; more are told in several.
+/// Keys per entry. Longer lists are split.
 pub const KEYS_MAX: usize = 1024;
-/// The longest object of which a mapping is believed: it has fewer than 2^32 blocks of any length.
+/// The limit on a recovered object's length, which keeps its block count below 2^32.
 const OBJECT_BYTES_MAX: u64 = 1 << 50;
 
-/// What one entry says.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entry<'a> {
-    /// A node begins to write here: of the writes that were open it will not hear any more.
+    /// The node has started. Writes that were open will never get an end entry.
     Started,
-    /// An immutable object was learnt.
+    /// The mapping of an immutable object.
     Learnt(Learnt<'a>),
     /// A write is about to be relayed.
     Began(WriteId, Reach<'a>),
-    /// It has ended: by what became of it.
+    /// A write has ended, with this outcome.
     Ended(WriteId, End),
-    /// The outcome of writes to these is unknown: a checkpoint's word for writes that ended so.
+    /// Keys that are held because of writes with an unknown outcome. Checkpoints write this entry.
     Held(Reach<'a>),
-    /// An object that was known is not to be had any more, or not to be believed.
+    /// A tombstone: the key's earlier mapping is invalid.
     Gone(HomeHash),
     /// A purge, by its number.
     Purged(Era, Purged<'a>),
@@ -45,7 +44,7 @@ pub enum Entry<'a> {
     Reset,
 }
 
-/// What became of a write.
+/// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     /// It has happened, or never will.
@@ -54,45 +53,37 @@ pub enum End {
     Unknown,
 }
 
-/// What a write or a hold concerns.
+/// The keys that a write or a hold affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reach<'a> {
-    /// These keys, by hash: who shares one costs the origin a question, nothing else.
+    /// Keys by hash. A collision only costs an origin request.
     Keys(Cow<'a, [HomeHash]>),
-    /// Every key of a bucket.
     Bucket(Cow<'a, str>),
-    /// Every key.
     All,
 }
 
-/// A mapping, without what follows from it and the node's geometry.
+/// A mapping, without the fields that are derived from it and the node's geometry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Learnt<'a> {
-    /// Whose bucket.
     pub bucket: &'a str,
-    /// Whose key.
     pub key: &'a str,
-    /// Its ETag.
     pub etag: &'a str,
-    /// Its bytes.
     pub length: u64,
-    /// `Last-Modified`.
     pub last_modified: Option<&'a str>,
-    /// Its header lines.
     pub headers: &'a [u8],
-    /// The header lines of its checksums, where they were asked for.
+    /// The header lines of the checksums, if they were fetched.
     pub checksums: Option<&'a [u8]>,
-    /// After which purge it was asked for.
+    /// The key's era when the mapping was requested.
     pub era: Era,
     /// Which store its blocks are in.
     pub class: StoreClass,
-    /// From where on its bytes are in the metadata store all the same.
+    /// See [`Mapping::tail_start`].
     pub tail_start: u64,
-    /// What says that it never changes.
+    /// Why the object counts as immutable.
     pub voucher: Voucher,
 }
 
-/// The bytes are no entry.
+/// The bytes are not a valid entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a journal entry is malformed")]
 pub struct NoEntry;
@@ -109,7 +100,6 @@ const RESET: u8 = 9;
 const INHERITED: u8 = 10;
 
 impl<'a> Learnt<'a> {
-    /// Of a mapping, and what vouches for it.
     pub fn of(mapping: &'a Mapping, voucher: Voucher) -> Learnt<'a> {
         Learnt {
             bucket: &mapping.name.bucket,
@@ -140,7 +130,7 @@ impl<'a> Learnt<'a> {
 }
 
 impl Entry<'_> {
-    /// The entry as bytes; `None` where a text is longer than its length can say.
+    /// `None` if a string or a key list is too long for the format.
     pub fn encode(&self) -> Option<Vec<u8>> {
         let mut fields = Fields { bytes: vec![ENTRY_VERSION], is_whole: true };
         match self {
@@ -167,7 +157,6 @@ impl Entry<'_> {
 }
 
 impl<'a> Entry<'a> {
-    /// Reads an entry.
     pub fn decode(bytes: &'a [u8]) -> Result<Entry<'a>, NoEntry> {
         match Entry::decode_again(bytes) {
             Ok(Entry::Learnt(learnt)) if !learnt.is_possible() => Err(NoEntry),
@@ -209,7 +198,7 @@ fn entry<'a>(rest: &mut Rest<'a>) -> Option<Entry<'a>> {
     })
 }
 
-/// Whether a text can stand behind a header's name.
+/// Whether the bytes are a valid header value.
 fn is_value(bytes: &[u8]) -> bool {
     value_length(bytes) == bytes.len()
 }
@@ -232,7 +221,7 @@ fn value_length(bytes: &[u8]) -> usize {
     bytes.len() - rest.len()
 }
 
-/// Whether these are lines as `mapping::learned` makes them.
+/// Whether the bytes are header lines in the format that `mapping::learned` produces.
 fn are_header_lines(mut bytes: &[u8]) -> bool {
     while !bytes.is_empty() {
         let mut rest = bytes;
@@ -249,7 +238,7 @@ fn are_header_lines(mut bytes: &[u8]) -> bool {
     true
 }
 
-/// An entry that is being written.
+/// An entry that is being encoded.
 struct Fields {
     bytes: Vec<u8>,
     is_whole: bool,
@@ -326,7 +315,7 @@ impl Fields {
     }
 }
 
-/// What is left to read of an entry.
+/// The undecoded rest of an entry.
 struct Rest<'a>(&'a [u8]);
 
 impl<'a> Rest<'a> {

@@ -1,29 +1,30 @@
-//! Which keys may have a mapping in the journal: bits that are set by hash when one is appended, and
-//! forgotten when a checkpoint has left behind what they stand for. Its memory is fixed. A key that
-//! shares its bits with others costs a write to it one wait for the disk, never a wrong answer.
+//! A Bloom filter of the keys that may have a mapping in the journal.
+//!
+//! A key is added when its mapping is appended, and each checkpoint rebuilds the filter. Its memory is fixed. A false
+//! positive makes a write wait for the disk once, but never causes a wrong result.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::object::identity::HomeHash;
 
-/// Bits that stand for one key.
+/// Bits that are set per key.
 const BITS_A_KEY: u64 = 4;
-/// One part in so many of the memory for mappings: two bytes for a mapping of the usual length.
+/// The filter's fraction of the mapping budget: two bytes for a mapping of typical length.
 const BUDGET_DIVISOR: u64 = 64;
 const WORDS_MIN: usize = 512;
-/// Keeps buckets apart from keys.
+/// Separates the hashes of buckets from those of keys.
 const BUCKET_SEED: u64 = 0x6275_636b_6574;
 
-/// The keys, and the buckets, that may have one.
+/// The keys and buckets that may have a journaled mapping.
 #[derive(Debug)]
 pub struct KeptKeys {
-    /// Since the last checkpoint began.
+    /// Additions since the last completed checkpoint began.
     now: Bits,
-    /// Since the present one began.
+    /// Additions since the running checkpoint began.
     next: Option<Bits>,
-    /// The bucket that was added last, and is in both.
+    /// The bucket that was added last, which is in both filters.
     last_bucket: Option<u64>,
-    /// Set where nobody knows what is in the journal.
+    /// Set if the journal's content is unknown.
     is_unknown: bool,
 }
 
@@ -31,7 +32,7 @@ pub struct KeptKeys {
 struct Bits(Box<[u64]>);
 
 impl KeptKeys {
-    /// None, in memory that suits so many bytes for mappings.
+    /// An empty filter, sized for a mapping budget of `mapping_bytes`.
     pub fn new(mapping_bytes: u64) -> KeptKeys {
         KeptKeys {
             now: Bits::new(words(mapping_bytes)),
@@ -41,23 +42,23 @@ impl KeptKeys {
         }
     }
 
-    /// What it takes of the memory for mappings at most.
+    /// The memory of both filters, which exist together during a checkpoint.
     pub fn bytes_max(mapping_bytes: u64) -> u64 {
         2 * (words(mapping_bytes) * size_of::<u64>()) as u64
     }
 
-    /// None has one: nothing of the journal is believed, at no later start either.
+    /// Empties the filter. Only valid if no later start can recover the journal's mappings.
     pub fn clear(&mut self) {
         self.now.0.fill(0);
         self.last_bucket = None;
     }
 
-    /// Every key may have one.
+    /// Makes every key match until the next checkpoint ends.
     pub fn set_unknown(&mut self) {
         self.is_unknown = true;
     }
 
-    /// A mapping of this key was appended.
+    /// Records that a mapping of this key was appended.
     pub fn add(&mut self, hash: HomeHash, bucket: &str) {
         self.set(hash.0);
         let bucket = of_bucket(bucket);
@@ -73,23 +74,23 @@ impl KeptKeys {
         }
     }
 
-    /// Whether a key may have one.
+    /// Whether a key may have a journaled mapping.
     pub fn may_have(&self, hash: HomeHash) -> bool {
         self.is_unknown || self.now.has(hash.0)
     }
 
-    /// Whether any key of a bucket may.
+    /// Whether any key of a bucket may have a journaled mapping.
     pub fn may_have_any(&self, bucket: &str) -> bool {
         self.is_unknown || self.now.has(of_bucket(bucket))
     }
 
-    /// A checkpoint begins: what is added from now on is all that will be left.
+    /// Starts a second filter, for a checkpoint that begins.
     pub fn begin(&mut self) {
         self.last_bucket = None;
         self.next = Some(Bits::new(self.now.0.len()));
     }
 
-    /// It has ended, and the journal holds nothing older.
+    /// Switches to the second filter, once the checkpoint has ended and the journal has no older entries.
     pub fn finish(&mut self) {
         if let Some(next) = self.next.take() {
             self.now = next;
@@ -100,7 +101,7 @@ impl KeptKeys {
 
 fn words(mapping_bytes: u64) -> usize {
     let words = mapping_bytes / BUDGET_DIVISOR / size_of::<u64>() as u64 / 2;
-    // A power of two, so that the bits of a hash choose a place.
+    // A power of two, so that a mask selects the word.
     (words as usize).next_power_of_two().max(WORDS_MIN)
 }
 
@@ -123,7 +124,7 @@ impl Bits {
     }
 }
 
-/// The places of a hash's bits. Its low bits have chosen the shard, so that all of it is mixed.
+/// The word and bit positions of a hash. The hash is mixed first, because its low bits chose the shard.
 fn places(hash: u64, words: usize) -> impl Iterator<Item = (usize, u64)> {
     let mixed = hash.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let step = mixed.rotate_left(32) | 1;
@@ -138,7 +139,7 @@ mod tests {
     use super::*;
 
     fn hash(number: u64) -> HomeHash {
-        // As of the keys of one of two shards.
+        // Like the hashes on one of two shards.
         HomeHash(xxh3_64_with_seed(&number.to_le_bytes(), 7) & !1)
     }
 

@@ -1,6 +1,9 @@
-//! A shard's journal, with one copy on each device. Every entry goes to all copies, and is durable once it is on all.
-//! A copy that fails or lags is dropped until the next start, and the others begin a new term without it; see `term`.
-//! A device that has always been alone has no terms.
+//! A shard's journal, with one copy on each device. It is mirrored and not partitioned, because a lost purge would make
+//! every device unusable.
+//!
+//! Every entry goes to all copies, and is durable once it is on all. A copy that fails or lags is dropped until the
+//! next start, and the others begin a new term without it; see `term`. A device that has always been alone has no
+//! terms.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -30,7 +33,7 @@ struct Copies {
 
 struct JournalCopy {
     journal: Journal,
-    /// As terms name it.
+    /// The device's ID in terms.
     device: u64,
     is_dropped: Cell<bool>,
 }

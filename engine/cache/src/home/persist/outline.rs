@@ -1,9 +1,10 @@
-//! What a journal's entries come to: which mappings are to be believed, which writes may still happen,
-//! and what was purged. Entries pass once, in order; the last word on a key counts. It knows no shard, does
-//! no I/O, and keeps no entry: of so many keys it knows where their last mapping stands, and believes no
-//! other. A mapping is appended only while no write to its key is under way and its outcome is not
-//! unknown: so one that comes after a write's beginning says that this write has ended, though its end be
-//! lost.
+//! Summarises a journal: which mappings are valid, which writes may still take effect, and what was purged.
+//!
+//! The outline sees each entry once, in order, and the last entry of a key wins. It does no I/O and stores no entries,
+//! only the position of the last mapping of a bounded number of keys. Mappings of other keys are not recovered.
+//!
+//! A mapping is appended only while its key has no open write and no hold. So a mapping that follows the start of a
+//! write proves that the write has ended, even if the end entry was lost.
 
 use nilas_base::{HashMap, HashSet};
 
@@ -12,35 +13,34 @@ use crate::call::WriteId;
 use crate::object::identity::{Geometry, HomeHash, NameRef};
 use crate::object::purge_log::{PurgeLog, Purged};
 
-/// The place of an entry among all.
+/// The position of an entry in the journal.
 pub type Place = u32;
 
-/// Memory of a key at most: in a table that has just grown, beside the one that it grows from.
+/// The peak memory per key, while a growing hash table has both its old and its new allocation.
 const KEY_BYTES_MAX: u64 = 64;
-/// Parts of all places that are told apart where only the last of them can be kept.
+/// Buckets of the histogram of positions that finds the newest mappings.
 const PARTS: u64 = 256;
 
-/// What has passed so far.
+/// The summary of the entries so far.
 #[derive(Debug)]
 pub struct Outline {
-    /// Of each key whose last word is a mapping, that mapping.
+    /// The last mapping of each key that has not been invalidated since.
     keys: HashMap<u64, LastWord>,
     keys_max: usize,
     /// The place of the next entry.
     next: Place,
-    /// The last beginning of a write to a whole bucket.
+    /// The position of the last write to, or hold on, each whole bucket.
     buckets: HashMap<Box<str>, Place>,
-    /// Writes that have begun and of whose end nothing is known.
+    /// Writes that have a start entry and no end entry.
     writes: HashMap<WriteId, Vec<(Place, Open)>>,
     holds: Holds,
-    /// What was purged.
     pub purges: PurgeLog,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct LastWord {
     place: Place,
-    /// Bytes of its entry.
+    /// The length of the entry.
     bytes: u16,
 }
 
@@ -51,19 +51,17 @@ enum Open {
     All,
 }
 
-/// Of what nobody knows what became of the last write to it.
+/// The keys and buckets whose last write has an unknown outcome.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Holds {
     /// Keys, by hash.
     pub keys: HashSet<u64>,
-    /// Buckets.
     pub buckets: HashSet<Box<str>>,
-    /// Everything.
     pub all: bool,
 }
 
 impl Outline {
-    /// Nothing yet, in so much memory at most, bytes, for keys.
+    /// An empty outline that uses at most `bytes_max` for keys.
     pub fn new(bytes_max: u64) -> Outline {
         Outline {
             keys: HashMap::default(),
@@ -76,7 +74,7 @@ impl Outline {
         }
     }
 
-    /// The next entry, of so many bytes.
+    /// Applies the next entry, whose encoded length is `bytes`.
     pub fn pass(&mut self, bytes: usize, entry: Entry<'_>, geometry: &Geometry) {
         let place = self.next;
         self.next += 1;
@@ -128,12 +126,12 @@ impl Outline {
             Reach::Bucket(bucket) => {
                 self.buckets.insert((&**bucket).into(), place);
             }
-            // What is held altogether is not served, and not asked about one by one.
+            // While everything is held, no mapping is served, so none is invalidated here.
             Reach::All => {}
         }
     }
 
-    /// Where there are too many keys, those whose mapping is older than the newest half are forgotten.
+    /// Records a mapping. At the key limit, first drops the older half of the keys.
     fn learn(&mut self, hash: HomeHash, mapping: LastWord) {
         if self.keys.len() >= self.keys_max {
             let first = self.first_of_newest(self.keys_max as u64 / 2, |_| 1);
@@ -142,7 +140,7 @@ impl Outline {
         self.keys.insert(hash.0, mapping);
     }
 
-    /// The first place from which on all mappings together are not more than `most`.
+    /// The first position from which the sizes of all mappings add up to at most `most`.
     fn first_of_newest(&self, most: u64, size: impl Fn(&LastWord) -> u64) -> Place {
         let part = u64::from(self.next).div_ceil(PARTS).max(1);
         let mut sizes = [0_u64; PARTS as usize];
@@ -161,13 +159,12 @@ impl Outline {
         too_much.map_or(0, |too_much| ((too_much as u64 + 1) * part) as Place)
     }
 
-    /// The first place whose mapping, with all that come after it, has room in so many bytes, where a
-    /// mapping takes `beside` more than its entry.
+    /// The first position from which all mappings fit into `bytes`, if each takes `beside` bytes more than its entry.
     pub fn first_with_room(&self, bytes: u64, beside: u64) -> Place {
         self.first_of_newest(bytes, |last| u64::from(last.bytes) + beside)
     }
 
-    /// Of these nobody will hear any more.
+    /// Turns the open writes into holds, because their end entries will never come.
     fn lose_writes(&mut self) {
         let lost = std::mem::take(&mut self.writes);
         lost.into_values().flatten().for_each(|open| self.hold(open));
@@ -183,48 +180,46 @@ impl Outline {
         }
     }
 
-    /// All have passed: the writes whose end did not come are lost with their node. Gives what is to
-    /// be held.
+    /// Called after the last entry. Returns the holds, including those for writes that never ended.
     pub fn end(&mut self) -> Holds {
         self.lose_writes();
         std::mem::take(&mut self.holds)
     }
 
-    /// What the keys take of memory now, bytes; no more are to come.
+    /// Frees spare capacity after the last entry. Returns the keys' memory in bytes.
     pub fn shrink(&mut self) -> u64 {
         self.keys.shrink_to_fit();
         self.keys.allocation_size() as u64
     }
 
-    /// Whether the mapping at a place is the last word on its key.
+    /// Whether the mapping at `place` is the key's last entry and still valid.
     pub fn believes(&self, place: Place, name: NameRef<'_>, hash: HomeHash) -> bool {
         self.keys.get(&hash.0).is_some_and(|last| last.place == place)
             && self.buckets.get(name.bucket).is_none_or(|taken_back| *taken_back < place)
     }
 
-    /// Whether any mapping of a key is.
+    /// Whether the outline has a mapping for the key.
     pub fn believes_any(&self, hash: HomeHash) -> bool {
         self.keys.contains_key(&hash.0)
     }
 
-    /// Something newer is known of a key than all that has passed.
+    /// Invalidates the key's mapping.
     pub fn overtake(&mut self, hash: HomeHash) {
         self.keys.remove(&hash.0);
     }
 
-    /// Too much was learnt since to say of what.
+    /// Invalidates all mappings.
     pub fn overtake_everything(&mut self) {
         self.keys.clear();
     }
 
-    /// Something newer has happened to a bucket.
+    /// Invalidates all mappings of a bucket.
     pub fn overtake_bucket(&mut self, bucket: &str) {
         *self.buckets.entry_ref(bucket).or_default() = Place::MAX;
     }
 }
 
 impl Learnt<'_> {
-    /// Whose it is.
     pub fn name(&self) -> NameRef<'_> {
         NameRef { bucket: self.bucket, key: self.key }
     }

@@ -1,8 +1,10 @@
-//! The start: the journal is read, in the order in which it was written, until everything is known that
-//! it takes back; then purges and holds are in force, and it is read once more, for its mappings, while
-//! the node serves: as many of the newest as there is room for. Until then what is learnt is learnt in an
-//! era of its own, and writes wait. No entry is kept in between: what all come to has its share of the
-//! memory for mappings, and what is read is a few pieces.
+//! Recovers a shard's state from its journal at startup, while the node serves reads.
+//!
+//! Recovery reads the log twice, because one pass would need memory for all of it. The first pass builds an outline,
+//! and puts the purges and holds into force. Until it ends, writes wait, and new mappings get a provisional era. The
+//! second pass installs as many of the newest valid mappings as fit.
+//!
+//! The outline takes its memory from the mapping budget, and the log is read through a few buffers.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -18,20 +20,20 @@ use crate::object::identity::{Digest16, HomeHash};
 use crate::object::mapping::{Basis, Entry as Known, Freshness, Mapping};
 use crate::shard::Shard;
 
-/// Mappings that are made before others have a turn: those of a batch or two.
+/// Mappings installed before yielding to other tasks: those of one or two batches.
 const MAPPINGS_A_STEP: usize = 256;
 const PAUSE: Duration = Duration::from_micros(200);
 /// The share of the mapping budget that the journal's outline may use during recovery. A mapping takes three
 /// times as much in the table, so the outline has room for the keys of all mappings that fit.
 const OUTLINE_DIVISOR: u64 = 3;
 
-/// What a journal was worth when it was opened.
+/// The outcome of recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recovered {
-    /// All that is to be believed of it is known.
+    /// The journal was read completely.
     Whole,
-    /// Nothing is, and of purges nothing is known either. Blocks from before the start are not found
-    /// again, for versions are learnt in a new era: they may as well be forgotten.
+    /// Neither mappings nor purges were recovered. New versions get a new era, so blocks from before the start are
+    /// never found again and can be discarded.
     BlocksMayBePurged,
 }
 
@@ -47,14 +49,14 @@ pub async fn recover(shard: Rc<Shard>) {
         begin_term(&shard, persist, &journal, &succession).await;
     }
     if journal.has_failed() {
-        // What is on the disk may be believed at a later start, when it can be written.
+        // A later start may be able to write the journal, and would then trust its content.
         persist.kept.borrow_mut().set_unknown();
     }
     let source = begin(&shard, persist, journal, found);
     persist.replayed.set(source.map_or(0, |source| source.span.entries()));
     let (read, worth) = (persist.replayed.get(), persist.recovered.get());
     tracing::info!(shard = shard.id.0, read, ?worth, "read the mapping journal");
-    // What was learnt meanwhile, and is of this era still, had nowhere to be kept.
+    // Journal the mappings that were fetched during the first pass and are still valid.
     let _ = checkpoint::mappings(&shard, persist, persist.journal()).await;
     if let Some(source) = source {
         install(&shard, persist, source).await;
@@ -73,10 +75,10 @@ fn restore(shard: &Shard, persist: &Persist, journal: &Mirror, found: &mut Found
         shard.home.purges.borrow_mut().resume(std::mem::take(&mut outline.purges));
         return hold(shard, persist, &outline.end());
     }
-    // Whatever was being written may be so still.
+    // If the journal was lost, any write from before the start may still take effect.
     let all = matches!(found, Found::Lost);
     if all {
-        // A version that was learnt meanwhile may be overwritten by one of these writes, when it is not held any more.
+        // Such a write may replace a version that was fetched during recovery, whose mapping would outlast the hold.
         shard.home.purges.borrow_mut().begin_anew();
     }
     hold(shard, persist, &Holds { all, ..Holds::default() });
@@ -104,7 +106,7 @@ fn append_purges(shard: &Shard, persist: &Persist, journal: &Mirror) {
         .each(|era, purged| append(persist, journal, &Entry::Purged(era, purged)));
 }
 
-/// From here on everything is known that was taken back; gives where the mappings are that may be believed.
+/// Ends the first pass and opens the journal for appends. Returns the location of the mappings to install.
 fn begin(shard: &Shard, persist: &Persist, journal: Mirror, found: Found) -> Option<Source> {
     let (recovered, source) = match found {
         Found::Whole(mut outline, source) => {
@@ -124,12 +126,12 @@ fn begin(shard: &Shard, persist: &Persist, journal: Mirror, found: Found) -> Opt
 
 pub(super) fn append(persist: &Persist, journal: &Mirror, entry: &Entry<'_>) {
     if !entry.encode().is_some_and(|bytes| journal.append(&bytes)) {
-        // A checkpoint leaves behind what should have been taken back.
+        // A checkpoint discards the entries that this one should have invalidated.
         persist.wants_checkpoint.set(true);
     }
 }
 
-/// What has ended without a word is unknown once more.
+/// Holds the keys of the writes whose outcome the journal does not record.
 fn hold(shard: &Shard, persist: &Persist, lost: &Holds) {
     if *lost == Holds::default() {
         return;
@@ -142,14 +144,13 @@ fn hold(shard: &Shard, persist: &Persist, lost: &Holds) {
     if lost.all {
         holds.hold_all(until);
     }
-    // Only a checkpoint tells that a hold is over.
+    // Only a checkpoint removes a hold from the journal.
     persist.holds_until.set(Some(until));
 }
 
-/// Of what was learnt, found gone or is about to be written since the start, the mappings of before
-/// tell nothing any more.
+/// Invalidates the journaled mappings of keys that were fetched, found missing or written since the start.
 fn overtake(persist: &Persist, journal: &Mirror, outline: &mut Outline) {
-    // Their beginnings follow, and are waited for.
+    // These writes append their own start entries, and wait for them.
     persist.writes.borrow().iter().for_each(|(_, written)| written.overtake(outline));
     let overtaken = std::mem::take(&mut *persist.overtaken.borrow_mut());
     if overtaken.len() > OVERTAKEN_MAX {
@@ -208,7 +209,7 @@ fn install_one(
         return;
     }
     if !shard.home.judge.borrow().still_believes(name, learnt.voucher) {
-        // Nor is it to be believed when the rules are what they were.
+        // The mapping must not return if the rules are changed back.
         append(persist, persist.journal(), &Entry::Gone(hash));
         return;
     }

@@ -18,9 +18,9 @@ use crate::shard::Shard;
 /// What a journal held.
 pub(super) enum Found {
     Whole(Box<Outline>, Source),
-    /// Nothing ever.
+    /// The journal has never had entries.
     Nothing,
-    /// What it holds cannot be trusted.
+    /// The journal cannot be trusted.
     Lost,
 }
 
@@ -129,7 +129,7 @@ async fn open(
         }
         Replay::Fresh => Candidate::Blank,
         Replay::Another => {
-            // What is true of one shard's journal is true of all.
+            // The same applies to every shard's journal, so only one shard logs it.
             if shard.id == ShardId(0) {
                 tracing::warn!(
                     device = areas.name,

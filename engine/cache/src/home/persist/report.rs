@@ -1,11 +1,11 @@
-//! What is told of the journal: how full it is, what it has done, and what it was worth at the start.
+//! Metrics of the journal: its size, its activity, and the outcome of recovery.
 
 use nilas_shards::journal::JournalUsage;
 
 use crate::metrics::{JournalCount, Resource};
 use crate::shard::Shard;
 
-/// Tells the counters what has happened so far, and what is in use.
+/// Updates the journal's counters and gauges.
 pub fn report(shard: &Shard) {
     let Some(persist) = &shard.home.persist else { return };
     let counters = &shard.counters;

@@ -23,7 +23,7 @@ pub struct Term {
     pub ancestors: Vec<u64>,
 }
 
-/// How a term names a device.
+/// A device's ID in terms.
 pub fn member(device: DeviceId) -> u64 {
     xxh3_64(&device.0)
 }
@@ -70,7 +70,7 @@ pub enum Candidate {
     Blank,
     /// It is damaged, or was given up.
     Broken,
-    /// It holds all entries of a term, among them so many mappings.
+    /// It holds all entries of a term, including this number of mappings.
     Whole { device: u64, term: Term, mappings: u64 },
 }
 

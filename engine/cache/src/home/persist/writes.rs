@@ -1,6 +1,5 @@
-//! The writes that are under way to the keys of one home, from before they are relayed until what has
-//! become of them is known. No mapping of theirs goes into the journal meanwhile. Their number is bound
-//! by the requests that are under way.
+//! The open writes to the keys of one home shard, from before they are relayed until they end. No mapping of their keys
+//! is journaled meanwhile. The number of requests in flight bounds their number.
 
 use nilas_base::HashMap;
 
@@ -9,26 +8,22 @@ use super::outline::Outline;
 use crate::call::WriteId;
 use crate::object::identity::HomeHash;
 
-/// What one write concerns.
+/// The keys that one write affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Written {
-    /// These keys.
     Keys(Box<[HomeHash]>),
-    /// A whole bucket.
     Bucket(Box<str>),
 }
 
-/// The writes under way.
 #[derive(Debug, Default)]
 pub struct OpenWrites {
     writes: HashMap<WriteId, Written>,
-    /// How many of them concern a key, and a bucket.
+    /// The number of open writes per key hash and per bucket.
     keys: HashMap<u64, u32>,
     buckets: HashMap<Box<str>, u32>,
 }
 
 impl OpenWrites {
-    /// A write begins.
     pub fn begin(&mut self, write: WriteId, written: Written) {
         self.end(write);
         match &written {
@@ -40,7 +35,7 @@ impl OpenWrites {
         self.writes.insert(write, written);
     }
 
-    /// A write has ended; gives what it concerned, where it was under way.
+    /// Removes a write. Returns its keys if it was open.
     pub fn end(&mut self, write: WriteId) -> Option<Written> {
         let written = self.writes.remove(&write)?;
         match &written {
@@ -68,24 +63,23 @@ impl OpenWrites {
         }
     }
 
-    /// Whether a write to a key is under way.
+    /// Whether a key has an open write.
     pub fn concern(&self, hash: HomeHash, bucket: &str) -> bool {
         self.keys.contains_key(&hash.0) || self.buckets.contains_key(bucket)
     }
 
-    /// What a write that is under way concerns.
+    /// The keys of an open write.
     pub fn get(&self, write: WriteId) -> Option<&Written> {
         self.writes.get(&write)
     }
 
-    /// All of them.
     pub fn iter(&self) -> impl Iterator<Item = (WriteId, &Written)> {
         self.writes.iter().map(|(write, written)| (*write, written))
     }
 }
 
 impl Written {
-    /// It comes after all that an outline knows.
+    /// Invalidates the outline's mappings of these keys, because the write is newer than all of its entries.
     pub fn overtake(&self, outline: &mut Outline) {
         match self {
             Written::Keys(hashes) => hashes.iter().for_each(|hash| outline.overtake(*hash)),
@@ -93,7 +87,7 @@ impl Written {
         }
     }
 
-    /// What it concerns, in the words of as many entries as it takes.
+    /// The affected keys, split to fit into journal entries.
     pub fn reaches(&self) -> Vec<Reach<'_>> {
         match self {
             Written::Keys(hashes) => reaches(hashes),
@@ -102,7 +96,7 @@ impl Written {
     }
 }
 
-/// Keys, in the words of as many entries as it takes.
+/// Splits keys to fit into journal entries.
 pub fn reaches(hashes: &[HomeHash]) -> Vec<Reach<'_>> {
     hashes.chunks(KEYS_MAX).map(|some| Reach::Keys(some.into())).collect()
 }

@@ -13,13 +13,13 @@ const END: u8 = 0;
 const SAME: u8 = 1;
 /// The line's differences from that line follow.
 const CHANGED: u8 = 2;
-/// The same without the line's value, which is the ETag. The next tag stands for the modification time.
+/// As `CHANGED`, but without the line's value, which is the ETag. The next tag stands for the modification time.
 const REPEATS: u8 = 3;
 
 /// Appends values to a buffer.
 pub(super) struct Writer<'a>(pub(super) &'a mut Vec<u8>);
 
-/// Takes them from the front of a slice.
+/// Reads values from the front of a slice.
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
 impl Writer<'_> {

@@ -10,14 +10,14 @@ use super::{Activity, Mapping, Readers};
 use crate::object::identity::NameRef;
 use crate::object::revocation::Revoker;
 
-/// How long a mapping may be believed.
+/// How long a mapping may be served without revalidation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
-    /// For as long as no write to the key is seen.
+    /// Until a write to the key is seen.
     Immutable,
-    /// Until then; after it the origin is asked.
+    /// Until this time.
     Until(Monotonic),
-    /// Not at all: it was learnt while a write of unknown outcome could still happen.
+    /// Every read revalidates it, for example because it was fetched while a write with an unknown outcome was pending.
     Never,
 }
 
@@ -35,15 +35,13 @@ pub enum Basis {
 /// A mapping, and what its home knows about it.
 #[derive(Debug)]
 pub struct Entry {
-    /// The mapping.
     pub mapping: Arc<Mapping>,
-    /// How long to believe it.
     pub freshness: Freshness,
     /// Whether it must still be compared with the catalog.
     pub basis: Basis,
-    /// The bucket's generation when it was learnt; another one now, and it is void.
+    /// The bucket's generation when the mapping was fetched. The entry is void once the generation changes.
     pub bucket_generation: u64,
-    /// To whom the origin has shown it; told only where not everybody is the same to the origin.
+    /// The identities that the origin has authorised. Recorded only if clients can have different identities.
     pub(super) readers: Readers,
     /// Whether it was read since eviction last considered it.
     pub(super) read_since: bool,
@@ -55,15 +53,15 @@ pub struct Entry {
     pub(crate) activity: Activity,
     /// Whether it has replaced an entry of the same version, as after a revalidation.
     pub(crate) was_unchanged: bool,
-    /// The checkpoint of the journal since which it is there; none where it is not.
+    /// The checkpoint since which the mapping is in the journal; `None` if it is not journaled.
     pub journaled: Option<CheckpointNumber>,
-    /// Whether it came back from the journal on the word of a catalog, which may have taken that back since.
+    /// Whether it was recovered as immutable because a catalog listed the file, which the catalog may no longer do.
     pub is_hearsay: bool,
-    /// Whether the origin has shown this version only to vended keys, paying requesters or other nodes' identities, so that it says nothing of
-    /// the node's other clients.
+    /// Whether the origin has served this version only to vended credentials, paying requesters or other nodes'
+    /// identities. That does not authorise the node's other clients.
     pub is_vended_only: bool,
-    /// The shard's confirmation number when it was learnt. Zero if it comes from the journal, which a member of a
-    /// cluster never has as its number.
+    /// The shard's confirmation number when the mapping was fetched. Zero for a recovered mapping; a cluster member's
+    /// number is never zero.
     pub confirmation: u32,
     /// If it comes from a peer, when it must be revalidated whatever its freshness.
     pub lease_until: Monotonic,
@@ -79,7 +77,7 @@ const NO_LEASE: Monotonic = Monotonic(u64::MAX);
 pub struct CheckpointNumber(pub u32);
 
 impl Entry {
-    /// A fresh entry, shown to nobody yet.
+    /// An entry without authorised readers.
     pub fn new(mapping: Arc<Mapping>, freshness: Freshness, bucket_generation: u64) -> Entry {
         let readers = Readers::default();
         Entry {
@@ -107,7 +105,7 @@ impl Entry {
         self.lease_until != NO_LEASE
     }
 
-    /// Until when an identity is believed to be allowed it; `None` of one that it was not shown to.
+    /// When an identity's authorisation expires; `None` if it has none.
     pub fn allows_until(&self, identity: IdentityId) -> Option<Monotonic> {
         self.readers.until(identity)
     }
@@ -140,7 +138,7 @@ impl Entry {
         !self.is_replicated() && Arc::weak_count(&self.mapping) == 0
     }
 
-    /// Whether it says the same of the same time as another.
+    /// Whether both entries have the same mapping, freshness and bucket generation.
     pub(super) fn is_as_good_as(&self, other: &Entry) -> bool {
         self.bucket_generation == other.bucket_generation
             && self.freshness == other.freshness

@@ -1,5 +1,5 @@
-//! From an origin's answer to a mapping. Bytes are cached only when the answer's headers prove
-//! which version, which range and which length they are; anything less is passed on, not kept.
+//! Builds a mapping from an origin response. Bytes are cached only if the headers prove their version, their range and
+//! the object's length. Any other response is forwarded without being cached.
 
 use std::sync::Arc;
 
@@ -12,19 +12,18 @@ use crate::object::header::is_told_anew;
 use crate::object::identity::{Geometry, HomeHash, ObjectName};
 use crate::object::purge_log::Era;
 
-/// What was asked, as far as it changes how an answer is read.
+/// The properties of a request that determine how its response is interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asked {
-    /// Whether a range was asked for.
+    /// Whether the request had a range.
     pub range: bool,
     /// Whether it was a HEAD.
     pub head: bool,
 }
 
-/// A mapping, and which bytes of the object the answer's body holds.
+/// A mapping, and the range of the object that the response body contains.
 #[derive(Debug)]
 pub struct Learned {
-    /// What is now known.
     pub mapping: Arc<Mapping>,
     /// The bytes that follow; empty after a HEAD.
     pub body: ByteRange,
@@ -36,10 +35,10 @@ pub struct Learned {
 /// write becomes visible a little after it is stamped.
 const SETTLED_AGE_SECONDS_MIN: u64 = 2;
 
-/// Bytes of an object at most: no store has longer ones, and the blocks of these can be counted.
+/// The largest accepted object. No store has larger ones, and their block count cannot overflow.
 pub const OBJECT_BYTES_MAX: u64 = 1 << 51;
 
-/// The answer does not prove what it holds; it may be passed on but not kept.
+/// Why a response does not prove its content. It may be forwarded, but not cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unproven {
     /// Not a success.
@@ -48,23 +47,21 @@ pub enum Unproven {
     NoEtag,
     /// The length or the range is missing, malformed or contradicts itself.
     NoRange,
-    /// The body is transformed on the way.
+    /// The response has a `Transfer-Encoding`.
     Encoded,
 }
 
-/// Whose answer is read.
+/// The object that a response is about.
 pub struct Subject<'a> {
-    /// The object.
     pub name: &'a Arc<ObjectName>,
-    /// Its home's hash.
     pub home_hash: HomeHash,
     /// The store of its class.
     pub class: StoreClass,
-    /// After which purge the question was asked.
+    /// The key's era when the request was sent.
     pub era: Era,
 }
 
-/// Reads an answer's head.
+/// Builds a mapping from a response's status and headers.
 pub fn learn(
     geometry: &Geometry,
     subject: &Subject<'_>,
@@ -149,14 +146,14 @@ pub(super) fn header_lines(lines: &[(&http::HeaderName, &http::HeaderValue)]) ->
     bytes.into_boxed_slice()
 }
 
-/// A header's value, if it is text and the only one: of two, nobody knows which is meant.
+/// A header's value, if it is text and occurs once. A repeated header is ambiguous.
 fn text(headers: &HeaderMap, name: http::HeaderName) -> Option<&str> {
     let mut values = headers.get_all(name).iter();
     let value = values.next()?.to_str().ok()?;
     values.next().is_none().then_some(value)
 }
 
-/// The length of an answer's body.
+/// The length of a response body.
 pub(super) fn length_of(headers: &HeaderMap) -> Option<u64> {
     number(headers, http::header::CONTENT_LENGTH)
 }
@@ -170,7 +167,7 @@ fn digits(text: &str) -> Option<u64> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
 }
 
-/// The one ETag that an answer names, if it can tell versions apart byte by byte.
+/// The response's ETag, if there is exactly one and it is strong.
 pub fn strong_etag(headers: &HeaderMap) -> Option<&str> {
     let etag = text(headers, http::header::ETAG)?;
     (!etag.is_empty() && !etag.starts_with("W/")).then_some(etag)

@@ -16,8 +16,8 @@ use super::{
 };
 use crate::object::identity::{Digest16, Geometry};
 
-/// A folder gets a base only while there are so many records for each base. Others share one with their bucket, since
-/// a base for each of many small folders would cost more than it saves.
+/// A folder gets its own base only while there are this many records per base. Other folders share their bucket's base,
+/// since a base for each of many small folders would cost more than it saves.
 const RECORDS_PER_BASE_MIN: usize = 64;
 
 /// A packed entry. It must go back to [`Packer::release`].

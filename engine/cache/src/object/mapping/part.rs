@@ -1,6 +1,7 @@
-//! Parts of objects that were uploaded in parts: where one lies in its object and what an answer to it
-//! tells beside what every answer tells. Only the origin knows; what it has told once, a shard tells
-//! again while the object is the same to the last of its headers. A part never makes a version known.
+//! Caches the range and the specific headers of each requested part of a multipart object.
+//!
+//! Only the origin knows them. A shard reuses them while the object's ETag, length and other headers are unchanged. A
+//! part's response never creates a mapping.
 
 use std::rc::Rc;
 
@@ -13,38 +14,37 @@ use super::learned::{content_range, header_lines, length_of, strong_etag};
 use crate::object::header::is_told_anew;
 use crate::object::identity::{HomeHash, NameRef};
 
-/// Parts that a shard knows at most; one that loses its place to another is asked for anew.
+/// Parts cached per shard. A part that is displaced is requested again.
 const PARTS_MAX: usize = 256;
-/// Bytes of the header lines of an answer, over which it is not kept.
+/// A response with more bytes of header lines is not cached.
 const LINES_BYTES_MAX: usize = 2048;
 
-/// What is asked of a part.
+/// A request for a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartAsked {
     /// Its number, from 1.
     pub number: u16,
-    /// Whether for its bytes, or its head alone.
+    /// Whether the request wants the bytes, and not only the headers.
     pub body: bool,
-    /// Whether for its checksums.
+    /// Whether the request wants the checksums.
     pub checksums: bool,
 }
 
-/// What an origin tells of a part.
+/// The origin's description of a part.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Part {
     etag: Box<str>,
     length: u64,
     /// Where it lies in its object.
     pub range: ByteRange,
-    /// Header lines that an answer to the whole object has too.
+    /// Header lines that a response for the whole object has too.
     common: Box<[u8]>,
     /// Header lines of this part alone.
     pub lines: Box<[u8]>,
 }
 
 impl Part {
-    /// Reads the head of an answer to a question for a part; `None` where it does not prove which
-    /// bytes of which version it is.
+    /// Parses the response to a request for a part. `None` if it does not prove the range and version, or is too long.
     pub fn told(status: u16, headers: &HeaderMap) -> Option<Part> {
         let etag = strong_etag(headers).filter(|_| status == 206)?;
         let (range, length) = content_range(headers)?;
@@ -61,26 +61,26 @@ impl Part {
         is_short.then(|| Part { etag: etag.into(), length, range, common, lines })
     }
 
-    /// Whether it is a part of the object as it is known now.
+    /// Whether the part belongs to the version and headers of `mapping`.
     pub fn is_of(&self, mapping: &Mapping) -> bool {
         *self.etag == *mapping.etag
             && self.length == mapping.length
             && *self.common == *mapping.headers
     }
 
-    /// Its bytes, as a range that a client might have asked for.
+    /// The part's bytes as a range request.
     pub fn range_form(&self) -> RangeForm {
         let ByteRange { start: first, end } = self.range;
         RangeForm::Single(SingleRange::FromTo { first, last: end - 1 })
     }
 }
 
-/// Whether a header tells of the part rather than of the object.
+/// Whether a header describes the part rather than the object.
 fn is_of_a_part(name: &str) -> bool {
     name == "x-amz-mp-parts-count" || name.starts_with("x-amz-checksum-")
 }
 
-/// The parts that one shard was told of, by the names of their objects.
+/// One shard's cached parts, by object name.
 #[derive(Debug)]
 pub struct PartTable {
     slots: Box<[Option<Slot>]>,
@@ -101,14 +101,13 @@ impl Default for PartTable {
 }
 
 impl PartTable {
-    /// What was told of a part of the object of this name, whichever version it was.
+    /// A cached part of the named object, which may belong to any version.
     pub fn find(&self, name: NameRef<'_>, hash: HomeHash, asked: PartAsked) -> Option<Rc<Part>> {
         let slot = self.slots[place(hash, asked)].as_ref()?;
         let is_it = *slot.bucket == *name.bucket && *slot.key == *name.key && slot.asked == asked;
         is_it.then(|| Rc::clone(&slot.part))
     }
 
-    /// Keeps what was told.
     pub fn keep(&mut self, name: NameRef<'_>, hash: HomeHash, asked: PartAsked, part: Part) {
         let (bucket, key) = (name.bucket.into(), name.key.into());
         let slot = Slot { bucket, key, asked, part: Rc::new(part) };

@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 
 use hashbrown::HashTable;
 
-/// The buffer grows by one part in so many, and is compacted when three such parts are unused.
+/// The buffer grows by this fraction of the item count, and is compacted when three such steps are unused.
 const SLACK_DIVISOR: usize = 8;
-/// The same in slots, for a short queue.
+/// The smallest growth step, for a short queue.
 const SLACK_SLOTS_MIN: usize = 16;
 
 /// A removed item leaves its slot vacant.

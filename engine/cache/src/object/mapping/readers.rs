@@ -1,5 +1,5 @@
-//! To whom the origin has shown an object, and until when each is believed to be allowed it. An
-//! identity that is not here is asked for at the origin; forgetting one costs a question.
+//! The identities that the origin has authorised to read an object, each with an expiry. Any other identity is checked
+//! at the origin, so forgetting one only costs a request.
 
 use nilas_base::Monotonic;
 use nilas_origin::IdentityId;
@@ -18,16 +18,15 @@ struct Reader {
 }
 
 impl Readers {
-    /// The most that [`Readers::weight_bytes`] comes to.
+    /// The maximum of [`Readers::weight_bytes`].
     pub(crate) const BYTES_MAX: u64 = (READERS_MAX * size_of::<Reader>()) as u64;
 
-    /// Until when an identity is believed; `None` of one that the origin has not shown it to.
+    /// When an identity's authorisation expires; `None` if it has none.
     pub fn until(&self, identity: IdentityId) -> Option<Monotonic> {
         self.0.iter().find(|reader| reader.identity == identity).map(|reader| reader.until)
     }
 
-    /// Remembers that the origin has shown the object to an identity. Where there are too many, the
-    /// one whose time ends first is forgotten.
+    /// Records that the origin has authorised an identity. At the limit, it replaces the one that expires first.
     pub fn allow(&mut self, identity: IdentityId, until: Monotonic) {
         let reader = Reader { identity, until };
         let own = self.0.iter().position(|reader| reader.identity == identity);
@@ -38,7 +37,6 @@ impl Readers {
         }
     }
 
-    /// Forgets an identity.
     pub fn refuse(&mut self, identity: IdentityId) {
         self.0 = self.0.iter().copied().filter(|reader| reader.identity != identity).collect();
     }
@@ -47,12 +45,10 @@ impl Readers {
         self.0.iter().map(|reader| (reader.identity, reader.until))
     }
 
-    /// Whether none is left.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Memory that it holds, in bytes.
     pub fn weight_bytes(&self) -> u64 {
         size_of_val(&*self.0) as u64
     }

@@ -1,10 +1,11 @@
-//! The mappings of one home shard, under a budget in bytes. Evicts by second chance: an entry that
-//! was read since the hand last passed is spared once. Losing one costs a question to the origin.
-//! Whatever drops an entry or hands it out for a change revokes its replicas on other shards.
+//! The mappings of one home shard, within a budget in bytes.
 //!
-//! Entries that nobody reads are packed to about a quarter of their size (`packed`), and unpacked when they are looked up.
-//! Packing has a hand of its own, which new entries move. So a scan through many objects leaves few unpacked, while those
-//! that are read repeatedly stay unpacked as long as the budget has room.
+//! Eviction is second chance (CLOCK): an entry that was read since the hand last passed is spared once. An eviction
+//! costs one origin request. Dropping an entry, or borrowing it for a change, revokes its replicas on other shards.
+//!
+//! Idle entries are packed to about a quarter of their size (`packed`), and unpacked when they are looked up. Packing
+//! has its own hand, which new entries advance. So a scan through many objects leaves few unpacked, while entries that
+//! are read repeatedly stay unpacked as long as the budget has room.
 //!
 //! Entries are found by a 64-bit hash of their names. Names with the same hash evict each other.
 
@@ -21,22 +22,22 @@ use super::{Basis, Entry, Mapping};
 use crate::object::identity::{Geometry, NameRef};
 use crate::object::revocation::{Revoker, Stamp};
 
-/// So many entries stay unpacked, read or not, while the budget has room.
+/// This many entries stay unpacked, read or not, while the budget has room.
 const UNPACKED_MIN: usize = 512;
 /// Entries that are considered for packing when one is added. One that was read is passed over once, so it takes more
 /// than two to reduce their number.
 const PACKING_STEPS: usize = 3;
-/// The same when the budget is exceeded. It bounds the search among entries that cannot be packed.
+/// Packing steps when the budget is exceeded. The limit bounds the search among entries that cannot be packed.
 const URGENT_PACKING_STEPS_MAX: usize = 256;
-/// A full table packs instead of evicting while unpacked entries take more than one part in so many of the budget.
+/// A full table packs instead of evicting while unpacked entries take more than this fraction of the budget.
 const UNPACKED_DIVISOR: u64 = 8;
 
-/// Who walks past all entries. Each at its own pace.
+/// An incremental pass over all entries. Each kind has its own cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Walk {
     /// A checkpoint of the journal.
     Checkpoint,
-    /// A look for what no table lists any more.
+    /// A search for files that no table lists any more.
     Unlisted,
 }
 
@@ -44,7 +45,7 @@ pub enum Walk {
 const LISTING: usize = 2;
 const WALKS: usize = 3;
 
-/// An entry to look at.
+/// A read-only view of an entry.
 pub(crate) enum EntryRef<'a> {
     Borrowed(&'a Entry),
     /// A copy of a packed one.
@@ -74,15 +75,15 @@ pub struct MappingTable {
     /// The weight of the largest mapping so far.
     mapping_bytes_max: u64,
     budget_bytes: u64,
-    /// Of the budget, what somebody else has for a while.
+    /// The part of the budget that is temporarily reserved; see [`MappingTable::lend`].
     lent_bytes: u64,
-    /// Of the budget, what this shard's replicas take.
+    /// The part of the budget that this shard's replicas take.
     replica_bytes: u64,
     evicted: u64,
     evicted_reported: u64,
 }
 
-/// By the hasher that all maps of the node use.
+/// Uses the same hasher as all maps of the node.
 #[inline]
 fn hash_of(name: NameRef<'_>) -> u64 {
     HashSet::<()>::default().hasher().hash_one(name)
@@ -105,19 +106,19 @@ impl MappingTable {
         }
     }
 
-    /// The entry of a name.
+    /// Looks up an entry, counts a read, and revokes the entry's replicas.
     pub fn get(&mut self, name: NameRef<'_>) -> Option<&mut Entry> {
         self.look_up(name).map(Entry::for_change)
     }
 
-    /// The same without revoking replicas, for a caller whose changes can only extend the entry's use.
+    /// As [`MappingTable::get`] without revoking replicas, for a caller whose changes can only extend the entry's use.
     pub(crate) fn look_up(&mut self, name: NameRef<'_>) -> Option<&mut Entry> {
         let entry = self.find(name)?;
         (entry.read_since, entry.is_in_use) = (true, true);
         Some(entry)
     }
 
-    /// The same, by one that is no reader.
+    /// As [`MappingTable::get`] without counting a read.
     pub fn peek(&mut self, name: NameRef<'_>) -> Option<&mut Entry> {
         self.find(name).map(Entry::for_change)
     }
@@ -229,12 +230,11 @@ impl MappingTable {
         self.unpacked_bytes + self.packer.held_bytes()
     }
 
-    /// What the entries may take.
     fn entry_bytes_max(&self) -> u64 {
         (self.budget_bytes - self.lent_bytes).saturating_sub(self.replica_bytes)
     }
 
-    /// Lends so much of the budget to one who needs memory for a while; with nothing, all is back.
+    /// Reserves `bytes` of the budget for temporary use elsewhere. Zero ends the reservation.
     pub fn lend(&mut self, bytes: u64) {
         self.lent_bytes = bytes.min(self.budget_bytes);
         self.evict_to_budget();
@@ -250,13 +250,12 @@ impl MappingTable {
         mapping.weight_bytes() <= self.room_bytes()
     }
 
-    /// Begins a walk past all entries.
     pub fn begin_walk(&mut self, walk: Walk) {
         self.order.cursors[walk as usize] = Some(0);
     }
 
-    /// Walks on past so many places at most, as long as `visit` says so; whether the end was reached.
-    /// An entry that was there when the walk began and still is, is visited once at least.
+    /// Advances a walk by at most `places` slots, or until `visit` returns false. Returns whether it reached the end.
+    /// An entry that exists throughout the walk is visited at least once.
     pub fn walk(
         &mut self,
         walk: Walk,
@@ -290,7 +289,7 @@ impl MappingTable {
         self.order.cursors[LISTING] = Some(0);
     }
 
-    /// The mappings in the next so many places; `None` after the last. Unlike a walk, this revokes no replica.
+    /// The mappings in the next `places` slots; `None` after the last. Unlike a walk, this revokes no replica.
     pub(crate) fn list_next(&mut self, places: usize) -> Option<Vec<Arc<Mapping>>> {
         let start = self.order.cursors[LISTING]?;
         let end = start.saturating_add(places).min(self.order.end());
@@ -312,7 +311,8 @@ impl MappingTable {
         self.install(entry);
     }
 
-    /// Replaces the mapping of a name, whole. Who was shown this version is still allowed it.
+    /// Installs or replaces a name's entry. Authorisations carry over if the version and bucket generation are
+    /// unchanged.
     pub fn install(&mut self, mut entry: Entry) {
         let hash = hash_of(entry.mapping.name.as_ref().as_ref());
         match self.take(hash) {
@@ -346,9 +346,8 @@ impl MappingTable {
         self.evict_to_budget();
     }
 
-    /// Replaces a mapping by one that says the same of the same version, but for which bytes are in which store: all
-    /// that its home knows about it stays. Gives the entry, which the journal does not have as it is now; `None`
-    /// where another mapping is known by now.
+    /// Replaces a mapping with one that differs only in its tail, and keeps the entry's other state. Returns the entry,
+    /// which must be journaled again, or `None` if the name no longer has that mapping.
     pub fn replace(&mut self, mapping: &Arc<Mapping>, by: Arc<Mapping>) -> Option<&mut Entry> {
         let entry = self.peek(mapping.name.as_ref().as_ref())?;
         if entry.mapping != *mapping {
@@ -362,7 +361,7 @@ impl MappingTable {
         Some(entry)
     }
 
-    /// Notes that the origin has shown a version to an identity.
+    /// Records that the origin has authorised an identity to read a version.
     pub fn allow(&mut self, mapping: &Mapping, identity: IdentityId, until: Monotonic) {
         let name = mapping.name.as_ref().as_ref();
         if let Some(entry) = self.find(name)
@@ -376,9 +375,9 @@ impl MappingTable {
         }
     }
 
-    /// Notes that the origin has refused an object to an identity; says whether somebody else is
-    /// still allowed it. The refusal of an isolated identity, such as a revoked vended key or a wrong expected
-    /// owner, says nothing of others.
+    /// Records that the origin has denied an identity access. Returns whether other identities may still be authorised.
+    /// The denial of an isolated identity, such as revoked vended credentials or a wrong expected owner, does not
+    /// affect others.
     pub fn refuse(&mut self, name: NameRef<'_>, identity: IdentityId) -> bool {
         let Some(entry) = self.peek(name) else { return false };
         let before = entry.readers.weight_bytes();
@@ -389,7 +388,7 @@ impl MappingTable {
         is_allowed_to_others
     }
 
-    /// Forgets a name; says whether it was known.
+    /// Removes a name's entry. Returns whether there was one.
     pub fn forget(&mut self, name: NameRef<'_>) -> bool {
         let hash = hash_of(name);
         let Some(entry) = self.take(hash) else { return false };
@@ -446,12 +445,10 @@ impl MappingTable {
         self.unpacked_bytes + (self.len() - self.unpacked.len()) as u64 * self.mapping_bytes_max
     }
 
-    /// Mappings held.
     pub fn len(&self) -> usize {
         self.order.len()
     }
 
-    /// Whether it holds none.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -467,7 +464,7 @@ impl MappingTable {
     }
 }
 
-/// Replicas take at most one part in so many of the budget.
+/// Replicas take at most this fraction of the budget.
 const REPLICA_DIVISOR: u64 = 4;
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::{Era, PurgeLog, Purged};
 use crate::object::identity::{HomeHash, NameRef};
 
-/// The keys that are at home on one of so many shards.
+/// The keys whose home is `shard` on a node with `shards` shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Home {
     pub(crate) shard: u16,

@@ -9,16 +9,16 @@ use crate::object::identity::NameRef;
 use crate::object::naming::{metadata_prefix, table_root_of_metadata};
 use crate::shard::Shard;
 
-/// Keys that one listing may bring: a page of S3's.
+/// Keys per page, which is S3's maximum.
 const LISTING_KEYS_MAX: usize = 1000;
-/// Pages read of one `metadata/` before it is taken for no table's.
+/// Pages of one `metadata/` that are read before concluding that it is not a table's.
 const LISTING_PAGES_MAX: usize = 20;
 /// The largest page that is read.
 const LISTING_BYTES_MAX: usize = 4 << 20;
 /// How long the body of a page may take. Other folders wait behind it.
 const PAGE_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// `None` where the origin gave no answer. One that refuses the listing is believed to say no.
+/// `None` if the origin is unavailable. A refused listing counts as "not a table".
 pub(super) async fn holds_table_metadata(shard: &Shard, bucket: &str, root: &str) -> Option<bool> {
     let prefix = metadata_prefix(root);
     let mut after = String::new();
@@ -32,7 +32,7 @@ pub(super) async fn holds_table_metadata(shard: &Shard, bucket: &str, root: &str
         if page.objects.iter().any(|it| table_root_of_metadata(&it.name) == Some(root)) {
             return Some(true);
         }
-        // A page may be shorter than was asked for and still not be the last.
+        // A page may be shorter than requested and still not be the last.
         if page.is_truncated != Some(true) && page.objects.len() < LISTING_KEYS_MAX {
             return Some(false);
         }

@@ -1,5 +1,5 @@
-//! Every entry is read back as it was written; nothing else is taken for one, and whatever the bytes
-//! are, they are refused without a panic.
+//! Tests that every entry survives a round trip, and that malformed or arbitrary bytes are rejected without a panic.
+//! Entries that decode must encode to the same bytes.
 
 use proptest::prelude::*;
 

@@ -1,5 +1,5 @@
-//! Entries as a shard appends them, against what a shard knows that never stops: the last word on each
-//! key counts.
+//! Compares the outline of the entries that a shard appends with a reference model that needs no journal. The last
+//! entry of each key must win.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::object::mapping::StoreClass;
 use crate::object::purge_log::Era;
 
 const GEOMETRY: Geometry = Geometry { origin_id: [7; 16], block_bytes: 1 << 20, shards: 1 };
-/// Of any entry here.
+/// The length assumed for every entry.
 const ENTRY_BYTES: usize = 200;
 const BUCKETS: [&str; 2] = ["lake", "pond"];
 const KEYS: [&str; 3] = ["a", "b", "c"];
@@ -73,13 +73,13 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a shard knows, without a journal.
+/// The state of a shard, tracked without a journal.
 #[derive(Default)]
 struct Reference {
     versions: BTreeMap<(usize, usize), u64>,
     writes: BTreeMap<u64, Vec<(usize, usize)>>,
     held: BTreeSet<(usize, usize)>,
-    /// Keys that the journal may hold although nothing holds them: an end was lost.
+    /// Keys that recovery may hold unnecessarily, because an end entry was lost.
     unsure: BTreeSet<(usize, usize)>,
     next: u64,
 }
@@ -94,11 +94,11 @@ impl Reference {
         self.held.extend(lost.into_values().flatten());
     }
 
-    /// What is appended for a step.
+    /// Applies a step, and returns the entry that a shard would append.
     fn apply(&mut self, step: &Step) -> Option<Entry<'static>> {
         self.next += 1;
         match step {
-            // The hold of a key ends by time; here as soon as somebody learns it.
+            // A real hold expires with time. In the model, it ends when the key's mapping is fetched.
             Step::Learn(of) if !self.is_written(*of) => {
                 self.versions.insert(*of, self.next);
                 self.held.remove(of);
@@ -181,7 +181,7 @@ proptest! {
                 })
                 .collect();
             let expected: Vec<u64> = reference.versions.get(&of).copied().into_iter().collect();
-            // Where there is not enough memory, less is believed.
+            // With too little memory, mappings may be dropped.
             let is_forgotten = keys_max < 6 && believed.is_empty();
             prop_assert!(is_forgotten || believed == expected, "{:?} after {:?}", of, &entries);
             prop_assert!(!reference.held.contains(&of) || holds(&found, of), "{:?} {:?}", of, &entries);
@@ -213,7 +213,7 @@ fn of_more_keys_than_it_may_keep_the_newest_are_believed() {
     let first = believed.iter().position(|is_believed| *is_believed).expect("some are");
     assert!(believed[first..].iter().all(|is_believed| *is_believed), "the newest, all of them");
     assert!((20_000 - first) as u64 >= keys_max / 2 - 20_000 / PARTS, "{first}");
-    // What has room: from which place on no more than so many bytes come.
+    // The mappings from the returned position on must fit into the given bytes.
     let (bytes, beside) = (100 * (ENTRY_BYTES as u64 + 300), 300);
     let first = outline.first_with_room(bytes, beside);
     let kept = 20_000 - u64::from(first);

@@ -14,7 +14,7 @@ use crate::object::purge_log::Home;
 pub(super) struct Copies(Vec<Device>);
 
 struct Device {
-    /// As terms name it.
+    /// The device's ID in terms.
     member: u64,
     /// By shard.
     journals: Vec<Candidate>,

@@ -1,5 +1,5 @@
-//! What the journals of all former shards come to, as entries for the new ones.
-//! Mappings may be left out for lack of room. Holds and purges are never left out, but may be widened.
+//! Merges the journals of all former shards into entries for the new ones. Mappings may be left out for lack of room.
+//! Holds and purges are never left out, but may be widened.
 
 use nilas_shards::journal::{OfflineJournals, Replay};
 use nilas_shards::mutation::ReshardMutation;

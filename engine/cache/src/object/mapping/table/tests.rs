@@ -64,7 +64,7 @@ proptest! {
         budget_bytes in prop_oneof![0..2_000_u64, 4_000..20_000_u64],
     ) {
         let mut table = MappingTable::new(budget_bytes);
-        // Who was installed last under a name; the table may have less, never another.
+        // The last mapping installed under each name. The table may lack it, but never has another.
         let mut newest = BTreeMap::new();
         for step in steps {
             match step {
