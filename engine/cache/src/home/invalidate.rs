@@ -64,7 +64,7 @@ impl Write<'_> {
 /// # Errors
 /// If a home shard cannot journal the start. The write must not be relayed.
 pub async fn begin(shard: &Rc<Shard>, write: &Write<'_>) -> Result<Option<Moment>, NotDurable> {
-    let (moment, is_refused) = tell(shard, write, Stage::Begins, Lane::Journal).await;
+    let (moment, is_refused) = notify(shard, write, Stage::Begins, Lane::Journal).await;
     if !is_refused {
         broadcast::begin(shard, write).await;
         return Ok(moment);
@@ -76,18 +76,18 @@ pub async fn begin(shard: &Rc<Shard>, write: &Write<'_>) -> Result<Option<Moment
 
 /// Reports a write's stage to the affected home shards, waits for them, and announces an end to the cluster.
 pub async fn announce(shard: &Rc<Shard>, write: &Write<'_>, stage: Stage) {
-    tell(shard, write, stage, Lane::Journal).await;
+    notify(shard, write, stage, Lane::Journal).await;
     broadcast::end(shard, write.id, stage);
 }
 
 /// As [`announce`], for a write that has begun. Its home shards need no device for that, so the call does not queue
 /// behind writes that wait for one. Until it arrives, they would serve what was read during the write.
 pub(crate) async fn end(shard: &Rc<Shard>, write: &Write<'_>, stage: Stage) {
-    tell(shard, write, stage, Lane::Immediate).await;
+    notify(shard, write, stage, Lane::Immediate).await;
     broadcast::end(shard, write.id, stage);
 }
 
-async fn tell(
+async fn notify(
     shard: &Rc<Shard>,
     write: &Write<'_>,
     stage: Stage,
@@ -105,7 +105,7 @@ async fn tell(
             }
         }
         Touched::Keys(bucket, keys) => {
-            (None, tell_homes(shard, (bucket, keys), id, stage, lane).await)
+            (None, notify_homes(shard, (bucket, keys), id, stage, lane).await)
         }
         Touched::Bucket(bucket) => {
             let call = || Call::InvalidateBucket(BucketCall::new(bucket, id), stage);
@@ -128,7 +128,7 @@ pub async fn refuse(shard: &Rc<Shard>, name: NameRef<'_>, identity: IdentityId) 
 
 /// Sends one call per home shard, concurrently, because each may wait for its disk. Returns whether any refuses the
 /// write.
-async fn tell_homes(
+async fn notify_homes(
     shard: &Rc<Shard>,
     (bucket, keys): (&str, &[String]),
     write: WriteId,

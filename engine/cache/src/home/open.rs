@@ -166,7 +166,7 @@ fn first_bytes(shard: &Shard, mapping: &Arc<Mapping>, want: &OpenWant, signer: &
 }
 
 /// Joins the origin request in flight for this name, or starts one.
-fn board(shard: &Rc<Shard>, delivered: Delivered<Call>) {
+fn join_or_start(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     join_flight(shard, delivered);
 }
 
@@ -191,7 +191,7 @@ fn join_flight(shard: &Rc<Shard>, delivered: Delivered<Call>) -> Option<Rc<Fligh
     if shares {
         shard.home.flights.borrow_mut().insert(Arc::clone(&name), Rc::clone(&flight));
     }
-    shard.spawn(fly(Rc::clone(shard), Rc::clone(&flight), name, want));
+    shard.spawn(run_flight(Rc::clone(shard), Rc::clone(&flight), name, want));
     Some(flight)
 }
 
@@ -208,7 +208,7 @@ pub fn ask_beforehand(
     }
     let want = OpenWant { checksums: true, ..OpenWant::HEAD };
     let asked = Beforehand(Rc::clone(&flight));
-    (asked, fly(Rc::clone(shard), flight, Arc::clone(name), want))
+    (asked, run_flight(Rc::clone(shard), flight, Arc::clone(name), want))
 }
 
 /// A flight that [`ask_beforehand`] started.
@@ -218,7 +218,7 @@ pub struct Beforehand(Rc<Flight>);
 pub fn let_go(shard: &Rc<Shard>, name: &ObjectName, asked: &Beforehand) {
     let Beforehand(flight) = asked;
     unlist(shard, name, flight);
-    flight.waiters.take().into_iter().for_each(|waiter| board(shard, waiter));
+    flight.waiters.take().into_iter().for_each(|waiter| join_or_start(shard, waiter));
 }
 
 /// Stops readers from joining this flight. A newer flight for the same name is unaffected.
@@ -236,19 +236,19 @@ fn may_share(shard: &Shard, name: NameRef<'_>) -> bool {
         && !shard.is_held(name, shard.geometry.home_hash(name))
 }
 
-async fn fly(shard: Rc<Shard>, flight: Rc<Flight>, name: Arc<ObjectName>, want: OpenWant) {
+async fn run_flight(shard: Rc<Shard>, flight: Rc<Flight>, name: Arc<ObjectName>, want: OpenWant) {
     let outcome = flight.ticket.clone().scope(pin!(ask(&shard, &name, want, &flight))).await;
     unlist(&shard, &name, &flight);
     match outcome {
         // The waiters did not send this request, so they retry instead of failing.
         Outcome::Failed(_) if flight.purpose == Purpose::AfterWrite => {
-            flight.waiters.take().into_iter().for_each(|waiter| board(&shard, waiter));
+            flight.waiters.take().into_iter().for_each(|waiter| join_or_start(&shard, waiter));
         }
         // The response to a HEAD that none of the waiters sent cannot be passed on.
         Outcome::PassOn(answer) if flight.purpose != Purpose::Read => {
-            land(&shard, flight.waiters.take(), Outcome::Refused(answer.status));
+            reply_to_waiters(&shard, flight.waiters.take(), Outcome::Refused(answer.status));
         }
-        outcome => land(&shard, flight.waiters.take(), outcome),
+        outcome => reply_to_waiters(&shard, flight.waiters.take(), outcome),
     }
 }
 
@@ -267,7 +267,7 @@ enum Outcome {
 
 /// Replies to all waiters. Only the first may get the origin's own response, which is specific to its request; the
 /// others relay theirs.
-fn land(shard: &Rc<Shard>, waiters: Vec<Delivered<Call>>, outcome: Outcome) {
+fn reply_to_waiters(shard: &Rc<Shard>, waiters: Vec<Delivered<Call>>, outcome: Outcome) {
     let is_at_hand = matches!(outcome, Outcome::AtHand(_));
     let mut outcome = Some(outcome);
     let mut mapping = None;
@@ -282,7 +282,7 @@ fn land(shard: &Rc<Shard>, waiters: Vec<Delivered<Call>>, outcome: Outcome) {
         }
         match &mapping {
             Some((mapping, _)) if lacks_checksums(mapping, &call.want) && !is_at_hand => {
-                board(shard, delivered);
+                join_or_start(shard, delivered);
                 continue;
             }
             // The peer would treat the mapping as revalidated.
@@ -385,7 +385,7 @@ async fn ask(
     if written.is_none() && (shard.cluster.is_some() || is_strict()) {
         return Box::pin(ask_in_cluster(shard, asking, plan, known)).await;
     }
-    put_question(shard, asking, plan, known).await
+    send_request(shard, asking, plan, known).await
 }
 
 /// Tries other nodes before the origin, and requests new headers if a write may have gone unnoticed.
@@ -414,12 +414,12 @@ async fn ask_in_cluster(
             conclude(shard, Asking { lease, ..asking }, plan, known, Ok(reply)).await
         }
         Asked::DonorHasBytes => {
-            put_question(shard, asking, Plan::of_headers(name, want), known).await
+            send_request(shard, asking, Plan::of_headers(name, want), known).await
         }
         Asked::Nothing if known.is_none() && !plan.is_head() && may_be_on_device(shard, name) => {
-            put_question(shard, asking, Plan::of_headers(name, want), known).await
+            send_request(shard, asking, Plan::of_headers(name, want), known).await
         }
-        Asked::Nothing => put_question(shard, asking, plan, known).await,
+        Asked::Nothing => send_request(shard, asking, plan, known).await,
     }
 }
 
@@ -454,7 +454,7 @@ struct Asking<'a> {
     written: Option<&'a Written>,
 }
 
-async fn put_question(
+async fn send_request(
     shard: &Rc<Shard>,
     asking: Asking<'_>,
     plan: Plan,
@@ -486,7 +486,7 @@ async fn conclude(
     match (reply, known) {
         (Err(error), _) => Outcome::Failed(error),
         (Ok(Reply::Proven(proven)), known) => {
-            take_in(shard, asking, untagged::separate(shard, proven, known).await).await
+            accept_response(shard, asking, untagged::separate(shard, proven, known).await).await
         }
         (Ok(Reply::Unchanged), Some(mapping)) => {
             let mapping = asking.tails.tailed(mapping);
@@ -513,7 +513,7 @@ async fn conclude(
                 Some(plan) => {
                     // Its body holds a slot at the origin, which the next request may need.
                     drop(answer);
-                    Box::pin(put_question(shard, asking, plan, known)).await
+                    Box::pin(send_request(shard, asking, plan, known)).await
                 }
                 None if answer.status >= 400 => Outcome::Refused(answer.status),
                 None => Outcome::Relay,
@@ -522,7 +522,7 @@ async fn conclude(
     }
 }
 
-async fn take_in(shard: &Rc<Shard>, asking: Asking<'_>, proven: Proven) -> Outcome {
+async fn accept_response(shard: &Rc<Shard>, asking: Asking<'_>, proven: Proven) -> Outcome {
     let Proven { mapping, range, body, .. } = proven;
     let mapping = asking.tails.tailed(mapping);
     let at_hand = asking.written.and_then(|written| written.bytes_of(shard, &mapping));

@@ -63,7 +63,7 @@ const OVERTAKEN_MAX: usize = 1 << 16;
 /// Mappings that wait for room in the journal's queue, at most. Beyond that the oldest wait for the next checkpoint.
 const DEFERRED_MAX: usize = 4096;
 /// Eras per millisecond of wall time. A run's first era comes from the clock, so it follows those of earlier runs.
-const PURGES_A_MILLISECOND: u64 = 1 << 20;
+const PURGES_PER_MILLISECOND: u64 = 1 << 20;
 
 /// An entry could not be made durable, and the journal could not be voided either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -131,7 +131,7 @@ pub fn mapping_bytes(persist: Option<&Persist>, budget_bytes: u64) -> u64 {
 pub fn purges(persist: Option<&Persist>) -> PurgeLog {
     let Some(persist) = persist else { return PurgeLog::default() };
     let wall_ms = persist.reactor.clock().wall().0;
-    PurgeLog::beginning_at(Era(wall_ms.saturating_mul(PURGES_A_MILLISECOND).max(1)))
+    PurgeLog::beginning_at(Era(wall_ms.saturating_mul(PURGES_PER_MILLISECOND).max(1)))
 }
 
 /// Journals the mapping of an immutable object, unless it is journaled already. Defers it if the queue is full.
@@ -161,7 +161,7 @@ pub async fn flush(shard: &Shard) {
 }
 
 /// How often to poll for the end of recovery.
-const TAKEN_BACK_LOOK: Duration = Duration::from_millis(10);
+const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Persist {
     /// The journal is unavailable until [`recover`] has read it.
@@ -207,7 +207,7 @@ impl Persist {
     pub async fn taken_back(&self) {
         self.known().await;
         while !self.is_taken_back() {
-            self.reactor.sleep(TAKEN_BACK_LOOK).await;
+            self.reactor.sleep(RECOVERY_POLL_INTERVAL).await;
         }
     }
 

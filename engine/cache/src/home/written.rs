@@ -34,7 +34,7 @@ use crate::upload::ShardUploads;
 pub const WRITTEN_MAX: usize = 64;
 
 /// How long readers wait for the HEAD after a write before they send their own request.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// How much of a multipart upload is read back into the cache.
 const READ_BACK_BYTES_MAX: u64 = 64 << 20;
@@ -91,7 +91,7 @@ pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
         persist.end(call.write, End::Settled);
     }
     if let Some(brought) = call.brought.take() {
-        match why_not(shard, name, is_alone) {
+        match skip_reason(shard, name, is_alone) {
             Some(reason) => shard.counters.write_allocation(reason),
             None => keep(shard, name, brought, call.signer.clone()),
         }
@@ -99,7 +99,7 @@ pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     delivered.reply();
 }
 
-fn why_not(shard: &Shard, name: NameRef<'_>, is_alone: bool) -> Option<WriteAllocation> {
+fn skip_reason(shard: &Shard, name: NameRef<'_>, is_alone: bool) -> Option<WriteAllocation> {
     if !is_alone {
         return Some(WriteAllocation::Overtaken);
     }
@@ -120,7 +120,7 @@ fn keep(shard: &Rc<Shard>, name: NameRef<'_>, brought: Brought, signer: Signer) 
     let keeping = Rc::clone(shard);
     shard.spawn(async move {
         let mut asking = pin!(asking);
-        if keeping.reactor.timeout(ANSWER_TIME_MAX, asking.as_mut()).await.is_err() {
+        if keeping.reactor.timeout(RESPONSE_TIME_MAX, asking.as_mut()).await.is_err() {
             // Readers must not wait long for a request that none of them sent.
             forget(&keeping, &name, &written);
             open::let_go(&keeping, &name, &asked);
@@ -134,7 +134,7 @@ fn keep(shard: &Rc<Shard>, name: NameRef<'_>, brought: Brought, signer: Signer) 
 
 /// Reads an object that was just written into the cache, in the background and unless the node or the origin is busy.
 pub(crate) fn read_back(shard: &Rc<Shard>, name: NameRef<'_>) {
-    if why_not(shard, name, true).is_some() {
+    if skip_reason(shard, name, true).is_some() {
         return;
     }
     let request = ReadRequest {

@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_is_no_tables_leaves_its_files_mutable_until_one_appears() {
+    fn files_are_mutable_until_their_folder_becomes_a_table() {
         let mut judge = judge(&[]);
         let file = name("logs/data/x");
         judge.note_root("lake", "logs/", false);
@@ -500,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_vouched_for_is_believed_again_unless_the_rules_or_the_table_say_otherwise() {
+    fn recovered_files_stay_immutable_unless_the_rules_or_the_table_changed() {
         let mut before = judge(&["lake/archive/**"]);
         before.note_root("lake", "db/t/", true);
         let [metadata, file, archived] =
@@ -530,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn a_catalog_vouches_for_files_of_any_name_as_long_as_it_lists_them() {
+    fn a_file_of_any_name_is_immutable_while_a_catalog_lists_it() {
         let mut judge = judge(&[]);
         let file = name("odd/x.parquet");
         assert_eq!(judge.mutability(file), Mutability::Mutable);
@@ -544,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_whole_table_does_not_list_in_its_folder_may_change_whatever_its_name() {
+    fn unlisted_files_in_a_fully_known_table_are_mutable() {
         let mut judge = judge(&["lake/db/t/data/always"]);
         judge.note_root("lake", "db/t/", true);
         let files = ["db/t/data/x.parquet", "db/t/metadata/a.avro", "db/t2/metadata/a.avro"];
@@ -579,7 +579,7 @@ mod tests {
     }
 
     #[test]
-    fn a_catalogs_word_outlives_the_node_until_it_has_said_everything_anew() {
+    fn a_recovered_listing_is_trusted_until_the_catalogs_are_fully_read() {
         let mut judge = judge(&[]);
         let files = ["odd/x.parquet", "db/t/data/x.parquet"].map(name);
         let believed =
@@ -595,7 +595,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_mutable_is_believed_for_its_time_to_live() {
+    fn a_mutable_object_is_fresh_for_its_ttl() {
         let judge = judge(&[]);
         let until = judge.freshness(name("a"), Monotonic(7));
         assert_eq!(until, Freshness::Until(Monotonic(5_000_000_007)));

@@ -1,7 +1,7 @@
 //! The origin's response headers that this node generates itself instead of forwarding them.
 
 /// Headers that the responding server sets, or that depend on the request.
-const TOLD_ANEW: [&str; 7] = [
+const REGENERATED: [&str; 7] = [
     "content-length",
     "content-range",
     "date",
@@ -13,5 +13,5 @@ const TOLD_ANEW: [&str; 7] = [
 
 /// Whether the node must not forward a header of an origin response. `name` is in lower case.
 pub fn is_told_anew(name: &str) -> bool {
-    TOLD_ANEW.contains(&name) || nilas_net::hop::is_hop_by_hop(name)
+    REGENERATED.contains(&name) || nilas_net::hop::is_hop_by_hop(name)
 }

@@ -155,7 +155,7 @@ mod tests {
     const END: Monotonic = Monotonic(200);
 
     #[test]
-    fn a_hold_is_of_its_key_and_ends_at_its_time() {
+    fn a_hold_covers_only_its_key_and_expires() {
         let mut holds = WriteHolds::default();
         assert_eq!(holds.hold_key(HomeHash(7), "lake", NOW, END), Held::Key);
         assert!(holds.is_held(HomeHash(7), "lake", NOW));

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_resembles_them_is_not() {
+    fn similar_names_are_not_metadata() {
         for key in [
             "db/t/metadata/version-hint.text",
             "db/t/metadata/deep/x.avro",

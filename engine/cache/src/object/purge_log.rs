@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_learnt_before_a_new_beginning_is_void() {
+    fn begin_anew_voids_all_earlier_mappings() {
         let mut log = PurgeLog::beginning_at(Era(7));
         let before = log.era(name("a/b"), HASH);
         log.begin_anew();
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_purge_ends_the_era_of_what_it_names_and_of_nothing_else() {
+    fn a_purge_affects_only_its_scope() {
         let mut log = PurgeLog::default();
         let before = log.era(name("a/b"), HASH);
         log.note("lake", &prefix("a/"), None);
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_purged_key_is_learnt_in_a_new_era() {
+    fn a_purged_key_gets_a_new_era() {
         let mut log = PurgeLog::default();
         let before = log.era(name("a"), HASH);
         log.note("lake", &PurgeScope::Key("a".to_owned()), Some(HASH));
@@ -399,7 +399,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_told_of_a_log_makes_one_that_says_the_same(
+        fn a_log_rebuilt_from_its_records_gives_the_same_eras(
             steps in proptest::collection::vec(step(), 0..200),
             begins_at in 0..3_u64,
             is_reversed: bool,

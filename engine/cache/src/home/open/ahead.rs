@@ -42,7 +42,7 @@ struct Reader {
     /// The end of the last request.
     next: u64,
     /// The total length of the sequence's requests.
-    asked_bytes: u64,
+    requested_bytes: u64,
     /// The end of the prefetched range.
     ahead_end: u64,
     /// Until when the next adjacent request continues read-ahead, even if it is a hit.
@@ -75,23 +75,23 @@ impl SequentialReads {
     ) -> Option<ByteRange> {
         let before = std::mem::take(&mut self.readers[place(version, slice.start)]);
         let is_next = slice.start > 0 && before.version == version && before.next == slice.start;
-        let goes_on = is_next
+        let continues = is_next
             && (arrival.is_missing
                 || before.followed_until.is_some_and(|until| until > arrival.at));
-        let followed_until = goes_on.then(|| arrival.at.after(FOLLOWED_TIME_MAX));
+        let followed_until = continues.then(|| arrival.at.after(FOLLOWED_TIME_MAX));
         let mut reader = Reader {
             version,
             next: slice.end,
-            asked_bytes: slice.len(),
+            requested_bytes: slice.len(),
             ahead_end: slice.end,
             followed_until,
         };
         let mut ahead = None;
-        if goes_on {
-            reader.asked_bytes = before.asked_bytes.saturating_add(slice.len());
+        if continues {
+            reader.requested_bytes = before.requested_bytes.saturating_add(slice.len());
             reader.ahead_end = before.ahead_end.max(slice.end);
             // The window excludes this request, because two adjacent column chunks also look like a sequence.
-            let window = before.asked_bytes.min(AHEAD_BYTES_MAX);
+            let window = before.requested_bytes.min(AHEAD_BYTES_MAX);
             // Prefetch in few large steps rather than many small ones.
             if reader.ahead_end - slice.end <= window / 2 {
                 let end = slice.end.saturating_add(window).min(length);
@@ -177,7 +177,7 @@ mod tests {
     const MISSING: Arrival = Arrival { at: Monotonic(0), is_missing: true };
 
     #[test]
-    fn who_reads_on_is_read_ahead_of_by_no_more_than_was_asked_for() {
+    fn read_ahead_never_exceeds_the_bytes_requested_so_far() {
         let mut reads = SequentialReads::default();
         let (piece, length) = (64 << 10, 1 << 30);
         let mut fetched_end = 0;
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn who_reads_here_and_there_is_not_read_ahead_of() {
+    fn random_reads_start_no_read_ahead() {
         let mut reads = SequentialReads::default();
         let mut rng = nilas_base::Rng::from_seed(1);
         for number in 0..10_000 {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn who_finds_everything_at_hand_is_not_read_ahead_of() {
+    fn hits_alone_start_no_read_ahead() {
         let mut reads = SequentialReads::default();
         let (piece, length) = (64 << 10, 1 << 30);
         let slice = |number: u64| ByteRange::new(number * piece, (number + 1) * piece);

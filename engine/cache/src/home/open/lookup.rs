@@ -65,12 +65,12 @@ fn fresh(shard: &Shard, name: NameRef<'_>, signer: &Signer, when: Use) -> Option
     {
         return None;
     }
-    let is_believed = match entry.freshness {
+    let is_fresh = match entry.freshness {
         Freshness::Immutable => true,
         Freshness::Until(until) => until > now || is_seen_immutable(shard, entry),
         Freshness::Never => false,
     };
-    let is_accepted = is_believed
+    let is_accepted = is_fresh
         && match shard.home.judge.borrow().verdict(entry) {
             Verdict::Stands => true,
             Verdict::Unconfirmed => when == Use::InOutage,

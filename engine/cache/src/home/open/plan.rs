@@ -40,15 +40,19 @@ impl Plan {
     /// The request for a client's read. `known` is the cached mapping, which is stale or partial.
     pub fn new(shard: &Shard, name: &ObjectName, want: OpenWant, known: Option<&Mapping>) -> Plan {
         let class = class_of(&name.key);
-        let facts_only = !want.body || known.is_some_and(|known| is_facts_only(known, &want));
-        let range_is_ours = !facts_only && asks_for_first_part(want, class, known);
+        let facts_only = !want.body || known.is_some_and(|known| needs_only_headers(known, &want));
+        let range_is_ours = !facts_only && requests_first_part(want, class, known);
         let range = if range_is_ours {
             Some(Some(SingleRange::FromTo { first: 0, last: FIRST_BODY_BYTES_MAX - 1 }))
         } else if facts_only {
             Some(None)
         } else {
             let class = if want.tail_start.is_some() { StoreClass::Metadata } else { class };
-            asked_range(want.range, shard.geometry.block_bytes, shard.settings.sector_bytes(class))
+            request_range(
+                want.range,
+                shard.geometry.block_bytes,
+                shard.settings.sector_bytes(class),
+            )
         };
         // A partial mapping needs a full response, because a 304 has no checksums.
         let if_none_match = known
@@ -147,7 +151,7 @@ impl Plan {
 
 /// Whether a read of a whole object starts with a request for its first part. The rest of a large object is then
 /// fetched in parallel, and no response is aborted. If checksums are wanted too, one response brings everything.
-fn asks_for_first_part(want: OpenWant, class: StoreClass, known: Option<&Mapping>) -> bool {
+fn requests_first_part(want: OpenWant, class: StoreClass, known: Option<&Mapping>) -> bool {
     want.range == RangeForm::Absent
         && !want.checksums
         && class == StoreClass::Data
@@ -163,12 +167,12 @@ pub fn class_of(key: &str) -> StoreClass {
 }
 
 /// Whether the bytes are probably cached and only the whole object's checksums are missing.
-fn is_facts_only(known: &Mapping, want: &OpenWant) -> bool {
+fn needs_only_headers(known: &Mapping, want: &OpenWant) -> bool {
     want.checksums && !known.is_complete()
 }
 
 /// The range to request: `Some(None)` for the whole object, or `None` if a HEAD must come first.
-fn asked_range(
+fn request_range(
     form: RangeForm,
     block_bytes: u64,
     sector_bytes: u64,

@@ -11,7 +11,7 @@ use std::time::Duration;
 use nilas_base::Monotonic;
 use nilas_origin::{Class, Signer};
 
-use super::{Flight, Purpose, fly, is_void, may_share};
+use super::{Flight, Purpose, is_void, may_share, run_flight};
 use crate::call::OpenWant;
 use crate::object::identity::ObjectName;
 use crate::object::mapping::Freshness;
@@ -103,7 +103,7 @@ fn start(shard: &Rc<Shard>, Refresh { name, signer, .. }: Refresh) {
     shard.home.flights.borrow_mut().insert(Arc::clone(&name), Rc::clone(&flight));
     let home = Rc::clone(shard);
     shard.spawn(async move {
-        fly(Rc::clone(&home), flight, name, OpenWant::HEAD).await;
+        run_flight(Rc::clone(&home), flight, name, OpenWant::HEAD).await;
         if let Some(prefetch) = &home.sources.prefetch {
             prefetch.refreshes.in_flight.update(|count| count - 1);
         }

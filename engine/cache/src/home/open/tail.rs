@@ -13,24 +13,24 @@ use crate::shard::Shard;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tails {
     /// The offset that the current request reports, for whichever version is current.
-    said: Option<u64>,
+    reported: Option<u64>,
     /// The cached version and its offset.
     known: Option<(Digest16, u64)>,
 }
 
 impl Tails {
-    pub(super) fn of(shard: &Shard, said: Option<u64>, known: Option<&Mapping>) -> Tails {
-        let said = said.map(|start| sector_start(shard, start));
-        Tails { said, known: known.map(|known| (known.version, known.tail_start)) }
+    pub(super) fn of(shard: &Shard, reported: Option<u64>, known: Option<&Mapping>) -> Tails {
+        let reported = reported.map(|start| sector_start(shard, start));
+        Tails { reported, known: known.map(|known| (known.version, known.tail_start)) }
     }
 
     /// The mapping with the longest tail that is known for its version.
     pub(super) fn tailed(&self, mapping: Arc<Mapping>) -> Arc<Mapping> {
-        let Tails { said, known } = *self;
+        let Tails { reported, known } = *self;
         let known = known.filter(|(version, _)| *version == mapping.version);
-        let starts = [said, known.map(|(_, start)| start)];
+        let starts = [reported, known.map(|(_, start)| start)];
         match starts.into_iter().flatten().min() {
-            Some(start) if is_news(&mapping, start) => Arc::new(mapping.with_tail(start)),
+            Some(start) if extends_tail(&mapping, start) => Arc::new(mapping.with_tail(start)),
             _ => mapping,
         }
     }
@@ -38,8 +38,10 @@ impl Tails {
 
 /// Extends a cached mapping's tail if `tail_start` is earlier than the recorded start.
 pub(super) fn note(shard: &Shard, mapping: Arc<Mapping>, tail_start: Option<u64>) -> Arc<Mapping> {
-    let said = tail_start.map(|start| sector_start(shard, start));
-    let Some(start) = said.filter(|start| is_news(&mapping, *start)) else { return mapping };
+    let reported = tail_start.map(|start| sector_start(shard, start));
+    let Some(start) = reported.filter(|start| extends_tail(&mapping, *start)) else {
+        return mapping;
+    };
     let tailed = Arc::new(mapping.with_tail(start));
     let mut mappings = shard.home.mappings.borrow_mut();
     if let Some(entry) = mappings.replace(&mapping, Arc::clone(&tailed)) {
@@ -49,7 +51,7 @@ pub(super) fn note(shard: &Shard, mapping: Arc<Mapping>, tail_start: Option<u64>
 }
 
 /// Whether `tail_start` extends the tail. An object that is entirely metadata has no tail.
-fn is_news(mapping: &Mapping, tail_start: u64) -> bool {
+fn extends_tail(mapping: &Mapping, tail_start: u64) -> bool {
     mapping.class == StoreClass::Data && tail_start < mapping.tail_start
 }
 

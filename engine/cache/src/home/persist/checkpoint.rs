@@ -18,9 +18,9 @@ use crate::object::mapping::{CheckpointNumber, Entry as Known, Freshness, Walk};
 use crate::shard::Shard;
 
 /// How often to check whether a checkpoint is due.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Mappings visited before yielding to other tasks.
-const MAPPINGS_A_STEP: usize = 128;
+const MAPPINGS_PER_STEP: usize = 128;
 const PAUSE: Duration = Duration::from_micros(200);
 /// A checkpoint's mappings take at most this fraction of the journal. The rest is for the log that it replaces, and for
 /// entries that are appended meanwhile.
@@ -33,7 +33,7 @@ pub async fn keep_short(shard: Weak<Shard>) {
         let journal = persist.journal().clone();
         journal.drop_failed().await;
         if journal.has_failed() {
-            return tell_if_full(&shard, &journal);
+            return log_if_full(&shard, &journal);
         }
         let now = shard.reactor.clock().now();
         let are_holds_over = persist.holds_until.get().is_some_and(|until| until <= now);
@@ -42,14 +42,14 @@ pub async fn keep_short(shard: Weak<Shard>) {
             let _ = checkpoint(&shard, persist, &journal).await;
         }
         deferred(&shard, persist).await;
-        let pause = shard.reactor.sleep(LOOK_INTERVAL);
+        let pause = shard.reactor.sleep(POLL_INTERVAL);
         drop(shard);
         pause.await;
     }
 }
 
 /// Logs an error if the journal is full. `disk::watch` reports unwritable devices, once for all shards.
-fn tell_if_full(shard: &Shard, journal: &Mirror) {
+fn log_if_full(shard: &Shard, journal: &Mirror) {
     if journal.usages().any(|usage| usage.is_full) {
         tracing::error!(
             shard = shard.id.0,
@@ -166,7 +166,7 @@ async fn excess_bytes(shard: &Shard, bytes_max: u64) -> u64 {
         true
     };
     shard.home.mappings.borrow_mut().begin_walk(Walk::Checkpoint);
-    while !shard.home.mappings.borrow_mut().walk(Walk::Checkpoint, MAPPINGS_A_STEP, &mut add) {
+    while !shard.home.mappings.borrow_mut().walk(Walk::Checkpoint, MAPPINGS_PER_STEP, &mut add) {
         shard.reactor.sleep(PAUSE).await;
     }
     bytes.saturating_sub(bytes_max)
@@ -189,7 +189,7 @@ fn entry_bytes(shard: &Shard, known: &Known) -> u64 {
 /// appending it, so no invalidation can come between them.
 fn step(shard: &Shard, persist: &Persist, skip_bytes: &mut u64) -> bool {
     let mut mappings = shard.home.mappings.borrow_mut();
-    mappings.walk(Walk::Checkpoint, MAPPINGS_A_STEP, |known| {
+    mappings.walk(Walk::Checkpoint, MAPPINGS_PER_STEP, |known| {
         if *skip_bytes > 0 {
             *skip_bytes = skip_bytes.saturating_sub(entry_bytes(shard, known));
             return true;

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::object::identity::HomeHash;
 
 /// Bits that are set per key.
-const BITS_A_KEY: u64 = 4;
+const BITS_PER_KEY: u64 = 4;
 /// The filter's fraction of the mapping budget: two bytes for a mapping of typical length.
 const BUDGET_DIVISOR: u64 = 64;
 const WORDS_MIN: usize = 512;
@@ -128,7 +128,7 @@ impl Bits {
 fn places(hash: u64, words: usize) -> impl Iterator<Item = (usize, u64)> {
     let mixed = hash.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let step = mixed.rotate_left(32) | 1;
-    (0..BITS_A_KEY).map(move |number| {
+    (0..BITS_PER_KEY).map(move |number| {
         let place = (mixed >> 20).wrapping_add(number.wrapping_mul(step >> 7 | 1));
         ((place as usize / 64) & (words - 1), 1 << (place % 64))
     })
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_added_may_be_there_and_most_else_is_not() {
+    fn the_filter_has_no_false_negatives_and_few_false_positives() {
         let mapping_bytes = 8 << 20;
         let mut kept = KeptKeys::new(mapping_bytes);
         let usual = mapping_bytes / 230;

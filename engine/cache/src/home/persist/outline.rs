@@ -25,7 +25,7 @@ const PARTS: u64 = 256;
 #[derive(Debug)]
 pub struct Outline {
     /// The last mapping of each key that has not been invalidated since.
-    keys: HashMap<u64, LastWord>,
+    keys: HashMap<u64, LastMapping>,
     keys_max: usize,
     /// The place of the next entry.
     next: Place,
@@ -38,7 +38,7 @@ pub struct Outline {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct LastWord {
+struct LastMapping {
     place: Place,
     /// The length of the entry.
     bytes: u16,
@@ -87,7 +87,7 @@ impl Outline {
                 if !self.holds.keys.is_empty() {
                     self.holds.keys.remove(&hash.0);
                 }
-                self.learn(hash, LastWord { place, bytes: bytes as u16 });
+                self.learn(hash, LastMapping { place, bytes: bytes as u16 });
             }
             Entry::Began(write, reach) => self.begin(place, write, &reach),
             Entry::Ended(write, end) => {
@@ -97,7 +97,7 @@ impl Outline {
                 }
             }
             Entry::Held(reach) => {
-                self.take_back(place, &reach);
+                self.invalidate(place, &reach);
                 opens(&reach).for_each(|open| self.holds.add(open));
             }
             Entry::Gone(hash) => self.overtake(hash),
@@ -116,11 +116,11 @@ impl Outline {
     }
 
     fn begin(&mut self, place: Place, write: WriteId, reach: &Reach<'_>) {
-        self.take_back(place, reach);
+        self.invalidate(place, reach);
         self.writes.entry(write).or_default().extend(opens(reach).map(|open| (place, open)));
     }
 
-    fn take_back(&mut self, place: Place, reach: &Reach<'_>) {
+    fn invalidate(&mut self, place: Place, reach: &Reach<'_>) {
         match reach {
             Reach::Keys(hashes) => hashes.iter().for_each(|hash| self.overtake(*hash)),
             Reach::Bucket(bucket) => {
@@ -132,7 +132,7 @@ impl Outline {
     }
 
     /// Records a mapping. At the key limit, first drops the older half of the keys.
-    fn learn(&mut self, hash: HomeHash, mapping: LastWord) {
+    fn learn(&mut self, hash: HomeHash, mapping: LastMapping) {
         if self.keys.len() >= self.keys_max {
             let first = self.first_of_newest(self.keys_max as u64 / 2, |_| 1);
             self.keys.retain(|_, last| last.place >= first);
@@ -141,7 +141,7 @@ impl Outline {
     }
 
     /// The first position from which the sizes of all mappings add up to at most `most`.
-    fn first_of_newest(&self, most: u64, size: impl Fn(&LastWord) -> u64) -> Place {
+    fn first_of_newest(&self, most: u64, size: impl Fn(&LastMapping) -> u64) -> Place {
         let part = u64::from(self.next).div_ceil(PARTS).max(1);
         let mut sizes = [0_u64; PARTS as usize];
         for last in self.keys.values() {

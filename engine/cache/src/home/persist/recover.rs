@@ -21,7 +21,7 @@ use crate::object::mapping::{Basis, Entry as Known, Freshness, Mapping};
 use crate::shard::Shard;
 
 /// Mappings installed before yielding to other tasks: those of one or two batches.
-const MAPPINGS_A_STEP: usize = 256;
+const MAPPINGS_PER_STEP: usize = 256;
 const PAUSE: Duration = Duration::from_micros(200);
 /// The share of the mapping budget that the journal's outline may use during recovery. A mapping takes three
 /// times as much in the table, so the outline has room for the keys of all mappings that fit.
@@ -184,7 +184,7 @@ async fn install(shard: &Rc<Shard>, persist: &Persist, source: Source) {
         if !reread.batch(|bytes| made = install_next(bytes)).await {
             return;
         }
-        if made - paused_at >= MAPPINGS_A_STEP {
+        if made - paused_at >= MAPPINGS_PER_STEP {
             paused_at = made;
             shard.reactor.sleep(PAUSE).await;
         }

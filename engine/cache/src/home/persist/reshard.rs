@@ -18,7 +18,7 @@ use nilas_shards::Reactor;
 use nilas_shards::disk::AreaKind;
 use nilas_shards::journal::OfflineJournals;
 
-use super::{PURGES_A_MILLISECOND, owner};
+use super::{PURGES_PER_MILLISECOND, owner};
 use crate::object::identity::Geometry;
 use crate::object::purge_log::{Era, Home};
 use election::Copies;
@@ -45,7 +45,7 @@ pub async fn reshard(
     for shard in 0..shards {
         snapshot.add(devices, &mut copies, Home { shard, shards }).await;
     }
-    let era = Era(wall_ms.saturating_mul(PURGES_A_MILLISECOND));
+    let era = Era(wall_ms.saturating_mul(PURGES_PER_MILLISECOND));
     let entries = snapshot.finish(term, era, journal_bytes.min(staging_bytes));
     let (merged, divided) = (entries.merged(), entries.divided(journal_bytes));
     let mut outcomes: Vec<_> = devices.iter().map(|_| Ok(())).collect();

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn many_keys_are_told_in_several_entries() {
+    fn many_keys_are_split_into_several_entries() {
         let many = keys(&(0..2 * KEYS_MAX as u64 + 1).collect::<Vec<_>>());
         let lengths: Vec<usize> = many
             .reaches()

@@ -220,7 +220,7 @@ mod tests {
     const ETAG: (&str, &str) = ("etag", "\"a\"");
 
     #[test]
-    fn a_whole_answer_proves_its_length() {
+    fn a_full_response_proves_its_length() {
         check(WHOLE, 200, &[ETAG, ("content-length", "10")], Ok((10, 0, 10)));
         check(WHOLE, 200, &[ETAG, ("content-length", "0")], Ok((0, 0, 0)));
         check(RANGE, 200, &[ETAG, ("content-length", "10")], Ok((10, 0, 10)));
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_proves_where_it_lies() {
+    fn a_partial_response_proves_its_range() {
         let part = |range, length| [ETAG, ("content-range", range), ("content-length", length)];
         check(RANGE, 206, &part("bytes 5-9/20", "5"), Ok((20, 5, 10)));
         check(RANGE, 206, &part("bytes 0-0/1", "1"), Ok((1, 0, 1)));
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_prove_its_version_is_not_kept() {
+    fn a_response_without_one_strong_etag_is_not_cached() {
         let length = ("content-length", "10");
         check(WHOLE, 200, &[length], Err(Unproven::NoEtag));
         check(WHOLE, 200, &[length, ("etag", "")], Err(Unproven::NoEtag));
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_no_object_has_is_not_believed() {
+    fn an_excessive_length_is_rejected() {
         let longest = OBJECT_BYTES_MAX.to_string();
         check(HEAD, 200, &[ETAG, ("content-length", &longest)], Ok((OBJECT_BYTES_MAX, 0, 0)));
         for length in [OBJECT_BYTES_MAX + 1, u64::MAX] {
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_is_none_or_two_is_not_believed() {
+    fn a_missing_malformed_or_repeated_length_is_rejected() {
         for length in ["", "x", "-1", "+10", "1 0", "0x10", "99999999999999999999"] {
             check(WHOLE, 200, &[ETAG, ("content-length", length)], Err(Unproven::NoRange));
         }
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn other_answers_and_unasked_parts_are_not_kept() {
+    fn other_statuses_and_unrequested_ranges_are_not_cached() {
         let part = [ETAG, ("content-range", "bytes 5-9/20"), ("content-length", "5")];
         check(WHOLE, 206, &part, Err(Unproven::Status));
         check(HEAD, 206, &part, Err(Unproven::Status));

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     const ASKED: PartAsked = PartAsked { number: 2, body: true, checksums: false };
-    const TOLD: [(&str, &str); 6] = [
+    const RESPONSE: [(&str, &str); 6] = [
         ("etag", "\"a-3\""),
         ("content-range", "bytes 10-19/25"),
         ("content-length", "10"),
@@ -144,8 +144,8 @@ mod tests {
         lines.iter().map(line).collect()
     }
 
-    fn told_but(name: &str, value: Option<&str>) -> Option<Part> {
-        let mut headers = headers(&TOLD);
+    fn part_with_header(name: &str, value: Option<&str>) -> Option<Part> {
+        let mut headers = headers(&RESPONSE);
         headers.remove(name);
         if let Some(value) = value {
             let name = http::HeaderName::from_bytes(name.as_bytes()).expect("a name");
@@ -155,16 +155,16 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_told_by_its_range_and_its_own_lines() {
-        let part = Part::told(206, &headers(&TOLD)).expect("it is proven");
+    fn a_part_has_its_range_and_its_own_headers() {
+        let part = Part::told(206, &headers(&RESPONSE)).expect("it is proven");
         assert_eq!((part.range, part.length), (ByteRange::new(10, 20), 25));
         assert_eq!(&*part.lines, b"x-amz-mp-parts-count: 3\r\nx-amz-checksum-crc32: AAAAAA==\r\n");
         assert_eq!(&*part.common, b"etag: \"a-3\"\r\ncontent-type: text/csv\r\n");
     }
 
     #[test]
-    fn what_proves_no_bytes_of_a_version_is_not_believed() {
-        assert_eq!(Part::told(200, &headers(&TOLD)), None);
+    fn a_part_without_a_proven_range_and_version_is_rejected() {
+        assert_eq!(Part::told(200, &headers(&RESPONSE)), None);
         for (name, value) in [
             ("etag", None),
             ("etag", Some("W/\"a\"")),
@@ -176,15 +176,15 @@ mod tests {
             ("transfer-encoding", Some("chunked")),
             ("x-amz-meta-long", Some(&*"a".repeat(LINES_BYTES_MAX))),
         ] {
-            assert_eq!(told_but(name, value), None, "{name} {value:?}");
+            assert_eq!(part_with_header(name, value), None, "{name} {value:?}");
         }
     }
 
     #[test]
-    fn a_table_tells_what_it_was_told_of_that_part_and_that_question_alone() {
+    fn a_cached_part_matches_only_the_same_request() {
         let mut table = PartTable::default();
         let name = NameRef { bucket: "lake", key: "key" };
-        let part = || Part::told(206, &headers(&TOLD)).expect("it is proven");
+        let part = || Part::told(206, &headers(&RESPONSE)).expect("it is proven");
         for number in 1..2000_u16 {
             let asked = PartAsked { number, ..ASKED };
             table.keep(name, HomeHash(7), asked, part());

@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn the_one_whose_time_ends_first_makes_room() {
+    fn the_identity_that_expires_first_is_evicted() {
         let mut readers = Readers::default();
         let start = nilas_base::Clock::system().now();
         let until = |number: u64| start.after(Duration::from_secs(1000 - number));
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_allowed_again_is_there_once() {
+    fn an_identity_that_is_allowed_twice_is_stored_once() {
         let mut readers = Readers::default();
         let start = nilas_base::Clock::system().now();
         readers.allow(identity(1), start);

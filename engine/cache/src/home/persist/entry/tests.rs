@@ -42,7 +42,7 @@ fn check(entry: &Entry<'_>) {
 }
 
 #[test]
-fn every_entry_is_read_back_and_no_part_of_one() {
+fn every_entry_round_trips_and_truncated_entries_are_rejected() {
     let hashes = [HomeHash(7), HomeHash(u64::MAX)];
     for entry in [
         Entry::Started,
@@ -76,7 +76,7 @@ fn every_entry_is_read_back_and_no_part_of_one() {
 }
 
 #[test]
-fn as_many_keys_as_an_entry_may_have_are_read_back_and_one_more_is_not_written() {
+fn an_entry_encodes_up_to_the_key_limit() {
     let hashes = vec![HomeHash(1); KEYS_MAX];
     check(&Entry::Began(WriteId(1), Reach::Keys(Cow::Borrowed(&hashes))));
     let more = vec![HomeHash(1); KEYS_MAX + 1];
@@ -84,13 +84,13 @@ fn as_many_keys_as_an_entry_may_have_are_read_back_and_one_more_is_not_written()
 }
 
 #[test]
-fn a_text_whose_length_cannot_be_told_is_not_written() {
+fn an_overlong_string_is_not_encoded() {
     let long = vec![b'a'; 1 << 16];
     assert_eq!(Entry::Learnt(Learnt { headers: &long, ..learnt() }).encode(), None);
 }
 
 #[test]
-fn a_mapping_that_could_not_have_been_learnt_is_refused() {
+fn an_invalid_mapping_is_rejected() {
     assert!(!is_refused(|_| {}));
     assert!(is_refused(|it| it.bucket = ""));
     assert!(is_refused(|it| it.key = ""));
@@ -145,7 +145,7 @@ fn texts() -> impl Strategy<Value = Texts> {
 
 proptest! {
     #[test]
-    fn what_can_be_learnt_is_read_back(texts in texts()) {
+    fn any_valid_mapping_round_trips(texts in texts()) {
         let Texts { bucket, key, tag, value, length, numbers, flags } = &texts;
         let (etag, lines) = (format!("\"{tag}\""), format!("x-amz-meta-a: {value}\r\n"));
         let entry = Entry::Learnt(Learnt {
@@ -166,7 +166,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_refused_or_are_the_bytes_of_what_they_say(kind: u8, mut bytes: Vec<u8>) {
+    fn arbitrary_bytes_are_rejected_or_round_trip(kind: u8, mut bytes: Vec<u8>) {
         bytes.splice(0..0, [ENTRY_VERSION, kind % 9]);
         if let Ok(entry) = Entry::decode(&bytes) {
             prop_assert_eq!(entry.encode(), Some(bytes));
@@ -174,7 +174,7 @@ proptest! {
     }
 
     #[test]
-    fn a_changed_byte_is_refused_or_says_something_possible(at: usize, to: u8) {
+    fn a_corrupted_entry_is_rejected_or_round_trips(at: usize, to: u8) {
         let mut bytes = Entry::Learnt(learnt()).encode().expect("its lengths can be told");
         let at = at % bytes.len();
         bytes[at] = to;

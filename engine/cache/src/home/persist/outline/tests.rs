@@ -154,7 +154,7 @@ fn holds(holds: &Holds, of: (usize, usize)) -> bool {
 
 proptest! {
     #[test]
-    fn the_last_word_on_each_key_counts_and_no_write_is_taken_for_ended(
+    fn the_last_entry_of_each_key_wins_and_unfinished_writes_are_held(
         steps in proptest::collection::vec(step(), 0..60),
         keys_max in prop_oneof![Just(1_000_u64), 1..4_u64],
     ) {
@@ -196,7 +196,7 @@ fn outline_of(entries: &[Entry<'_>]) -> Outline {
 }
 
 #[test]
-fn of_more_keys_than_it_may_keep_the_newest_are_believed() {
+fn the_newest_mappings_survive_the_key_limit() {
     let keys_max = 1000;
     let mut outline = Outline::new(keys_max * KEY_BYTES_MAX);
     let all: Vec<String> = (0..20_000).map(|number| format!("t/{number}.parquet")).collect();
@@ -235,7 +235,7 @@ fn a_write_that_was_open_at_the_end_is_held_and_one_that_has_ended_is_not() {
 }
 
 #[test]
-fn a_mapping_says_that_the_writes_before_it_have_ended() {
+fn a_mapping_proves_that_earlier_writes_have_ended() {
     let write = Entry::Began(WriteId(1), keys(&[A, B]));
     let mut outline = outline_of(&[write, learnt(A, 1)]);
     assert!(outline.believes(1, name(A), hash(A)));
@@ -243,7 +243,7 @@ fn a_mapping_says_that_the_writes_before_it_have_ended() {
 }
 
 #[test]
-fn what_a_checkpoint_says_is_held_stays_held_until_it_is_learnt() {
+fn a_checkpointed_hold_lasts_until_a_later_mapping() {
     let held = || Entry::Held(keys(&[A, B]));
     let mut outline = outline_of(&[held(), Entry::Started, learnt(B, 1)]);
     assert_eq!(outline.end().keys, [hash(A).0].into_iter().collect());
@@ -252,7 +252,7 @@ fn what_a_checkpoint_says_is_held_stays_held_until_it_is_learnt() {
 }
 
 #[test]
-fn an_id_is_of_its_own_run_of_the_node() {
+fn write_ids_do_not_match_across_restarts() {
     let (began, ended) =
         (Entry::Began(WriteId(1), keys(&[A])), Entry::Ended(WriteId(1), End::Settled));
     let other = Entry::Began(WriteId(1), keys(&[B]));
@@ -261,7 +261,7 @@ fn an_id_is_of_its_own_run_of_the_node() {
 }
 
 #[test]
-fn what_has_happened_since_overtakes_what_has_passed() {
+fn later_changes_supersede_journaled_mappings() {
     let mut outline = outline_of(&[learnt(A, 1), learnt(B, 2)]);
     assert!(outline.believes_any(hash(A)));
     outline.overtake(hash(A));

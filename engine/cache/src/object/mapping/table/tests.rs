@@ -113,7 +113,7 @@ proptest! {
 }
 
 #[test]
-fn what_is_lent_is_not_there_for_mappings_until_it_is_back() {
+fn reserved_memory_is_unavailable_to_mappings_until_released() {
     let one = mapping(0, 1, 100).weight_bytes();
     let mut table = MappingTable::new(4 * one);
     (0..4).for_each(|number| table.install(entry(mapping(number, 1, 100))));
@@ -128,7 +128,7 @@ fn what_is_lent_is_not_there_for_mappings_until_it_is_back() {
 }
 
 #[test]
-fn what_is_read_outlives_what_is_not() {
+fn unread_entries_are_evicted_first() {
     let one = mapping(0, 1, 100).weight_bytes();
     let mut table = MappingTable::new(3 * one);
     for number in 0..3 {
