@@ -1,4 +1,5 @@
-//! The mapping table: its budget, its eviction and the revocation of replicas.
+//! Tests of the mapping table: its budget, eviction, packing and walks, and the revocation of replicas. A property test
+//! checks the budget and the lookups against a model.
 
 use std::collections::BTreeMap;
 
