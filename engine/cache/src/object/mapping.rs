@@ -162,5 +162,5 @@ const ALLOCATIONS: usize = 7;
 const ORDER_BYTES: usize = queue::Queue::<packed::Record>::ITEM_BYTES;
 /// Both slots of an entry that is not packed.
 const TABLE_BYTES: usize = ORDER_BYTES + queue::Queue::<Entry>::ITEM_BYTES;
-/// Allocator headers and the table's slots. Checked against ten million mappings; see `persist::tests::size`.
+/// Allocator headers and the table's slots. Checked against ten million mappings.
 const MAPPING_OVERHEAD_BYTES: usize = ALLOCATIONS * ALLOCATION_BYTES + TABLE_BYTES;
