@@ -1,5 +1,8 @@
-//! What shards ask of one another. Question and answer travel in one box, there and back, so that
-//! a call in the steady state allocates nothing. `dispatch` sends each to its handler.
+//! The calls between shards. One box carries the request to the handler and the response back, and is then reused, so a
+//! call allocates nothing in the steady state. `dispatch` routes each call to its handler.
+//!
+//! A call goes to an object's *home* (the shard that holds its mapping), to a block's *owner* (the shard that holds its
+//! bytes), or to every shard.
 
 mod replica;
 
@@ -28,55 +31,55 @@ pub(crate) use replica::{Permit, Validity};
 /// One call between shards.
 #[derive(Debug)]
 pub enum Call {
-    /// What a box holds between two uses.
+    /// The content of a box between two uses.
     Empty,
-    /// To the home: which version is current?
+    /// To the home: finds the current version of an object.
     Open(OpenCall),
-    /// To a block's owner: bytes of it, please.
+    /// To a block's owner: reads bytes of the block.
     Read(ReadCall),
-    /// To a block's owner: these bytes will be wanted; begin to fetch them. An empty range withdraws that for the block.
+    /// To a block's owner: starts to fetch bytes that will be read soon. An empty range cancels that for the block.
     Prepare(BlockWant),
-    /// To a block's owner: here come bytes of it from an origin answer that is already under way.
+    /// To a block's owner: fills the block from an origin response that is already in flight.
     Adopt(AdoptCall),
-    /// To the home: may this shard serve the mapping by itself?
+    /// To the home: requests a permit for the calling shard to serve the mapping by itself.
     Replicate(ReplicateCall),
     /// To a block's owner: bytes for a copy, if they are in memory.
     Copy(CopyCall),
     /// To the home: a write to these keys begins or ends.
     InvalidateKeys(KeysCall, Stage),
-    /// To the home: a write to a key has happened, and here is what it has brought.
+    /// To the home: a write to a key has completed, and its body may be cached.
     Written(WrittenCall),
-    /// To every shard: something that may concern this whole bucket begins or ends.
+    /// To every shard: a write that may affect the whole bucket begins or ends.
     InvalidateBucket(BucketCall, Stage),
-    /// To every shard: this is to be forgotten.
+    /// To every shard: purges a key, a prefix or a bucket.
     Purge(PurgeCall),
-    /// To every shard: which of your sends keeps what others wait for, and stalls?
+    /// To every shard: finds, and may close, stalled sends that hold a resource which other requests wait for.
     Relieve(RelieveCall),
-    /// To the home: the version that this mapping names has gone from the origin.
+    /// To the home: the origin no longer has the version of this mapping.
     Forget(Arc<Mapping>),
-    /// To the home: the origin has refused this object to this identity.
+    /// To the home: the origin has denied this identity access to this object.
     Refuse(NameCall, IdentityId),
-    /// To every shard: what the watched catalogs vouch for now.
+    /// To every shard: replaces the index of the files that the watched catalogs declare immutable.
     Vouch(Vouchers),
-    /// To every shard: what lies under these roots of tables, or was believed on a catalog's word, is to be asked for anew
-    /// where nobody vouches for it.
+    /// To every shard: drops the immutable mappings that no catalog lists now, if they are under these table roots or
+    /// relied on a catalog.
     Unlisted(Arc<TableRoots>),
-    /// To every shard: answered once its mappings and the blocks of this class are back from the cache device.
+    /// To every shard: completes once its mappings and the blocks of this class are recovered from the cache device.
     Recovered(StoreClass),
     /// To the home: no table lists these files any more.
     Retire(RetireCall),
-    /// To the home: which version is known, if any? The origin is not asked.
+    /// To the home: returns the cached mapping, if any, without an origin request.
     Peek(Arc<ObjectName>, Option<Arc<Mapping>>),
-    /// To an owner of blocks: what of this range do you hold?
+    /// To an owner of blocks: returns the parts of a range that it has cached.
     Resident(ResidentCall),
-    /// To an owner of blocks: those of this version are to be evicted first.
+    /// To an owner of blocks: makes the blocks of this version the first to be evicted.
     Demote(Arc<Mapping>),
-    /// To the shard that lists a root: is it a table's? The reply follows once every shard knows.
+    /// To the shard that lists a root: decides whether it is a table's root. The reply follows once every shard knows.
     DecideRoot(NameCall),
-    /// To every shard: `key` is the root of a table, or (where not `is_table`) of none, as far as was
-    /// known after so many purges.
+    /// To every shard: records whether `key` is the root of a table. A shard ignores the result if it has seen a purge
+    /// since the given count.
     NoteRoot(NameCall, bool, Heard),
-    /// What another node has announced.
+    /// Applies an event from another node.
     Cluster(ClusterCall),
 }
 
@@ -85,51 +88,50 @@ pub enum Call {
 pub enum ClusterCall {
     /// To the homes of the scope's keys: another node may change them.
     Invalidate {
-        /// The objects.
         scope: Arc<Scope>,
         /// Whether they are held until the write ends.
         change: WriteChange,
-        /// For how long they are held in any case.
+        /// The minimum time for which the objects are held.
         hold: Option<Duration>,
     },
     /// To every shard: invalidations were missed, so each mapping must be revalidated before it is used.
     Unconfirm,
-    /// To every shard: take nothing in this scope from peers.
+    /// To every shard: stops fetching objects in this scope from peers.
     Fence(Purge),
     /// To every shard: undoes one `Fence`.
     LiftFence(Purge),
 }
 
-/// What an invalidation does to the open writes of its keys.
+/// The effect of an invalidation on the number of open writes to its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteChange {
-    /// There is one more.
+    /// Increments the number.
     Begins,
-    /// There is one less.
+    /// Decrements the number.
     Ends,
-    /// Nothing.
+    /// Leaves the number unchanged.
     None,
 }
 
-/// For which node an object is opened or read.
+/// The node for which an object is opened or read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Requester {
-    /// This one.
+    /// This node.
     Local,
-    /// A peer that asks this node as the owner.
+    /// A peer that treats this node as the key's owner.
     Peer,
-    /// The same, and it has a reason to doubt the cached mapping.
+    /// Like `Peer`, but the peer requires the cached mapping to be revalidated.
     DoubtingPeer,
-    /// A peer that gets only what is cached.
+    /// A peer that gets only cached data, such as the new owner of a key that this node used to own.
     Donee,
 }
 
 /// Where a run of missing bytes comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FillSource {
-    /// The cache device, as far as it has them when they are read.
+    /// The cache device, if it still has the bytes when they are read.
     Disk,
-    /// The origin. In a cluster, a fill that starts out this way asks peers first.
+    /// The origin. In a cluster, a fill that starts with this source tries peers first.
     Origin,
     /// Another node's cache.
     Peer,
@@ -181,18 +183,18 @@ impl Call {
     }
 }
 
-/// Boxes of answered calls.
+/// The boxes of completed calls, for reuse.
 #[derive(Default)]
 #[expect(clippy::vec_box, reason = "the boxes travel to other shards and back")]
 pub struct CallPool(RefCell<Vec<Box<Call>>>);
 
 impl CallPool {
-    /// A used box, or a new one of what `make` gives.
+    /// Returns a pooled box, or allocates one with the value of `make`.
     pub fn take(&self, make: impl FnOnce() -> Call) -> Box<Call> {
         self.0.borrow_mut().pop().unwrap_or_else(|| Box::new(make()))
     }
 
-    /// Keeps a box for the next call.
+    /// Returns a box to the pool, unless the pool is full.
     pub fn keep(&self, call: Box<Call>) {
         let mut pool = self.0.borrow_mut();
         if pool.len() < POOLED_RESPONSES_MAX {
@@ -201,10 +203,9 @@ impl CallPool {
     }
 }
 
-/// A bucket and a key, in strings that are used again.
+/// A bucket and a key, in strings that are reused.
 #[derive(Debug, Default)]
 pub struct NameCall {
-    /// The bucket.
     pub bucket: String,
     /// The key; empty where the call concerns the bucket.
     pub key: String,
@@ -213,20 +214,19 @@ pub struct NameCall {
 /// Keys of one bucket.
 #[derive(Debug)]
 pub struct KeysCall {
-    /// The bucket.
     pub bucket: String,
-    /// The keys, all at home on one shard.
+    /// The keys, which all have the same home shard.
     pub keys: Vec<String>,
-    /// By which write.
+    /// The write that affects the keys.
     pub write: WriteId,
-    /// The moment of the last of them, once the home knows.
+    /// The moment of the last key, set by the home.
     pub moment: Option<Moment>,
     /// Whether the write must not be relayed.
     pub is_refused: bool,
 }
 
 impl KeysCall {
-    /// Of these keys, which have their home in common.
+    /// All `keys` must have the same home shard.
     pub fn new(bucket: &str, keys: Vec<String>, write: WriteId) -> KeysCall {
         KeysCall { bucket: bucket.to_owned(), keys, write, moment: None, is_refused: false }
     }
@@ -235,27 +235,24 @@ impl KeysCall {
 /// See [`Call::Retire`].
 #[derive(Debug)]
 pub struct RetireCall {
-    /// The bucket.
     pub bucket: Box<str>,
-    /// The keys, all at home on one shard.
+    /// The keys, which all have the same home shard.
     pub keys: Vec<Box<str>>,
-    /// Whether they are to be forgotten where a table lists them, too.
+    /// Whether to revalidate the keys even if a table lists them.
     pub even_listed: bool,
 }
 
-/// A bucket as a whole.
+/// See [`Call::InvalidateBucket`].
 #[derive(Debug)]
 pub struct BucketCall {
-    /// The bucket.
     pub bucket: String,
-    /// By which write.
+    /// The write that affects the bucket.
     pub write: WriteId,
     /// Whether the write must not be relayed.
     pub is_refused: bool,
 }
 
 impl BucketCall {
-    /// Of this bucket.
     pub fn new(bucket: &str, write: WriteId) -> BucketCall {
         BucketCall { bucket: bucket.to_owned(), write, is_refused: false }
     }
@@ -264,56 +261,52 @@ impl BucketCall {
 /// See [`Call::Purge`].
 #[derive(Debug)]
 pub struct PurgeCall {
-    /// What is to be forgotten.
     pub what: Purge,
-    /// Whether it might be known again after the node was started anew.
+    /// Whether the purge is not durable, so that the objects may reappear after a restart.
     pub is_passing: bool,
 }
 
 /// See [`Call::Written`].
 #[derive(Debug)]
 pub struct WrittenCall {
-    /// The object.
     pub name: NameCall,
-    /// Which write it was.
     pub write: WriteId,
-    /// What is known of it.
+    /// The state of the write.
     pub stage: Stage,
-    /// The home's moment when it had been told that the write begins.
+    /// The key's moment just after the home recorded the start of the write.
     pub began: Moment,
-    /// What the write has brought; taken by the home.
+    /// The written body and its ETag. The home takes them.
     pub brought: Option<Brought>,
-    /// As whom the writer asks.
+    /// The writer's identity at the origin.
     pub signer: Signer,
 }
 
 /// See [`Call::Open`].
 #[derive(Debug)]
 pub struct OpenCall {
-    /// The object.
     pub name: NameCall,
-    /// What the client wants of it.
+    /// The parts of the object that the client requests.
     pub want: OpenWant,
-    /// As whom the client asks.
+    /// The client's identity at the origin.
     pub signer: Signer,
-    /// What the home found.
+    /// The response, set by the home.
     pub answer: OpenAnswer,
 }
 
-/// What the client wants of an object.
+/// The parts of an object that a client requests.
 #[derive(Clone, Copy, Debug)]
 pub struct OpenWant {
-    /// Its bytes, or its head alone.
+    /// Whether the client requests the body, and not only the headers.
     pub body: bool,
-    /// Which bytes.
+    /// The requested byte range.
     pub range: RangeForm,
-    /// Whether it asks for the whole object's checksums.
+    /// Whether the client requests the whole object's checksums.
     pub checksums: bool,
-    /// From where on the object is planning metadata, where the node itself asks and knows; see [`Mapping::tail_start`].
+    /// The offset at which the object's planning metadata starts, if this is an internal read that knows it; see
+    /// [`Mapping::tail_start`].
     pub tail_start: Option<u64>,
-    /// Whether it is the node's own read, whose failures say nothing of how the origin serves clients.
+    /// Whether this is an internal read, whose failures do not show how the origin serves clients.
     pub is_own: bool,
-    /// For which node.
     pub requester: Requester,
 }
 
@@ -329,44 +322,43 @@ impl OpenWant {
     };
 }
 
-/// What the home found.
+/// The home's response to [`Call::Open`].
 #[derive(Debug)]
 #[expect(
     clippy::large_enum_variant,
     reason = "the usual answer is the large one, and allocates nothing"
 )]
 pub enum OpenAnswer {
-    /// Nothing yet.
+    /// The home has not responded yet.
     Pending,
     /// The current version, and the first wanted bytes where the home itself holds them.
     Found(Found),
-    /// The origin's own answer to this request: pass it on as it is.
+    /// The origin's response to this request, to be forwarded unchanged.
     PassOn(OriginAnswer),
-    /// The request cannot be served from here: relay it as the client sent it.
+    /// The cache cannot serve the request, so it must be relayed as the client sent it.
     Relay,
-    /// The origin gave no answer.
+    /// The origin did not respond.
     Failed(OriginError),
 }
 
 /// The current version of an object.
 #[derive(Debug)]
 pub struct Found {
-    /// What is known of it.
     pub mapping: Arc<Mapping>,
-    /// The first wanted bytes; none where the home does not hold them.
+    /// The first requested bytes; empty if the home does not hold them.
     pub leases: Leases,
-    /// Whether they came from the origin or a peer just now.
+    /// Whether the request had to wait for the origin or a peer.
     pub waited: bool,
-    /// Whether that was a peer's cache.
+    /// Whether the response came from a peer's cache.
     pub is_from_peer: bool,
     /// Whether the shard that opened it has a replica, and all wanted bytes in its own store.
     pub is_replica: bool,
-    /// How long a peer that asked may use the mapping.
+    /// How long a requesting peer may use the mapping.
     pub lifetime: Lifetime,
 }
 
-/// The [`BlockWant::uses`] of bytes that are to be pinned. It is more than warming ever counts, and a member of an earlier
-/// release takes it for warming.
+/// The [`BlockWant::uses`] of bytes that are to be pinned. Warming never uses so high a value, and a member of an
+/// earlier release treats it as warming.
 pub const PINNED_USES: u8 = 16;
 
 /// Bytes of one block of one version.
@@ -374,20 +366,18 @@ pub const PINNED_USES: u8 = 16;
 pub struct BlockWant {
     /// The version.
     pub mapping: Arc<Mapping>,
-    /// Which block.
     pub index: u32,
-    /// Which bytes, counted from the block's first.
+    /// The byte range, relative to the start of the block.
     pub range: ByteRange,
-    /// The store that they belong in.
+    /// The store that the bytes belong in.
     pub class: StoreClass,
-    /// Whether a read of the node's own wants them.
+    /// Whether this is an internal read, and not a client's.
     pub is_own: bool,
-    /// For which node.
     pub requester: Requester,
     /// Zero, unless they are loaded for later readers and so protected from eviction: 1 if a client has written them,
     /// [`PINNED_USES`] for a pin, and otherwise the reads that the eviction policy is to count once they have been read.
     pub uses: u8,
-    /// As whom the origin is asked for what of them is missing.
+    /// The identity that signs origin requests for missing bytes.
     pub signer: Signer,
 }
 
@@ -396,29 +386,29 @@ pub struct BlockWant {
 pub struct ReadCall {
     /// The bytes that are wanted. Any beyond the block's end are fetched along with them, but not returned.
     pub want: BlockWant,
-    /// Whether a small answer wants them.
+    /// Whether the read is for a small or a large response.
     pub kind: ReadKind,
-    /// Whether a fill that fails may have been begun before the origin recovered: one that others
-    /// began does not speak for a reader who joined it.
+    /// Whether the read may have joined a fill that another started. Such a fill may predate the origin's recovery, so its
+    /// failure is not final for this read.
     pub joined: bool,
-    /// Whether the bytes were not at hand when they were asked for.
+    /// Whether the read had to wait for the bytes.
     pub waited: bool,
-    /// Whether they then came from the cache device.
+    /// Whether the awaited bytes came from the cache device.
     pub is_from_disk: bool,
-    /// Whether they then came from a peer's cache.
+    /// Whether the awaited bytes came from a peer's cache.
     pub is_from_peer: bool,
-    /// What the owner found.
+    /// The response, set by the owner.
     pub answer: ReadAnswer,
 }
 
-/// What a block's owner found.
+/// The owner's response to [`Call::Read`].
 #[derive(Debug)]
 #[expect(
     clippy::large_enum_variant,
     reason = "the usual answer is the large one, and allocates nothing"
 )]
 pub enum ReadAnswer {
-    /// Nothing yet.
+    /// The owner has not responded yet.
     Pending,
     /// The first of the wanted bytes, at least one.
     Bytes(Leases),
@@ -426,22 +416,22 @@ pub enum ReadAnswer {
     VersionGone,
     /// The origin responded with this error status.
     Refused(u16),
-    /// The origin gave no bytes that could be kept; it may have an answer for the client.
+    /// The origin sent no cacheable bytes. It may still have a response for the client.
     Failed,
-    /// The origin gave no answer.
+    /// The origin did not respond.
     Unavailable(OriginError),
-    /// There was no memory for them for too long.
+    /// The wait for memory timed out.
     Busy,
 }
 
 /// See [`Call::Relieve`].
 #[derive(Debug)]
 pub struct RelieveCall {
-    /// What others wait for.
+    /// The resource that other requests wait for.
     pub scarce: Scarce,
-    /// How long a send must have stalled to be closed; `None` only asks.
+    /// How long a send must have stalled to be closed; `None` only measures.
     pub cut_from: Option<Duration>,
-    /// For how long the longest-stalled send that keeps it has stalled.
+    /// The longest stall among the sends that hold the resource.
     pub longest: Duration,
 }
 
@@ -452,55 +442,54 @@ pub struct AdoptCall {
     pub want: BlockWant,
     /// Delivers the body when the earlier pieces have been read; taken if the bytes are wanted.
     pub turn: Option<oneshot::Receiver<BodyAt>>,
-    /// Passes the body on to the next piece. `None` if the request has not been sent yet, and the owner may choose how many
-    /// bytes it asks for.
+    /// Passes the body on to the next piece. `None` if the request has not been sent yet, and the owner may choose how
+    /// many bytes to request.
     pub next: Option<oneshot::Sender<BodyAt>>,
-    /// Who sends them.
+    /// The source of the bytes.
     pub source: FillSource,
 }
 
 /// A response body that is passed from owner to owner.
 #[derive(Debug)]
 pub struct BodyAt {
-    /// What is left of it.
+    /// The unread part of the body.
     pub body: AnswerBody,
     /// The offset of its next byte in the object.
     pub offset: u64,
 }
 
-/// Something that connections keep from one another while they send.
+/// A limited resource that connections hold while they send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scarce {
     /// Leases on a shard's store.
     Leases {
-        /// Whose.
+        /// The shard that owns the store.
         owner: ShardId,
-        /// Which store.
         class: StoreClass,
     },
-    /// Memory for bytes on their way, of the connection's own shard.
+    /// The memory of the connection's own shard for bytes in transit.
     Buffers,
 }
 
-/// The bytes of a write that the origin has confirmed, and what it calls the version that they are.
+/// The body of a write that the origin has confirmed, and the ETag of the new version.
 #[derive(Debug)]
 pub struct Brought {
-    /// The ETag that the origin's answer named.
+    /// The ETag in the origin's response.
     pub etag: Box<str>,
-    /// The whole object; their room is free when nobody has any of them any more.
+    /// The whole object. Its memory is released when the last slice is dropped.
     pub bytes: Bytes,
 }
 
-/// What is known of a write.
+/// The state of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// It is about to be relayed.
+    /// The write is about to be relayed.
     Begins,
-    /// Its answer has begun and will tell at its end what has become of it.
+    /// The response has started, but reports the outcome only at its end.
     GoesOn,
-    /// It has happened, or never will.
+    /// The write has taken effect, or never will.
     Settled,
-    /// It may have happened, and may still happen.
+    /// The write may have taken effect, or may still do so.
     Unknown,
 }
 
@@ -521,7 +510,6 @@ pub(crate) enum ResidentScope {
     BothTiersAndFills,
 }
 
-/// One write through this node, from its first word to its last; not two of them are the same while
-/// the node runs.
+/// Identifies one write through this node, from its start to its end. It is unique while the node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct WriteId(pub u64);

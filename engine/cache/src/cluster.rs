@@ -3,6 +3,10 @@
 //! those it has applied (`received`). Its locks are taken on misses and writes, never on a hit.
 //! Connections belong to shards: `link` and `handshake` for all of them, `client` for reads from peers. The tasks
 //! that accept connections and exchange events are in `peer`.
+//!
+//! The cache needs no consensus: a disagreement about the members costs extra fills, never wrong bytes. Invalidations
+//! go to all members, because tracking the copies would cost an entry per object and node. The price is the limit of
+//! [`MEMBERS_MAX`] members.
 
 mod admission;
 pub(crate) mod client;
@@ -48,14 +52,14 @@ use received::Received;
 use refusal::RefusalLog;
 use view::View;
 
-/// The most members of a cluster. Every write is sent to all of them.
+/// The maximum number of members. Every write is announced to all of them.
 pub const MEMBERS_MAX: usize = 64;
 /// The events that a node keeps for members that fall behind.
 pub const EVENTS_KEPT_MAX: usize = 65_536;
 /// Hints from peers that wait for the control runtime. More are dropped; the next poll finds their commits.
 const HINTS_WAITING_MAX: usize = 256;
 
-/// What a node is in its cluster.
+/// A node's cluster settings.
 #[derive(Clone, Debug)]
 pub struct ClusterSettings {
     /// Unique among the members; placement depends on it.
@@ -69,7 +73,7 @@ pub struct ClusterSettings {
     pub peer_timeout: Duration,
     /// How long a read waits for a peer that is alive and still working on it.
     pub request_timeout: Duration,
-    /// How long new owners ask the previous ones, and a drained node keeps running for them.
+    /// How long new owners fetch from the previous ones, and a drained node keeps running for them.
     pub warm_window: Duration,
     /// [`EVENTS_KEPT_MAX`], or fewer in the simulator.
     pub events_kept_max: usize,
@@ -81,7 +85,6 @@ pub struct Cluster(Arc<Shared>);
 
 /// See [`Cluster`]. Where two locks are held, `membership` is taken first, and `layouts` before the rest.
 pub struct Shared {
-    /// What this node is.
     pub settings: ClusterSettings,
     zone: Option<Arc<str>>,
     pub(crate) origin_id: Digest16,
@@ -165,7 +168,6 @@ impl Cluster {
         self
     }
 
-    /// This node's zone.
     pub fn zone(&self) -> Option<&str> {
         self.0.zone.as_deref()
     }
@@ -187,7 +189,7 @@ impl Cluster {
         self.is_ready.load(Ordering::Acquire)
     }
 
-    /// This node's stage.
+    /// This node's lifecycle state.
     pub fn state(&self) -> MemberState {
         self.view().own().member.state
     }
@@ -197,7 +199,7 @@ impl Cluster {
         self.advance(MemberState::Draining);
     }
 
-    /// The same at the start of a shutdown. The node stays a member for as long as it serves clients.
+    /// Like [`Cluster::drain`], for the start of a shutdown. The node stays a member for as long as it serves clients.
     pub fn begin_leaving(&self) {
         self.advance(MemberState::Leaving);
     }

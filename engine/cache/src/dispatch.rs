@@ -11,7 +11,7 @@ use crate::owner::{copy, disk, fill, stall};
 use crate::port::table_index;
 use crate::shard::Shard;
 
-/// Answers a call, at once or later.
+/// Handles a call. The handler replies immediately or later.
 pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     match &mut *delivered {
         Call::Empty => delivered.reply(),

@@ -1,10 +1,10 @@
-//! Two futures of one task, or some, side by side.
+//! Runs several futures concurrently within one task.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::task::Poll;
 
-/// Runs both to their ends; the second is dropped as soon as the first has failed.
+/// Runs both futures to completion, but drops the second as soon as the first fails.
 pub async fn both_unless_failed<A, E, B>(
     first: impl Future<Output = Result<A, E>>,
     second: impl Future<Output = B>,
@@ -36,7 +36,7 @@ pub async fn both_unless_failed<A, E, B>(
     .await
 }
 
-/// Runs some to their ends, and gives what each gave, in their order.
+/// Runs all futures to completion, and returns their outputs in the order of the input.
 pub async fn all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
     let mut running: Vec<Pin<Box<F>>> = futures.into_iter().map(Box::pin).collect();
     let mut outputs: Vec<Option<F::Output>> = running.iter().map(|_| None).collect();

@@ -1,6 +1,5 @@
-//! Metrics: what the node counts, and how it is told. Each shard counts in cells of its own with
-//! plain loads and stores; sums are made when somebody asks, on the asker's thread.
-//! Nothing here allocates, locks or logs on a shard. See `metrics/shard` for what is counted,
+//! The node's metrics. Each shard counts in its own cells with plain loads and stores, and readers sum the cells on
+//! their own threads. Nothing here allocates, locks or logs on a shard. See `metrics/shard` for the counters, and
 //! `metrics/histogram` for the buckets. The admin port renders the Prometheus page.
 
 mod cell;
@@ -39,7 +38,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Counters for `shard_count` shards: the reading side, and one writing side a shard in order.
+    /// Creates the counters for `shard_count` shards: the reading side, and one writing side per shard, in order.
     pub fn new(shard_count: usize) -> (Metrics, Vec<ShardCounters>) {
         let cells: Vec<Arc<ShardCells>> = (0..shard_count).map(|_| Arc::default()).collect();
         let tables = Arc::new(TableCounters::new(shard_count));
@@ -60,12 +59,12 @@ impl Metrics {
         self.tables.count()
     }
 
-    /// What clients took from each table that is counted and what was fetched for it, in the order of their locations.
+    /// The bytes served from and fetched for each counted table, ordered by location.
     pub fn table_balances(&self) -> Vec<TableBalance> {
         self.tables.balances()
     }
 
-    /// Names the configured devices, once, before they are watched.
+    /// Sets the configured devices. Call it once, before they are monitored.
     pub fn set_devices(&self, devices: Vec<DeviceStatus>) {
         self.device.set_failing(devices.iter().any(DeviceStatus::is_failing));
         let _ = self.devices.set(devices);
@@ -76,7 +75,7 @@ impl Metrics {
         self.devices.get().map_or(&[], Vec::as_slice)
     }
 
-    /// What is known of the cache devices as a whole.
+    /// The health of the cache devices as a whole.
     pub fn cache_device(&self) -> &DeviceCells {
         &self.device
     }
@@ -93,13 +92,13 @@ impl Metrics {
         self.shards().iter().map(|shard| number(shard)).sum()
     }
 
-    /// How often something happened at the origin, over all shards.
+    /// The count of an origin event, over all shards.
     pub fn origin_events(&self, event: OriginEvent) -> u64 {
         self.total(|shard| shard.origin_events[event.index()].get())
     }
 
-    /// Whether the origin is left alone now: the shards share one breaker, and whichever sees it
-    /// open or close counts that.
+    /// Whether the origin's circuit breaker is open. The shards share one breaker, and the shard that sees it open or
+    /// close counts the event.
     pub fn is_breaker_open(&self) -> bool {
         let closed = self.origin_events(OriginEvent::BreakerClosed);
         self.origin_events(OriginEvent::BreakerOpened) > closed
@@ -110,12 +109,12 @@ impl Metrics {
         self.shards().iter().any(|shard| ceiling(shard, Resource::DiskDataBytes).is_some())
     }
 
-    /// Whether the start still looks through it; what was not found yet is asked of the origin.
+    /// Whether the cache device is still being recovered. Data that has not been found yet is fetched from the origin.
     pub fn is_recovering(&self) -> bool {
         self.has_disk() && self.shards().iter().any(|shard| shard.disk_recovered.get() == 0)
     }
 
-    /// Requests answered, over all shards.
+    /// Completed requests, over all shards.
     pub fn requests(&self, operation: Operation, status: StatusClass) -> u64 {
         self.total(|shard| shard.requests[operation.index()][status.index()].get())
     }
@@ -148,7 +147,7 @@ impl Metrics {
     }
 }
 
-/// A ceiling of zero is one that nobody set.
+/// A shard's hard limit on a resource; `None` if it has none, which is stored as zero.
 pub fn ceiling(shard: &ShardCells, resource: Resource) -> Option<u64> {
     Some(shard.ceilings[resource.index()].get()).filter(|ceiling| *ceiling > 0)
 }

@@ -1,33 +1,32 @@
-//! Faults planted on purpose, each a mistake that the simulator must find: they keep the judge honest.
-//! One is chosen at a time, for the calling thread, and none by default. Unless [`ENABLED`], every
-//! check is a constant `false`.
+//! Deliberate bugs for mutation testing: the simulator must detect each of them, which tests its checks. At most one is
+//! active per thread, and none by default. Unless [`ENABLED`], every check is a constant `false`.
 
 use std::cell::Cell;
 
 use nilas_shards::mutation::ENABLED;
 
-/// A mistake.
+/// A bug that can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
     /// A mapping's ETag is replaced before its length.
     MappingFieldByField,
     /// A key's epoch is not bumped before its write is relayed.
     NoBumpBeforeRelay,
-    /// A key's epoch is not bumped before its write is answered.
+    /// A key's epoch is not bumped before the response to its write is sent.
     NoBumpAfterRelay,
-    /// What the origin answered is installed although a write has passed since it was asked.
+    /// An origin response is installed although a write has happened since the request was sent.
     EpochUnchecked,
-    /// Each reader puts its own question to the origin.
+    /// Each reader sends its own request to the origin.
     SingleflightDropped,
-    /// Leased memory goes home when a send is submitted, not when it has completed.
+    /// Leased memory is released when a send is submitted, not when it has completed.
     LeaseFreedAtSubmit,
-    /// What fills bring that were begun before a purge is found after it.
+    /// The data of fills that started before a purge is served after it.
     PurgeMissesFills,
-    /// What is missing of a version is asked for without `If-Match`, and believed.
+    /// The missing bytes of a version are requested without `If-Match`, and trusted.
     ResumeUnmatched,
-    /// What a write brought is believed to be of whatever version the origin names next.
+    /// The body of a write is attributed to whichever version the origin reports next.
     WrittenUnmatched,
-    /// It is made durable that a write has begun when the origin has answered it, not before it is relayed.
+    /// The start of a write is made durable after the origin has responded, not before the write is relayed.
     TombstoneAfterRelay,
     /// Each object under an unchecked `data/` folder waits for the listing in a call, and all calls share one lane.
     ListingHoldsCalls,
@@ -52,7 +51,7 @@ pub enum Mutation {
 }
 
 impl Mutation {
-    /// Those that a single node can make.
+    /// The bugs that affect a single node.
     pub const ALL: [Mutation; 14] = [
         Mutation::MappingFieldByField,
         Mutation::NoBumpBeforeRelay,
@@ -70,7 +69,7 @@ impl Mutation {
         Mutation::ReplicaNeverExpires,
     ];
 
-    /// Those that only a cluster can make.
+    /// The bugs that affect only a cluster.
     pub const OF_CLUSTER: [Mutation; 5] = [
         Mutation::RelayBeforeAck,
         Mutation::OpenWriteNotHeld,
@@ -105,7 +104,7 @@ impl Mutation {
         }
     }
 
-    /// The one of this name.
+    /// Looks up a mutation by its name.
     pub fn named(name: &str) -> Option<Mutation> {
         Mutation::ALL
             .into_iter()
@@ -113,7 +112,7 @@ impl Mutation {
             .find(|mutation| mutation.name() == name)
     }
 
-    /// Whether it was chosen on this thread.
+    /// Whether the mutation is active on this thread.
     pub(crate) fn is_planted(self) -> bool {
         ENABLED && CHOSEN.get() == Some(self)
     }
@@ -143,7 +142,7 @@ thread_local! {
     static READ_AHEAD: Cell<Option<ReadAheadMutation>> = const { Cell::new(None) };
 }
 
-/// Chooses for the calling thread.
+/// Activates a mutation, or none, on the calling thread.
 pub fn plant(mutation: Option<Mutation>) {
     CHOSEN.set(mutation);
     let frees_early = mutation == Some(Mutation::LeaseFreedAtSubmit);

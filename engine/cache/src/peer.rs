@@ -1,4 +1,4 @@
-//! The peer listener, and the tasks that keep a node in its cluster. `serve` answers other nodes' reads. `outbound`
+//! The peer listener, and the tasks that keep a node in its cluster. `serve` handles other nodes' reads. `outbound`
 //! sends this node's gossip and events, `inbound` receives those of others, and `apply` makes them take effect.
 //! `upkeep` runs the timers.
 

@@ -1,4 +1,5 @@
-//! A shard's state for origin requests that no client has asked for yet. It has none if `cache.prefetch` is off.
+//! A shard's state for prefetch: origin requests for data that no client has requested yet. A shard has no such state
+//! if `cache.prefetch` is off.
 
 pub(crate) mod history;
 
@@ -35,7 +36,7 @@ pub(crate) fn of<'a>(shard: &'a Shard, signer: &Signer) -> Option<&'a Prefetch> 
     shard.sources.prefetch.as_ref().filter(|_| !signer.pays())
 }
 
-/// What is known of earlier open-ended responses, under the same conditions.
+/// The history of open-ended responses, under the same conditions as [`of`].
 pub(crate) fn history<'a>(shard: &'a Shard, signer: &Signer) -> Option<&'a ReaderHistory> {
     of(shard, signer).map(|prefetch| &prefetch.scans.history)
 }

@@ -1,5 +1,5 @@
-//! The rules by which a node reads, without the node: where a block lies, what is asked of the origin for a read, and
-//! what is fetched ahead of it. For who plays reads through stores of his own, and is to come to what a node does.
+//! The node's read policies as pure functions: where a block is placed, what a read requests from the origin, and what
+//! is read ahead. Tools that replay reads through their own stores use them to get the same results as a node.
 
 pub use crate::home::open::{Arrival, SequentialReads, first_question};
 pub use crate::object::identity::{Digest16, Geometry, HomeHash, NameRef, block_id};

@@ -15,11 +15,11 @@ use crate::owner::disk::DiskTier;
 use crate::owner::{disk, protect};
 use crate::shard::Shard;
 
-/// How old a gauge may be.
+/// The maximum age of a gauge.
 const USE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Shard {
-    /// Tells the counters what is in use now.
+    /// Publishes the current resource use to the counters.
     pub fn report_use(&self) {
         let mappings = self.home.mappings.borrow();
         self.counters.in_use(Resource::MappingBytes, mappings.held_bytes());
@@ -49,7 +49,7 @@ impl Shard {
         persist::report(self);
     }
 
-    /// Tells the counters what has happened so far, and what is in use.
+    /// Publishes the cumulative counts and current use of the cache devices.
     pub(crate) fn report_disk(&self) {
         let Some(disk) = &self.owner.disk else { return };
         let [data, metadata] =
@@ -69,7 +69,7 @@ impl Shard {
             counters.disk_so_far(what, count)
         });
         counters.disk_error(error);
-        // They do not change afterwards, and this runs after disk hits.
+        // These counts do not change once recovery has finished.
         if !counters.is_disk_recovered() {
             let found = || disk.data.iter().chain(disk.metadata.iter()).map(AreaStore::recovered);
             let sum = |what: fn(Recovered) -> u64| found().map(what).sum();
@@ -80,7 +80,7 @@ impl Shard {
         }
     }
 
-    /// The part of that which a hit changes.
+    /// Publishes only the device counts that a hit changes.
     pub(crate) fn report_disk_hits(&self, disk: &DiskTier) {
         let (mut hits, mut read_bytes) = (0, 0);
         for area in disk.data.iter().chain(disk.metadata.iter()) {
@@ -91,7 +91,7 @@ impl Shard {
         self.counters.disk_so_far(DiskCount::ReadBytes, read_bytes);
     }
 
-    /// The same for each device on its own.
+    /// Publishes the counts and use of each device separately.
     fn report_devices(&self) {
         let (Some(disk), Some(persist)) = (&self.owner.disk, &self.home.persist) else { return };
         for device in 0..disk.devices().len() {
@@ -143,7 +143,7 @@ impl Shard {
     }
 }
 
-/// Of a store's budget.
+/// The used part of a store's budget.
 fn used_bytes(usage: &Usage) -> u64 {
     usage.held_bytes + usage.in_flight_bytes + usage.detached_bytes + usage.index_bytes
 }

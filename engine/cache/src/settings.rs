@@ -1,4 +1,4 @@
-//! What the stories need to know of the configuration, the same on every shard.
+//! The part of the configuration that request handlers need. It is the same on every shard.
 
 use std::time::Duration;
 
@@ -13,25 +13,25 @@ use crate::object::mapping::StoreClass;
 /// A node's settings.
 #[derive(Clone, Debug)]
 pub struct NodeSettings {
-    /// Under which hosts buckets are named.
+    /// The host names under which buckets are addressed.
     pub addressing: Addressing,
     /// Which origin holds a bucket.
     pub routes: Routes,
     /// The host and port by which each origin names itself.
     pub origin_authorities: Vec<Option<String>>,
-    /// Which buckets may be asked for: patterns on their names.
+    /// Patterns of the buckets that clients may access.
     pub bucket_globs: Vec<Glob>,
-    /// Which of them no client may write to.
+    /// Patterns of the buckets that no client may write to.
     pub read_only_globs: Vec<Glob>,
-    /// Which of them may be read without a signature.
+    /// Patterns of the buckets that may be read without a signature.
     pub public_globs: Vec<Glob>,
-    /// Whether TCP connections begin with a PROXY header, and whose are believed.
+    /// Whether TCP connections begin with a PROXY header, and which senders are trusted.
     pub proxy: Option<ProxyTrust>,
-    /// How long mappings are believed.
+    /// How long mappings stay fresh.
     pub freshness: FreshnessRules,
-    /// How long an identity is believed to be allowed what never changes.
+    /// How long an identity's authorisation to read an immutable object is cached.
     pub authorisation_ttl: Duration,
-    /// How long a key is not believed after a write of unknown outcome.
+    /// How long a key's mapping is not trusted after a write with an unknown outcome.
     pub ambiguous_write_hold: Duration,
     /// Which uploads populate the cache.
     pub write_allocate: WriteAllocate,
@@ -40,14 +40,14 @@ pub struct NodeSettings {
     pub listing_shards: u16,
     /// How long a full lane of calls may go without a reply before the shard counts as stalled.
     pub blocked_time_max: Duration,
-    /// Sectors of the data store, in bytes.
+    /// The sector size of the data store.
     pub data_sector_bytes: u64,
-    /// Sectors of the metadata store, in bytes.
+    /// The sector size of the metadata store.
     pub metadata_sector_bytes: u64,
 }
 
 impl NodeSettings {
-    /// The sectors of a class's store, in bytes.
+    /// The sector size of a class's store.
     pub fn sector_bytes(&self, class: StoreClass) -> u64 {
         match class {
             StoreClass::Metadata => self.metadata_sector_bytes,
@@ -60,19 +60,19 @@ impl NodeSettings {
         self.origin_authorities[self.routes.origin_of(bucket)].as_deref()
     }
 
-    /// Whether every bucket may be asked for.
+    /// Whether clients may access every bucket.
     pub fn allows_every_bucket(&self) -> bool {
         self.bucket_globs.iter().any(|glob| glob.to_string() == "*")
     }
 
-    /// Whether a bucket may be asked for.
+    /// Whether clients may access a bucket.
     pub fn allows_bucket(&self, bucket: &str) -> bool {
         self.bucket_globs.iter().any(|glob| glob.matches(bucket))
     }
 }
 
-/// A sector of the data store: what a miss fetches at least.
+/// The sector size of the data store, which is the least that a miss fetches.
 pub const DATA_SECTOR_BYTES: u64 = 64 << 10;
 
-/// A sector of the metadata store, whose files are small.
+/// The sector size of the metadata store, whose files are small.
 pub const METADATA_SECTOR_BYTES: u64 = 4 << 10;

@@ -33,15 +33,15 @@ pub struct Shard {
     pub reactor: Reactor,
     /// The other shards.
     pub(crate) exchange: Exchange<Call>,
-    /// Where a miss is answered from.
+    /// The sources from which misses are filled.
     pub(crate) sources: Sources,
     /// The last of the sources, which also takes the requests that are not misses.
     pub origin: Rc<Origins>,
     /// Its part of the cluster, if the node is a member of one.
     pub cluster: Option<Box<ShardCluster>>,
-    /// How the node is set up; the same on every shard.
+    /// The node's settings; the same on every shard.
     pub settings: Arc<NodeSettings>,
-    /// How objects are cut and spread; the same on every shard.
+    /// How objects are divided into blocks and distributed over shards; the same on every shard.
     pub geometry: Geometry,
     pub counters: Rc<ShardCounters>,
     pub home: HomeState,
@@ -52,11 +52,11 @@ pub struct Shard {
     pub(crate) open_calls: CallPool,
     /// Used boxes of [`Call::Read`], emptied.
     read_calls: CallPool,
-    /// Calls that have not come back.
+    /// Calls that await their reply.
     pub calls_in_flight: Cell<usize>,
     /// Memory for bytes that are in no store.
     pub(crate) buffers: Buffers,
-    /// Places of large reads, by the shard they are asked of.
+    /// Permits for large reads, by the shard that serves them.
     large_reads: Vec<LocalSemaphore>,
     pub s3: S3State,
 }
@@ -83,7 +83,7 @@ pub struct ShardSetup {
 
 /// The stores of one shard.
 pub struct Stores {
-    /// What engines plan with.
+    /// The data that query engines read for planning.
     pub metadata: Store,
     /// Everything else.
     pub data: Store,
@@ -109,7 +109,7 @@ impl StoreClass {
     }
 }
 
-/// A call that has not come back.
+/// A guard that counts a call until its reply arrives.
 struct CallInFlight<'a>(&'a Shard);
 
 impl CallInFlight<'_> {
@@ -125,8 +125,8 @@ impl Drop for CallInFlight<'_> {
     }
 }
 
-/// Reads of large answers that one shard asks of another at a time: half of the calls, so that
-/// readers who wait in line for memory leave places to everybody else.
+/// The reads for large responses that one shard has in flight to another. The limit is half of the calls, so that reads
+/// which queue for memory leave capacity for all other requests.
 const LARGE_READS_MAX: usize = CALLS_IN_FLIGHT_MAX / 2;
 
 impl Shard {
@@ -167,7 +167,7 @@ impl Shard {
         }
     }
 
-    /// Asks a block's owner for bytes. Clients' large reads first wait, in turn, for a place among those asked of it.
+    /// Reads bytes from a block's owner. Clients' large reads first queue for a permit; see `LARGE_READS_MAX`.
     pub async fn read(&self, owner: ShardId, want: BlockWant, kind: ReadKind) -> ReadCall {
         let _place = match kind {
             ReadKind::Large if !want.is_own && want.requester == Requester::Local => {
@@ -194,14 +194,14 @@ impl Shard {
         read
     }
 
-    /// The present moment of a key: an answer to a question that was asked in another one is late.
+    /// The current moment of a key. An origin response is stale if its request was sent in a different moment.
     pub fn moment(&self, name: NameRef<'_>, hash: HomeHash) -> Moment {
         let era = self.home.purges.borrow().era(name, hash);
         self.home.epochs.borrow().moment(hash, name.bucket, era, self.is_held(name, hash))
     }
 
-    /// Whether another node is writing a key or the outcome of a write to it is unknown, so that nobody may be told of the object
-    /// but what the origin says after they asked.
+    /// Whether another node is writing a key, or the outcome of a write to it is unknown. A reader may then only be
+    /// served from an origin request that was sent after its own request arrived.
     pub fn is_held(&self, name: NameRef<'_>, hash: HomeHash) -> bool {
         let holds = self.home.holds.borrow();
         !holds.is_empty() && holds.is_held(hash, name.bucket, self.reactor.clock().now())
@@ -243,12 +243,12 @@ impl Shard {
         self.reactor.spawn(task);
     }
 
-    /// Sends a call to a shard and waits until it comes back, answered.
+    /// Sends a call to a shard and waits for the reply.
     pub fn call(&self, to: ShardId, call: Box<Call>) -> impl Future<Output = Box<Call>> {
         self.call_on(call.lane(), to, call)
     }
 
-    /// The same, for a caller that knows better than [`Call::lane`] what the handler may wait for.
+    /// Like [`Shard::call`], for a caller that knows better than [`Call::lane`] what the handler may wait for.
     pub(crate) async fn call_on(&self, lane: Lane, to: ShardId, call: Box<Call>) -> Box<Call> {
         self.counters.exchange_call();
         let _counted = CallInFlight::new(self);
@@ -256,19 +256,19 @@ impl Shard {
         self.exchange.call(lane, to, call).await
     }
 
-    /// Sends a call to every shard, this one included, and waits until all have answered.
+    /// Sends a call to every shard in turn, including this one, and waits for each reply.
     pub async fn call_all(&self, make: impl Fn() -> Call) {
         self.call_all_then(make, |_| ()).await;
     }
 
-    /// The same, with a look at each answer.
+    /// Like [`Shard::call_all`], and passes each reply to a closure.
     pub async fn call_all_then(&self, make: impl Fn() -> Call, mut look: impl FnMut(&Call)) {
         for shard in 0..self.geometry.shards {
             look(&*self.call(ShardId(shard), Box::new(make())).await);
         }
     }
 
-    /// A request id that no other request of this node has: its shard and its number, in hex.
+    /// A request ID that is unique on this node. It combines the shard's ID with a sequence number.
     pub fn next_request_id(&self) -> u64 {
         let number = self.s3.requests_begun.get() + 1;
         self.s3.requests_begun.set(number);

@@ -27,7 +27,7 @@ use serde::Serialize;
 use crate::shard::Shard;
 use rules::{Rules, Sources};
 
-/// The shares of a node; clones are the same.
+/// The shares of a node; clones refer to the same state.
 #[derive(Clone, Default)]
 pub struct Shares(Arc<Inner>);
 
@@ -43,7 +43,7 @@ struct Inner {
     usage: Mutex<BTreeMap<ShardId, Usage>>,
 }
 
-/// Of the tiers for data.
+/// The use of the tiers for data.
 #[derive(Clone, Default)]
 struct Usage {
     memory: ShareUsage,

@@ -12,7 +12,7 @@ use crate::s3::connection;
 use crate::shard::Shard;
 use crate::{dispatch, peer, report};
 
-/// What a shard does from its beginning on.
+/// Starts the tasks that run for the lifetime of a shard.
 pub fn start(shard: &Rc<Shard>, listener: Listener, pressure: Option<Pressure>) {
     let answering = Rc::downgrade(shard);
     shard.exchange.serve(move |delivered| {

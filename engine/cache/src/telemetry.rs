@@ -44,7 +44,7 @@ pub struct Telemetry(pub(crate) Arc<Shared>);
 #[derive(Default)]
 pub(crate) struct Shared {
     pub(crate) settings: TelemetrySettings,
-    /// Of sampling decisions and span ids.
+    /// The seed for sampling decisions and span IDs.
     pub(crate) seed: u64,
     pub(crate) access_log: Queues,
     pub(crate) spans: Queues,

@@ -42,7 +42,7 @@ const JOBS_MAX: usize = 256;
 /// Work for another shard. It never waits, so a queue always drains.
 type Job = Box<dyn FnOnce(&Rc<Shard>) + Send>;
 
-/// What the shards of a node share of its uploads.
+/// The upload state that all shards of a node share.
 pub struct Uploads {
     parts: Mutex<PartTable>,
     queues: Box<[OnceLock<mpsc::Sender<Job>>]>,
@@ -58,7 +58,7 @@ pub(crate) struct ShardUploads {
 }
 
 impl Uploads {
-    /// For a node with so many shards. With `caches_data_files`, it caches the data files of tables in addition to what
+    /// With `caches_data_files`, the node caches the data files of tables in addition to what
     /// `NodeSettings::write_allocate` selects.
     pub fn new(shards: u16, caches_data_files: bool) -> Uploads {
         let queues = (0..shards).map(|_| OnceLock::new()).collect();

@@ -24,21 +24,21 @@ pub struct ReplicateCall {
 #[derive(Debug)]
 pub(crate) struct Permit {
     pub(crate) mapping: Arc<Mapping>,
-    /// When the first of the mapping's time limits ends.
+    /// The earliest of the mapping's expiry times.
     pub(crate) until: Monotonic,
-    /// Set while the home reads ahead, to the earliest end of that. The permit then covers only hot ranges.
+    /// Set while the home reads ahead, to the earliest time at which that ends. The permit then covers only hot ranges.
     pub(crate) read_ahead_until: Option<Monotonic>,
     pub(crate) validity: Validity,
 }
 
-/// Everything but time that the home's decision depends on.
+/// The state that the home's decision depends on, apart from time.
 #[derive(Debug)]
 pub(crate) struct Validity {
-    /// Of the mapping's entry.
+    /// The revision of the mapping's entry.
     pub(crate) entry: Stamp,
-    /// Of the home's epochs, holds, purges and freshness rules.
+    /// The revision of the home's epochs, holds, purges and freshness rules.
     pub(crate) rules: Stamp,
-    /// Of the node's credentials, which decide whether identities share their authorisation.
+    /// The revision of the node's credentials, which decide whether identities share their authorisation.
     pub(crate) roster_edition: u64,
 }
 

@@ -27,8 +27,8 @@ use crate::metrics::PeerRefusal;
 const ATTEMPT_KEPT_TIME: Duration = Duration::from_secs(6);
 /// The failed attempts from which a link counts as one-way. A single one may have met a restart or a lost packet.
 const FAILURES_MIN: u32 = 2;
-/// The failed attempts after which a node that has members may give way. The other node may just have lost its own, and
-/// needs some seconds to notice.
+/// The failed attempts after which a node that has members may yield. The other node may just have lost its members,
+/// and needs some seconds to notice.
 const GROUP_FAILURES_MIN: u32 = 10;
 /// The most nodes outside the cluster that are remembered.
 const OUTSIDERS_MAX: usize = 2 * MEMBERS_MAX;
@@ -54,7 +54,7 @@ pub(crate) struct Profile {
 pub struct OneWayLink {
     /// The node whose connections fail.
     pub from: String,
-    /// The node that they are for.
+    /// The node that cannot be reached.
     pub to: String,
     /// The address that `to` advertises.
     pub address: SocketAddr,
@@ -84,7 +84,7 @@ impl Profile {
         if self.members > 1 {
             return is_undialable && self.members <= other.members;
         }
-        // Of two single nodes, the one stays that was in a cluster more recently, or else was there first.
+        // Of two single nodes, the one that was in a cluster more recently stays, or else the one that started first.
         let seniority = |it: &Profile| (it.members, it.heard_at_ms, Reverse(it.started_at_ms));
         seniority(self) < seniority(other)
     }
@@ -127,7 +127,7 @@ impl Cluster {
         Some(format!("this node cannot join the cluster: {}", link.advice()))
     }
 
-    /// Whether the members that this node misses may well be working, so that it must take nothing over from them.
+    /// Whether the members that seem unreachable may be healthy, so that this node must take nothing over from them.
     pub fn doubts_itself(&self) -> bool {
         let has_doubts = lock(&self.membership).has_doubts(self.clock.now());
         has_doubts || self.unready_reason().is_some()
@@ -140,7 +140,7 @@ impl Cluster {
 
     fn failures(&self, count_min: u32) -> Vec<(OneWayLink, Profile)> {
         let (view, now) = (self.view(), self.clock.now());
-        // In a large cluster, a node that hears nobody takes long to declare all members dead.
+        // In a large cluster, a node that receives no gossip takes long to declare all members dead.
         let hears_nobody = lock(&self.membership).hears_nobody(now);
         let admissions = lock(&self.admissions);
         let lasting = admissions.failed.iter().filter(|(name, failed)| {
@@ -197,7 +197,7 @@ impl Cluster {
         lock(&self.admissions).failed.remove(name);
     }
 
-    /// Has these members asked for admission too.
+    /// Adds members from which this node also requests admission.
     pub(super) fn add_candidates(&self, members: impl Iterator<Item = Member>) {
         let candidates = &mut lock(&self.admissions).candidates;
         for member in members {

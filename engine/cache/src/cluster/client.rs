@@ -1,5 +1,5 @@
 //! Requests to peers. A shard opens one data connection to a peer on first use, and multiplexes its requests on it.
-//! Every failure ends as `None`, upon which the caller asks the origin.
+//! Every failure returns `None`, and the caller then falls back to the origin.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -25,10 +25,10 @@ use crate::source::Verdict;
 
 /// How long an unused connection stays open.
 pub const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
-/// The peer timeout is measured in so many steps, so that a pause of this node's own counts as one of them.
+/// The peer timeout is measured in this many steps, so that a pause of this node counts as only one step.
 pub const TIMEOUT_STEPS: u32 = 4;
-/// The peer timeouts for which a silent peer's connection is kept while it has calls. A read can ask the origin instead,
-/// but a lost call can fail a client's write.
+/// The peer timeouts for which a silent peer's connection stays open while it has calls. A read can fall back to the
+/// origin, but a lost call can fail a client's write.
 const CALL_TIMEOUTS_MAX: u32 = 6;
 
 /// The object that a request is about, and on whose behalf.
@@ -36,7 +36,7 @@ const CALL_TIMEOUTS_MAX: u32 = 6;
 pub struct Subject<'a> {
     pub name: NameRef<'a>,
     pub signer: &'a Signer,
-    /// Whether it is this node's own read.
+    /// Whether this is an internal read, and not a client's.
     pub is_own: bool,
 }
 
@@ -63,7 +63,7 @@ enum Stream {
     Calling(oneshot::Sender<Result<Bytes, CallError>>),
 }
 
-/// A range as it is sent.
+/// Converts a range to its wire format.
 pub fn span_of(range: ByteRange) -> Span {
     Span { start: range.start, length: range.len() }
 }
@@ -262,7 +262,7 @@ impl Connection {
         }
     }
 
-    /// A second response on a stream drops the sender of its body, which breaks that off.
+    /// A second response on a stream drops the sender of its body, which aborts the body.
     fn respond(&self, stream: u32, response: Response) {
         let reply = match self.streams.borrow_mut().remove(&stream) {
             Some(Stream::Waiting(reply)) => reply,

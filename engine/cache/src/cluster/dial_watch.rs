@@ -21,7 +21,7 @@ use crate::shard::Shard;
 const PROBES: u32 = 3;
 const PROBE_PAUSE: Duration = Duration::from_millis(500);
 
-/// How the attempts of all shards to connect to one peer have ended.
+/// The outcome of all shards' attempts to connect to one peer.
 #[derive(Debug, Default)]
 pub struct DialWatch {
     is_failing: AtomicBool,

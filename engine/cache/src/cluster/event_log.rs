@@ -10,10 +10,10 @@ use nilas_base::Monotonic;
 use nilas_net::peer::{Control, Event, Message};
 use tokio::sync::oneshot;
 
-/// The most memory for kept events. It binds before their number does only with long keys or bulk deletes.
+/// The memory limit for retained events. Only long keys or bulk deletes reach it before the limit on their number.
 const KEPT_BYTES_MAX: usize = 16 << 20;
 
-/// See the module.
+/// This node's recent events, and each member's position in them.
 pub struct EventLog {
     /// The frames of the events up to `head`, each with its time.
     kept: VecDeque<(Monotonic, Bytes)>,
@@ -31,7 +31,7 @@ pub struct EventLog {
     peer_timeout: Duration,
 }
 
-/// How far a member has come.
+/// A member's position in the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cursor {
     /// The last event that it has acknowledged, or that was logged before it became a member.
@@ -150,7 +150,7 @@ impl EventLog {
             || self.lag(cursor, now) >= self.peer_timeout
     }
 
-    /// Whether a member has heard of every write that this node has relayed.
+    /// Whether a member has acknowledged every write that this node has relayed.
     pub fn is_current(&self, incarnation: u64, now: Monotonic) -> bool {
         self.cursor(incarnation).is_some_and(|it| {
             it.has_responded && it.acknowledged >= self.released && !self.lags(&it, now)

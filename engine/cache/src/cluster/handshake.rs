@@ -33,7 +33,7 @@ pub struct Welcome {
     rank_to_beat: Option<u64>,
 }
 
-/// Where the acceptor of a control connection stands.
+/// The state of the acceptor of a control connection.
 pub struct Resume {
     /// The last event of this node that it has applied; `None` at first contact.
     pub seen: Option<u64>,
@@ -238,12 +238,12 @@ async fn admit(shard: &Rc<Shard>, name: &str, incarnation: u64) -> Result<(), Re
 }
 
 async fn reject(link: &Link, rejection: Rejection) -> LinkError {
-    // The refusal stands even if the other side does not hear why.
+    // The refusal applies even if the other side does not receive the reason.
     let _ = link.send_message(&Message::Handshake(Handshake::Rejected(rejection.clone()))).await;
     rejection.into()
 }
 
-/// The profile leaves with the next [`send`].
+/// Queues the profile, which the next [`send`] flushes.
 fn queue_profile(link: &Link, profile: &Profile) {
     let json = serde_json::to_vec(profile).expect("a profile has only text and numbers");
     link.queue.send_opaque(0, json.into());

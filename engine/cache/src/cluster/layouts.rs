@@ -1,11 +1,11 @@
-//! Which write-back layout each member uses. A member without the layout of a policy cannot tell which keys are dirty,
-//! so it must not take the origin's word for any key, and others must not take its word.
+//! Tracks the write-back layout that each member uses. A member without the layout of a policy cannot tell which keys
+//! are dirty. It therefore must not trust the origin for any key, and other members must not trust its responses.
 
 use nilas_net::peer::LayoutUse;
 
 use super::{Cluster, lock};
 
-/// What this node knows of layouts.
+/// This node's layout, and the layout that it lacks.
 #[derive(Default)]
 pub(super) struct Layouts {
     own: Option<LayoutUse>,
@@ -14,8 +14,8 @@ pub(super) struct Layouts {
 }
 
 impl Layouts {
-    /// Takes in what the live peers have reported. Dirty keys outlast the members that reported their policy, so a
-    /// layout stays missing until a live member knows better.
+    /// Updates `missing` from the reports of the live peers. Dirty keys outlast the members that reported their policy,
+    /// so a layout stays missing until the report of a live member supersedes it.
     fn review(&mut self, reports: &[LayoutUse]) {
         let is_foreign = |report: &&LayoutUse| {
             report.has_policy == Some(true) && self.own.is_none_or(|own| own.id != report.id)

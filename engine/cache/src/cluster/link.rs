@@ -272,7 +272,7 @@ impl Slab {
         Slab { bytes: BytesMut::new(), capacity }
     }
 
-    /// The buffer; after a send, the same memory again.
+    /// Returns the buffer, whose memory is reused after a send.
     fn bytes(&mut self) -> &mut BytesMut {
         if self.bytes.is_empty() && !self.bytes.try_reclaim(self.capacity) {
             self.bytes = BytesMut::with_capacity(self.capacity);

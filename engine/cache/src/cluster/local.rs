@@ -19,12 +19,12 @@ use crate::object::identity::{HomeHash, NameRef};
 use crate::object::purge_log::Purge;
 use crate::shard::Shard;
 
-/// Keys that are remembered as doubted one by one.
+/// The maximum number of keys that are individually marked for revalidation.
 const DOUBTS_MAX: usize = 16_384;
-/// How long all keys count as doubted after more than that.
+/// How long all keys need revalidation after that limit is exceeded.
 const DOUBT_ALL_TIME: Duration = Duration::from_secs(600);
 
-/// What a shard of a member has beside the shared [`Cluster`].
+/// A shard's own cluster state, beside the shared [`Cluster`].
 pub struct ShardCluster {
     /// The state that all shards share.
     pub shared: Cluster,
@@ -44,16 +44,15 @@ pub struct ShardCluster {
     doubts_all_until: Cell<Monotonic>,
 }
 
-/// Which other nodes are asked for a key before the origin.
+/// The nodes that are tried for a key before the origin.
 pub(crate) enum Route {
-    /// Its owner node.
+    /// The key's owner node.
     Owner(Arc<Peer>),
-    /// Its previous owners, possibly none, which answer only from their caches.
+    /// The key's previous owners, possibly none, which serve only from their caches.
     Donors(Donors),
 }
 
 impl ShardCluster {
-    /// For one shard of a member.
     pub fn new(shared: Cluster, rng: Rng) -> ShardCluster {
         ShardCluster {
             shared,
@@ -74,7 +73,7 @@ impl ShardCluster {
         self.shared.view().owner(KeyHash::of(name))?.peer.clone()
     }
 
-    /// Records that a key may have been replaced at the origin, so that the owner's mapping is not good enough either.
+    /// Records that a key may have been replaced at the origin, so that the owner must revalidate its mapping too.
     pub(crate) fn doubt(&self, hash: HomeHash) {
         let mut doubts = self.doubts.borrow_mut();
         if doubts.len() == DOUBTS_MAX {

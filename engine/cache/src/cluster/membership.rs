@@ -1,5 +1,5 @@
-//! Who is a member, by SWIM gossip (`foca`), and which addresses are dialled to find more. A state machine without
-//! I/O: packets go to the peers' outboxes, and the caller runs the timers.
+//! Tracks the members by SWIM gossip (`foca`), and the addresses that are dialled to find more. It is a state machine
+//! without I/O: packets go to the peers' outboxes, and the caller runs the timers.
 
 mod suspicion;
 #[cfg(test)]
@@ -26,11 +26,12 @@ use suspicion::{Packet, Record, Suspicions, with_state};
 const PROBE_PERIOD: Duration = Duration::from_millis(500);
 /// How long a member that missed a probe has to respond before it is declared dead.
 const SUSPECT_TIME: Duration = Duration::from_secs(5);
-/// After so long without gossip, a node doubts itself. That must be before it declares the first member dead.
+/// After this long without gossip, a node assumes that it may be isolated. That must happen before it declares the
+/// first member dead.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// How long a dead member is listed and dialled. After a longer partition, the seeds reconnect the cluster.
 const DEAD_KEPT_TIME: Duration = Duration::from_secs(3600);
-/// How long a seed is not dialled after a live member answered there. It may be a load balancer in front of several.
+/// How long a seed is not dialled after a live member responded there. It may be a load balancer in front of several.
 const SEED_QUIET_TIME: Duration = Duration::from_secs(30);
 /// Room for all members with the longest names.
 const PACKET_BYTES_MAX: usize = 32 << 10;
@@ -45,7 +46,7 @@ pub struct Membership {
     view: Arc<View>,
     /// Peers that have no control connection task yet.
     new_peers: Vec<Arc<Peer>>,
-    /// With the incarnation that last answered at each, and when.
+    /// Each seed, with the incarnation that last responded there and the time of that response.
     seeds: BTreeMap<SocketAddr, Option<(u64, Monotonic)>>,
     has_left: bool,
     suspicions: Suspicions,
@@ -212,7 +213,7 @@ impl Membership {
         !matches!(result, Err(DataTooBig | Decode(_) | MalformedPacket))
     }
 
-    /// Whether no gossip has arrived recently.
+    /// Whether no gossip has arrived within `SILENCE_MAX`.
     pub fn hears_nobody(&self, now: Monotonic) -> bool {
         self.heard_at.is_none_or(|(at, _)| now.since(at) >= SILENCE_MAX)
     }
@@ -284,7 +285,7 @@ impl Membership {
         self.own().clone()
     }
 
-    /// Moves this node to a later stage.
+    /// Moves this node to a later lifecycle state.
     pub fn advance(&mut self, state: MemberState, now: UnixMillis) {
         let mut member = self.own().clone();
         if state > member.state {
@@ -323,7 +324,7 @@ impl Membership {
         self.seeds = seeds.into_iter().map(|address| (address, None)).collect();
     }
 
-    /// Records who answers at a seed's address, which may differ from the one that it advertises.
+    /// Records which incarnation responds at a seed's address, which may differ from the address that it advertises.
     pub fn note_seed(&mut self, address: SocketAddr, incarnation: u64, now: Monotonic) {
         self.seeds.entry(address).and_modify(|known| *known = Some((incarnation, now)));
     }
@@ -383,7 +384,7 @@ impl Membership {
         self.effects.send_to(packet.header.dst.clone(), &packet.encode());
     }
 
-    /// A packet as it is sent. A node that doubts itself reports no deaths (see `suspicion`).
+    /// Prepares a packet for sending. A node that may be isolated reports no deaths (see `suspicion`).
     fn outgoing(&self, bytes: &[u8], now: Monotonic) -> Vec<u8> {
         if self.has_doubts(now)
             && let Some(mut packet) = Packet::decode(bytes)
@@ -402,7 +403,7 @@ impl Membership {
         std::mem::take(&mut self.new_peers)
     }
 
-    /// Carries out what `foca` has asked for since the last call.
+    /// Applies the notifications, sends and timers that `foca` has requested since the last call.
     pub fn settle(&mut self, now: Monotonic) -> Effects {
         let mut has_changed = self.view.own().member != *self.own();
         if has_changed {

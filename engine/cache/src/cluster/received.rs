@@ -1,5 +1,6 @@
-//! What this node has heard from other incarnations: the last event of each, their open writes and purges, and the
-//! holds that writes with an unknown outcome have left. It detects gaps; `peer/apply` acts on the cache.
+//! The events that this node has received from other incarnations: the last event of each, their open writes and
+//! purges, and the holds left by writes with an unknown outcome. This module detects gaps; `peer/apply` acts on the
+//! cache.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,13 +22,13 @@ const HELD_KEYS_MAX: usize = 4096;
 /// How long an event that a third node has seen may take to arrive from its sender, before it counts as missed.
 const REPORT_GRACE: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// The state of all senders, and the holds to pass on.
 #[derive(Default)]
 pub struct Received {
     /// By incarnation.
     senders: BTreeMap<u64, Sender>,
     open_keys: usize,
-    /// Until when. A key of `None` stands for the bucket.
+    /// The expiry time of each hold. A key of `None` stands for the bucket.
     holds: BTreeMap<(String, Option<String>), Monotonic>,
 }
 
@@ -53,7 +54,7 @@ pub struct Sender {
     pub is_active: bool,
     /// The digest of its placement, as it last reported it.
     pub placement: Option<u64>,
-    /// Its write-back layout, likewise.
+    /// Its write-back layout, as it last reported it.
     pub layout: Option<LayoutUse>,
     open: BTreeMap<u64, Open>,
     /// The highest number that other nodes have reported.
@@ -62,7 +63,7 @@ pub struct Sender {
     awaited: Option<(u64, Monotonic)>,
     /// Missed events up to this one have been treated as a gap.
     covered: u64,
-    /// When its latest known event was heard, in milliseconds of this node's clock; negative if before its start.
+    /// When its latest known event was received, in milliseconds of this node's clock; negative if before its start.
     heard_at_ms: i64,
 }
 
@@ -182,7 +183,7 @@ impl Received {
         holds.chain([Control::Progress(progress.collect())]).collect()
     }
 
-    /// Records how far another node has heard from an incarnation.
+    /// Records the last event of an incarnation that another node has received.
     pub fn note_progress(&mut self, report: Progress, now: Monotonic, uptime: Duration) {
         let age_ms = i64::try_from(report.age_ms).unwrap_or(i64::MAX);
         let heard_at_ms = clock_ms(now).saturating_sub(age_ms);

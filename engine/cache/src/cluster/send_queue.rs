@@ -1,5 +1,5 @@
-//! What waits to be sent on a peer connection. Messages keep their order. Object bytes stay in their leases until they
-//! are encrypted, and streams take turns, so that a small response does not wait for a large one.
+//! The send queue of a peer connection. Messages keep their order. Object bytes stay in their leases until they are
+//! encrypted, and streams take turns, so that a small response does not wait for a large one.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -12,12 +12,11 @@ use tokio::sync::{Notify, oneshot};
 /// The bytes of one stream's turn: one send of the requester to its client. Shorter turns would multiply those sends.
 const TURN_BYTES: usize = 256 << 10;
 
-/// See the module.
 #[derive(Default)]
 pub struct SendQueue {
     items: RefCell<VecDeque<Item>>,
     bytes: Cell<usize>,
-    /// What the first item has sent in its turn.
+    /// The bytes that the first item has sent in its turn.
     turn_bytes: Cell<usize>,
     is_closed: Cell<bool>,
     /// Wakes the connection's writer.
@@ -31,7 +30,6 @@ enum Item {
     Data { stream: u32, leases: Box<Leases>, taken: oneshot::Sender<()> },
 }
 
-/// The next thing to send.
 pub enum Piece {
     /// An encoded frame, or a part of one whose rest comes next.
     Frame(Bytes),

@@ -20,18 +20,17 @@ pub trait PeerService {
 /// Why a request has no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallError {
-    /// It did not leave this node.
+    /// The request did not leave this node.
     NotSent,
     /// The member does not run the service.
     NoService,
-    /// The member may have received it.
+    /// The member may have received the request.
     Lost,
 }
 
 /// A member that gossip has not declared dead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LiveMember {
-    /// Its name.
     pub name: String,
     /// Changes at each start.
     pub incarnation: u64,

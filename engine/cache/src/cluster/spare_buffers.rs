@@ -15,7 +15,7 @@ const BUFFER_BYTES: usize = FRAME_BYTES_MAX + 2 * RECORD_BYTES_MAX;
 /// connections pause, and clearing new ones costs about as much as a copy.
 const BUFFERS_MAX: usize = 4;
 
-/// Whether so few received bytes must not keep their buffer alive for long.
+/// Whether the received bytes are too few to justify holding their buffer for long.
 pub(super) fn is_sparse(filled_bytes: usize) -> bool {
     2 * filled_bytes < BUFFER_BYTES
 }

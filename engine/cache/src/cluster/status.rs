@@ -29,10 +29,8 @@ pub struct ClusterStatus {
     pub members: Vec<MemberStatus>,
 }
 
-/// One member.
 #[derive(Clone, Debug, Serialize)]
 pub struct MemberStatus {
-    /// Its name.
     pub name: String,
     /// Hexadecimal; changes at each start.
     pub incarnation: String,
@@ -66,7 +64,6 @@ impl MemberStatus {
 /// A member's place in the ranking of a key.
 #[derive(Clone, Debug, Serialize)]
 pub struct Ranked {
-    /// Its name.
     pub name: String,
     /// Where it accepts peer connections.
     pub address: SocketAddr,

@@ -22,7 +22,7 @@ use super::lock;
 use super::placement::KeyHash;
 use crate::source::Breaker;
 
-/// Previous owners that are asked for a key. Several nodes may have joined at once.
+/// The maximum number of previous owners that are tried for a key. Several nodes may have joined at once.
 const DONORS_MAX: usize = 3;
 /// Gossip and hints that wait for a peer's connection; one more replaces the oldest.
 const OUTBOX_MAX: usize = 256;
@@ -102,7 +102,7 @@ impl Peer {
         lock(&self.breaker)
     }
 
-    /// Ends the control connection to it for good.
+    /// Permanently ends the control connection to the peer.
     pub fn finish(&self) {
         self.is_finished.store(true, Ordering::Release);
         self.finished.notify_one();

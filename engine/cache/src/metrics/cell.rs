@@ -1,5 +1,5 @@
-//! One number, written by one thread and read by any. A write is a load and a store without a
-//! lock prefix: that is right only because nobody else writes, which `ShardCounters` sees to.
+//! A counter that one thread writes and any thread reads. An update is a load and a store without a lock prefix. That
+//! is correct only with a single writer, which `ShardCounters` guarantees.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -8,19 +8,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub struct Cell(AtomicU64);
 
 impl Cell {
-    /// Adds; wraps after 2^64.
+    /// Adds to the value, which wraps at 2^64.
     #[inline]
     pub(super) fn add(&self, amount: u64) {
         self.0.store(self.0.load(Ordering::Relaxed).wrapping_add(amount), Ordering::Relaxed);
     }
 
-    /// Replaces the number.
     #[inline]
     pub(super) fn set(&self, value: u64) {
         self.0.store(value, Ordering::Relaxed);
     }
 
-    /// The number now.
     #[inline]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)

@@ -1,25 +1,26 @@
-//! The state of the cache devices: what each shard counts of each, and what `disk::watch` concludes from it.
+//! The state of the cache devices: each shard's counters for each device, and the health that `disk::watch` derives
+//! from them.
 
 use std::io;
 
 use super::cell::Cell;
 use super::{DiskCount, Metrics};
 
-/// One shard's numbers of one device.
+/// One shard's counters for one device.
 #[derive(Debug, Default)]
 pub struct ShardDeviceCells {
-    /// By kind; those of recovery are counted only for all devices together.
+    /// Counts by kind. Recovery is counted only for all devices together.
     pub counts: [Cell; DiskCount::COUNT],
     /// Bytes of its segments that hold records.
     pub used_bytes: Cell,
-    /// The number of the kernel's last error, or zero.
+    /// The last `errno` of the device, or zero.
     pub error: Cell,
 }
 
 /// A configured device.
 #[derive(Debug)]
 pub struct DeviceStatus {
-    /// As it is configured.
+    /// The path as configured.
     pub path: String,
     /// Its number among the open devices, or why the node has started without it.
     pub number: Result<usize, String>,
@@ -28,7 +29,7 @@ pub struct DeviceStatus {
 }
 
 impl DeviceStatus {
-    /// Whether it fails, or could not be opened.
+    /// Whether the device is failing, or could not be opened.
     pub fn is_failing(&self) -> bool {
         self.number.is_err() || self.health.is_failing()
     }
@@ -56,7 +57,7 @@ impl DeviceStatus {
     }
 }
 
-/// Facts of one cache device, or of all, that no shard knows.
+/// The health of one cache device, or of all. It belongs to no shard.
 #[derive(Debug, Default)]
 pub struct DeviceCells {
     failing: Cell,
@@ -64,22 +65,20 @@ pub struct DeviceCells {
 }
 
 impl DeviceCells {
-    /// It begins to fail, or works again.
     pub fn set_failing(&self, is_failing: bool) {
         self.failing.set(u64::from(is_failing));
     }
 
-    /// Its file was found removed or cut off.
+    /// Records that the device's file was removed or truncated.
     pub fn note_file_lost(&self) {
         self.files_lost.add(1);
     }
 
-    /// Whether it fails.
     pub fn is_failing(&self) -> bool {
         self.failing.get() > 0
     }
 
-    /// How often its file was found removed or cut off.
+    /// How often the device's file was found removed or truncated.
     pub fn files_lost(&self) -> u64 {
         self.files_lost.get()
     }

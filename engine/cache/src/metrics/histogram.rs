@@ -1,7 +1,7 @@
-//! Latencies in log-linear buckets: whole microseconds up to 8, then eight equal steps in each
-//! power of two, up to 2^27 µs (134 s); what is longer falls into the last bucket. A quantile read
-//! from it is off by at most one part in eight upwards, and never less than the true value.
-//! Each power of two is also a bucket's border, so the coarse view (`octaves`) is exact.
+//! Latencies in log-linear buckets: whole microseconds up to 8, then eight equal steps in each power of two, up to 2^27
+//! µs (134 s). Longer latencies fall into the last bucket. Within that range, a quantile is at most one eighth too
+//! high, and never below the true value. Each power of two is also a bucket boundary, so the coarse view (`octaves`) is
+//! exact.
 
 use super::cell::Cell;
 
@@ -9,9 +9,9 @@ use super::cell::Cell;
 const STEP_BITS: u32 = 3;
 /// Steps in one power of two.
 const STEPS: usize = 1 << STEP_BITS;
-/// log2 of the longest latency told apart, in microseconds.
+/// log2 of the longest latency that is distinguished, in microseconds.
 const LONGEST_BITS: u32 = 27;
-/// Buckets in all: `STEPS` linear ones, then `STEPS` a power of two.
+/// The number of buckets: `STEPS` linear ones, then `STEPS` per power of two.
 const BUCKETS: usize = STEPS * (1 + (LONGEST_BITS - STEP_BITS) as usize);
 
 /// Latencies of one kind, written by one thread.
@@ -34,7 +34,7 @@ impl Histogram {
         self.sum_ns.add(latency_ns);
     }
 
-    /// Adds what is counted here to `snapshot`.
+    /// Adds this histogram's counts to `snapshot`.
     pub fn add_to(&self, snapshot: &mut HistogramSnapshot) {
         for (total, bucket) in snapshot.buckets.iter_mut().zip(&self.buckets) {
             *total += bucket.get();
@@ -43,7 +43,7 @@ impl Histogram {
     }
 }
 
-/// The bucket that holds `latency_ns`. Borders are inclusive above, as Prometheus's `le` is.
+/// The bucket that holds `latency_ns`. Upper bounds are inclusive, like Prometheus's `le`.
 #[inline]
 fn bucket_of(latency_ns: u64) -> usize {
     let micros = latency_ns.saturating_sub(1) / 1000;
@@ -68,7 +68,7 @@ fn upper_border_us(index: usize) -> u64 {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HistogramSnapshot {
     buckets: Vec<u64>,
-    /// All latencies together, nanoseconds.
+    /// The sum of all latencies, in nanoseconds.
     pub sum_ns: u64,
 }
 
@@ -84,7 +84,7 @@ impl HistogramSnapshot {
         self.buckets.iter().sum()
     }
 
-    /// What was counted after `earlier`.
+    /// The counts that were added after `earlier`.
     #[must_use]
     pub fn since(&self, earlier: &HistogramSnapshot) -> HistogramSnapshot {
         let buckets = self.buckets.iter().zip(&earlier.buckets).map(|(now, then)| now - then);
@@ -94,8 +94,8 @@ impl HistogramSnapshot {
         }
     }
 
-    /// The latency, in microseconds, that `per_mille` of a thousand do not exceed; the border of
-    /// its bucket. Zero when nothing was counted.
+    /// The quantile `per_mille` / 1000 in microseconds, rounded up to its bucket's upper bound. Zero if the histogram
+    /// is empty.
     pub fn quantile_us(&self, per_mille: u64) -> u64 {
         let rank = (self.count() * per_mille.min(1000)).div_ceil(1000).max(1);
         let mut seen = 0;
@@ -108,14 +108,14 @@ impl HistogramSnapshot {
         0
     }
 
-    /// The buckets that are not empty: `(upper border in µs, count)`.
+    /// The non-empty buckets, as `(upper bound in µs, count)`.
     pub fn buckets(&self) -> Vec<(u64, u64)> {
         let buckets = self.buckets.iter().enumerate().filter(|(_, count)| **count > 0);
         buckets.map(|(index, count)| (upper_border_us(index), *count)).collect()
     }
 
-    /// Cumulative counts at 1, 2, 4 … 2^26 µs: `(border in µs, latencies not above it)`. What is
-    /// longer is in `count` only.
+    /// Cumulative counts at 1, 2, 4 … 2^26 µs, as `(bound in µs, latencies not above it)`. Longer latencies appear only
+    /// in `count`.
     pub fn octaves(&self) -> Vec<(u64, u64)> {
         let mut seen = 0;
         let mut octaves = Vec::new();

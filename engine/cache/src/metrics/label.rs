@@ -1,5 +1,5 @@
-//! The labels that numbers are told by: small closed sets, so that a table of cells is an array
-//! and no client can make the metrics grow.
+//! The labels of metrics. Each is a small closed set, so a table of cells is an array, and no client can increase the
+//! number of series.
 
 macro_rules! labels {
     ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $label:literal,)+ }) => {
@@ -18,7 +18,7 @@ macro_rules! labels {
                 match self { $($name::$variant => $label,)+ }
             }
 
-            /// Its place in a table with one cell a variant.
+            /// The variant's index in a table with one cell per variant.
             #[inline]
             pub fn index(self) -> usize {
                 self as usize
@@ -28,13 +28,13 @@ macro_rules! labels {
 }
 
 labels! {
-    /// Where an answer's bytes, or the answer itself, came from.
+    /// The source of a response or of its bytes.
     Tier {
         /// The data store.
         Data = "data",
         /// The metadata store.
         Metadata = "metadata",
-        /// The mapping alone: HEAD, 304, 412 and 416 answered without a body.
+        /// The mapping alone: HEAD, 304, 412 and 416 responses, which need no object bytes.
         Mapping = "mapping",
         /// The cache device, for bytes that were not in memory.
         Disk = "disk",
@@ -48,7 +48,7 @@ labels! {
 }
 
 labels! {
-    /// What the client asked for, coarse enough for a histogram each.
+    /// The S3 operation, grouped coarsely enough that each group can have a histogram.
     Operation {
         /// GetObject.
         GetObject = "get_object",
@@ -64,7 +64,7 @@ labels! {
         MultipartUpload = "multipart_upload",
         /// Buckets: list, create, head, delete, sub-resources.
         Bucket = "bucket",
-        /// Everything else, malformed requests among it.
+        /// Everything else, including malformed requests.
         Other = "other",
     }
 }
@@ -100,24 +100,23 @@ impl StatusClass {
 }
 
 labels! {
-    /// Why something failed. Counted where the failure is dealt with, once.
+    /// The cause of a failure. It is counted once, where the failure is handled.
     Failure {
         /// A request that is not HTTP or not S3, or over a limit.
         Malformed = "malformed",
         /// A signature, key or clock that was refused.
         Refused = "refused",
-        /// A connection that did not begin with the PROXY header that was asked of it, or came from where none
-        /// is taken from.
+        /// A connection that lacked the required PROXY header, or came from an untrusted address.
         ProxyHeader = "proxy_header",
         /// A failed TLS handshake, an invalid record, or a client certificate that is no longer accepted.
         Tls = "tls",
-        /// A body whose digest, checksum or chunk signature did not hold.
+        /// A body whose digest, checksum or chunk signature did not match.
         BodyCheck = "body_check",
         /// The client was too slow: PROXY header, head, body or keep-alive time-out.
         ClientTimeout = "client_timeout",
-        /// A client that took nothing of an answer was cut, since others waited for its memory.
+        /// A client that had stopped reading a response was disconnected, because other requests waited for its memory.
         ClientStalled = "client_stalled",
-        /// The client went away before its answer was complete.
+        /// The client disconnected before its response was complete.
         ClientGone = "client_gone",
         /// A relayed write whose outcome is unknown.
         WriteUnknown = "write_unknown",
@@ -125,21 +124,21 @@ labels! {
         OriginUnreachable = "origin_unreachable",
         /// The origin took too long.
         OriginTimeout = "origin_timeout",
-        /// The origin broke off, or sent something other than it announced.
+        /// The origin aborted its response, or sent something other than it announced.
         OriginBroken = "origin_broken",
-        /// Turned away because a ceiling was reached.
+        /// A request that was rejected because a hard limit was reached.
         Overloaded = "overloaded",
-        /// A fault of the node's own.
+        /// An internal error of the node.
         Internal = "internal",
     }
 }
 
 labels! {
-    /// How much a purge named.
+    /// The scope of a purge.
     PurgeKind {
         /// One object.
         Key = "key",
-        /// The objects whose keys begin alike.
+        /// The objects under a key prefix.
         Prefix = "prefix",
         /// A bucket.
         Bucket = "bucket",
@@ -149,125 +148,125 @@ labels! {
 labels! {
     /// How a fill ended.
     FillEnd {
-        /// Everything asked for is cached.
+        /// All requested bytes are cached.
         Complete = "complete",
-        /// The origin failed, or the version was not proven.
+        /// The origin failed, or the version could not be verified.
         Failed = "failed",
-        /// Nobody waited for it any more, or a write overtook it.
+        /// No reader waited for the fill any more, or a write superseded it.
         Abandoned = "abandoned",
     }
 }
 
 labels! {
-    /// What became of an upload that was to populate the cache.
+    /// The outcome of caching an upload.
     WriteAllocation {
-        /// It is in the cache, as far as there was memory for it.
+        /// The upload was cached, as far as there was memory for it.
         Kept = "kept",
-        /// It was too long, or there was no room for it or for the question that it costs.
+        /// The upload was too large, or there was no capacity for it or for the origin request that caching it needs.
         NoRoom = "no_room",
-        /// The origin refused it, or did not name the version that it made of it.
+        /// The origin rejected the upload, or did not identify the resulting version.
         Refused = "refused",
-        /// Another write to the key, or a purge, came between.
+        /// Another write to the key, or a purge, intervened.
         Overtaken = "overtaken",
-        /// The origin did not tell of it afterwards, or told of another version.
+        /// The origin did not confirm the version afterwards, or reported another one.
         Unproven = "unproven",
     }
 }
 
 labels! {
-    /// What is counted of the cache device.
+    /// The counters of the cache device.
     DiskCount {
-        /// Reads that it answered.
+        /// Reads that the device served.
         Hits = "hits",
         /// Bytes read.
         ReadBytes = "read_bytes",
         /// Bytes written.
         WrittenBytes = "written_bytes",
-        /// Runs of bytes that were not kept, for want of a buffer, a segment or memory.
+        /// Runs of bytes that were not stored, for lack of a buffer, a segment or memory.
         Refused = "refused",
-        /// Runs of bytes that were not worth being written.
+        /// Runs of bytes that the admission policy declined.
         Unadmitted = "unadmitted",
-        /// Bytes that were.
+        /// Bytes that the admission policy accepted.
         AdmittedBytes = "admitted_bytes",
-        /// Records that left to make room.
+        /// Records that were evicted.
         Evictions = "evictions",
         /// Segments that were emptied.
         Reclaimed = "reclaimed",
-        /// Bytes that were carried over from them.
+        /// Bytes that were copied out of reclaimed segments.
         CarriedBytes = "carried_bytes",
         /// Records that were damaged, and were dropped.
         Damaged = "damaged",
         /// Segments whose head or summary was damaged, or could not be read at the start.
         DamagedSegments = "damaged_segments",
-        /// Reads that the device refused.
+        /// Reads that failed.
         ReadFailures = "read_failures",
-        /// Reads that it did not answer in time.
+        /// Reads that timed out.
         ReadTimeouts = "read_timeouts",
-        /// Writes that it refused.
+        /// Writes that failed.
         WriteFailures = "write_failures",
-        /// What the journal of mappings did not take in time.
+        /// Operations on the journal of mappings that timed out.
         JournalTimeouts = "journal_timeouts",
         /// Shards whose journal of mappings could not be written any more.
         JournalFailures = "journal_failures",
         /// Shards whose journal of mappings was full.
         JournalsFull = "journals_full",
-        /// Segments that the start has looked at.
+        /// Segments that recovery has examined.
         RecoverySegments = "recovery_segments",
-        /// Of those, such as were not sealed, and were read through.
+        /// Examined segments that were not sealed, and had to be scanned.
         RecoveryUnsealed = "recovery_unsealed",
-        /// Such as were damaged.
+        /// Examined segments that were damaged.
         RecoveryDamaged = "recovery_damaged",
-        /// Records that the start has found.
+        /// Records that recovery has found.
         RecoveryRecords = "recovery_records",
-        /// How long the start has looked through it, microseconds; zero until it has ended.
+        /// The duration of recovery in microseconds; zero until it has ended.
         RecoveryMicros = "recovery_micros",
     }
 }
 
 labels! {
-    /// What is counted of the journal of mappings.
+    /// The counters of the journal of mappings.
     JournalCount {
-        /// Entries that were found at the start.
+        /// Entries that were replayed at startup.
         Replayed = "replayed",
         /// Entries appended.
         Entries = "entries",
-        /// Entries that found no room in its queue.
+        /// Entries that were dropped because the journal's queue was full.
         Dropped = "dropped",
         /// Batches written.
         Batches = "batches",
         /// Syncs of the device.
         Syncs = "syncs",
-        /// Checkpoints that have ended.
+        /// Completed checkpoints.
         Checkpoints = "checkpoints",
-        /// Journals that have failed: one of a shard at most.
+        /// Journals that have failed.
         Failed = "failed",
-        /// Journals of which nothing was believed at the start.
+        /// Journals that were discarded as damaged at startup.
         Damaged = "damaged",
     }
 }
 
 labels! {
-    /// What happened between the node and its origin beside the usual.
+    /// Retries, hedges and circuit breaker transitions in requests to the origin.
     OriginEvent {
-        /// A read was asked again after a failure.
+        /// A read was retried after a failure.
         Retry = "retry",
-        /// A read was not asked again, because too many were.
+        /// A read was not retried, because the retry budget was exhausted.
         RetryRefused = "retry_refused",
-        /// A read was asked a second time because its first byte was slow.
+        /// A read was sent a second time, because its first byte was slow.
         Hedge = "hedge",
-        /// The second question was answered first.
+        /// The second request got its response first.
         HedgeWon = "hedge_won",
-        /// A body broke off, and its rest was asked for.
+        /// A body was interrupted, and its remainder was requested.
         Resume = "resume",
-        /// The origin failed for a while and is left alone.
+        /// The circuit breaker opened, because the origin kept failing.
         BreakerOpened = "breaker_opened",
-        /// It answers again.
+        /// The circuit breaker closed, because the origin responds again.
         BreakerClosed = "breaker_closed",
     }
 }
 
 labels! {
-    /// A thing with a ceiling. Those named `*_bytes` are told in bytes, the others are counts.
+    /// A resource with a hard limit. Those named `*_bytes` are measured in bytes, and the others are counts.
     Resource {
         /// The data store's arena.
         DataBytes = "data_bytes",
@@ -287,17 +286,17 @@ labels! {
         LeasedBytes = "leased_bytes",
         /// Arena memory that is reserved for fills in flight.
         FillBytes = "fill_bytes",
-        /// Memory reserved for bodies on their way that are in no store.
+        /// Memory reserved for bodies in transit that are in no store.
         BufferBytes = "buffer_bytes",
         /// Slabs that hold TLS records being sent.
         TlsBytes = "tls_bytes",
-        /// Reserved for answers of the origin on their way to the stores; told by shard 0.
+        /// Memory reserved for origin responses in transit to the stores. Shard 0 reports it.
         OriginBytes = "origin_bytes",
         /// The device's tables and buffers in memory: part of the budgets of data and metadata.
         DiskTableBytes = "disk_table_bytes",
         /// Mappings held.
         Mappings = "mappings",
-        /// Blocks that the cache device holds some of.
+        /// Blocks that are at least partly on the cache device.
         DiskBlocks = "disk_blocks",
         /// Client connections.
         Connections = "connections",
@@ -305,20 +304,20 @@ labels! {
         ExchangeCalls = "exchange_calls",
         /// Reads that wait for bytes in flight or for memory.
         WaitingReads = "waiting_reads",
-        /// Questions to the origin about versions.
+        /// Origin requests in flight that look up versions.
         Flights = "flights",
     }
 }
 
 impl Resource {
-    /// Whether its numbers are bytes.
+    /// Whether the resource is measured in bytes.
     pub fn is_bytes(self) -> bool {
         self.label().ends_with("_bytes")
     }
 }
 
 labels! {
-    /// How a request to a peer ended. After all but the first two, the origin is asked.
+    /// The outcome of a request to a peer. After all but the first two, the read falls back to the origin.
     PeerOutcome {
         /// The peer served it.
         Served = "served",
@@ -352,7 +351,7 @@ labels! {
         Name = "name",
         /// Two running nodes have the same name.
         Duplicate = "duplicate",
-        /// The cluster has the most members that it can have.
+        /// The cluster has reached its maximum size.
         Full = "full",
         /// The other side sent plaintext or a malformed frame.
         Malformed = "malformed",
@@ -360,7 +359,7 @@ labels! {
 }
 
 labels! {
-    /// What is counted of the traffic between nodes.
+    /// The counters of the traffic between nodes.
     PeerCount {
         /// Object bytes received from peers.
         ReceivedBytes = "received_bytes",

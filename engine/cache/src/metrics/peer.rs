@@ -1,4 +1,4 @@
-//! What one shard counts of its exchanges with other nodes. No number is kept per peer.
+//! One shard's counters of its traffic with other nodes. There are no per-peer counters.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use super::histogram::Histogram;
 use super::label::{PeerCount, PeerOutcome, PeerRefusal};
 use super::shard::ShardCounters;
 
-/// One shard's numbers, for reading.
+/// The reading side of one shard's peer counters.
 #[derive(Default)]
 pub struct PeerCells {
     /// Requests to peers, by outcome.
@@ -23,19 +23,17 @@ pub struct PeerCells {
 }
 
 impl ShardCounters {
-    /// A request to a peer has ended, with its latency if the peer responded.
+    /// Counts a completed request to a peer, with its latency if the peer responded.
     pub fn peer_request(&self, outcome: PeerOutcome, latency: Option<Duration>) {
         let cells = &self.cells().peer;
         cells.requests[outcome.index()].add(1);
         latency.inspect(|latency| cells.latency.record(latency.as_nanos() as u64));
     }
 
-    /// A peer connection was refused.
     pub fn peer_refused(&self, reason: PeerRefusal) {
         self.cells().peer.refusals[reason.index()].add(1);
     }
 
-    /// Adds to a count.
     pub fn peer_count(&self, what: PeerCount, amount: u64) {
         self.cells().peer.counts[what.index()].add(amount);
     }

@@ -1,5 +1,5 @@
-//! What one shard counts. `ShardCounters` is the only writer and stays with its shard: it can be
-//! moved to the shard's thread but not shared or cloned. `ShardCells` is what readers see.
+//! One shard's counters. `ShardCounters` is the only writer and stays with its shard: it can be moved to the shard's
+//! thread but not shared or cloned. `ShardCells` is the reading side.
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use super::peer::PeerCells;
 use super::tables::{TableCounters, TableFetch};
 use crate::object::identity::NameRef;
 
-/// One shard's numbers, for reading. Aligned so that no two shards share a cache line.
+/// The reading side of one shard's counters. It is aligned so that no two shards share a cache line.
 #[derive(Default)]
 #[repr(align(128))]
 pub struct ShardCells {
-    /// Lookups answered, by tier.
+    /// Hits, by tier.
     pub hits: [Cell; Tier::COUNT],
-    /// Lookups not answered, by tier.
+    /// Misses, by tier.
     pub misses: [Cell; Tier::COUNT],
     /// Body bytes sent to clients, by where they came from.
     pub sent_bytes: [Cell; Tier::COUNT],
@@ -32,17 +32,17 @@ pub struct ShardCells {
     pub received_bytes: Cell,
     /// Fills begun.
     pub fills_begun: Cell,
-    /// Fills ended, by how.
+    /// Finished fills, by outcome.
     pub fills_ended: [Cell; FillEnd::COUNT],
     /// Bytes that fills brought into the cache.
     pub filled_bytes: Cell,
-    /// Uploads that were to populate the cache, by what became of that.
+    /// Uploads that were selected for caching, by outcome.
     pub write_allocations: [Cell; WriteAllocation::COUNT],
     /// Mappings installed.
     pub mappings_installed: Cell,
     /// Mappings dropped by writes, deletes and purges.
     pub mappings_invalidated: Cell,
-    /// Purges, by how much they named; counted on one shard each.
+    /// Purges, by scope. Each is counted on one shard.
     pub purges: [Cell; PurgeKind::COUNT],
     /// Blocks or mappings evicted, by tier.
     pub evictions: [Cell; Tier::COUNT],
@@ -50,23 +50,23 @@ pub struct ShardCells {
     pub connections_opened: Cell,
     /// Connections closed.
     pub connections_closed: Cell,
-    /// Requests answered, by operation and status class.
+    /// Completed requests, by operation and status class.
     pub requests: [[Cell; StatusClass::COUNT]; Operation::COUNT],
-    /// Latencies, by operation and tier: from the head's last byte to the answer's last byte.
+    /// Latencies, by operation and tier: from the last byte of the request head to the last byte of the response.
     pub latencies: [[Histogram; Tier::COUNT]; Operation::COUNT],
     /// Failures, by kind.
     pub failures: [Cell; Failure::COUNT],
-    /// What happened at the origin, by kind.
+    /// Origin events, by kind.
     pub origin_events: [Cell; OriginEvent::COUNT],
-    /// What is counted of the cache device.
+    /// The counters of all cache devices together.
     pub disk: [Cell; DiskCount::COUNT],
-    /// The number of the last error that the kernel gave of the cache device; zero where it gave none.
+    /// The last `errno` of a cache device, or zero.
     pub disk_error: Cell,
-    /// The same for each open device.
+    /// The counters and last error of each open device.
     pub devices: [ShardDeviceCells; nilas_shards::device::DEVICES_MAX],
-    /// What is counted of the journal of mappings.
+    /// The counters of the journal of mappings.
     pub journal: [Cell; JournalCount::COUNT],
-    /// Whether all that the cache device held at the start has been found.
+    /// Whether recovery of the cache device has finished.
     pub disk_recovered: Cell,
     /// Leases handed to sends.
     pub leases: Cell,
@@ -80,7 +80,7 @@ pub struct ShardCells {
     pub peer: PeerCells,
     /// In use, by resource.
     pub used: [Cell; Resource::COUNT],
-    /// The ceiling, by resource; zero where the shard does not set one.
+    /// The hard limit, by resource; zero if the shard sets none.
     pub ceilings: [Cell; Resource::COUNT],
 }
 
@@ -108,7 +108,7 @@ impl ShardCounters {
         &self.io_paths
     }
 
-    /// Clients' reads of an object, which count for its table if it has one.
+    /// Counts clients' reads of an object for its table, if it has one.
     #[inline]
     pub(crate) fn table_read(&self, name: NameRef<'_>, requests: u64, tier: Tier, bytes: u64) {
         self.tables.served(self.shard, name, requests, bytes);
@@ -117,31 +117,30 @@ impl ShardCounters {
         }
     }
 
-    /// What counts the response to an origin request for its table, if it reads one.
+    /// Returns a handle that counts the response to an origin request, if the request reads a table's file.
     pub(crate) fn table_fetch(&self, request: &OriginRequest) -> Option<TableFetch> {
         self.tables.fetch(request)
     }
 
-    /// The same numbers, for reading.
+    /// The reading side of these counters.
     pub fn cells(&self) -> &Arc<ShardCells> {
         &self.cells
     }
 
-    /// A lookup that `tier` answered with `bytes` of body, which are sent to the client.
+    /// Counts a hit in `tier`, and the `bytes` of body that it sends to the client.
     #[inline]
     pub fn hit(&self, tier: Tier, bytes: u64) {
         self.cells.hits[tier.index()].add(1);
         self.cells.sent_bytes[tier.index()].add(bytes);
     }
 
-    /// A lookup that `tier` could not answer.
     #[inline]
     pub fn miss(&self, tier: Tier) {
         self.cells.misses[tier.index()].add(1);
     }
 
-    /// Body bytes sent to a client that did not come from a lookup: relayed, passed on while a
-    /// fill runs, or the node's own error documents.
+    /// Counts body bytes sent to a client without a hit: relayed, streamed during a fill, or the node's own error
+    /// documents.
     #[inline]
     pub fn sent(&self, tier: Tier, bytes: u64) {
         self.cells.sent_bytes[tier.index()].add(bytes);
@@ -153,99 +152,93 @@ impl ShardCounters {
         self.cells.received_bytes.add(bytes);
     }
 
-    /// A request was answered: by what, with which status, how long it took from the last byte of
-    /// its head to the last byte of its answer.
+    /// Counts a completed request. The latency runs from the last byte of its head to the last byte of its response.
     #[inline]
     pub fn request(&self, operation: Operation, status: u16, tier: Tier, latency_ns: u64) {
         self.cells.requests[operation.index()][StatusClass::of(status).index()].add(1);
         self.cells.latencies[operation.index()][tier.index()].record(latency_ns);
     }
 
-    /// Something failed; called where the failure is dealt with.
+    /// Counts a failure. Call it where the failure is handled.
     #[inline]
     pub fn failure(&self, failure: Failure) {
         self.cells.failures[failure.index()].add(1);
     }
 
-    /// Something beside the usual happened between the node and its origin.
     #[inline]
     pub fn origin_event(&self, event: OriginEvent) {
         self.cells.origin_events[event.index()].add(1);
     }
 
-    /// A fill was begun.
     #[inline]
     pub fn fill_begun(&self) {
         self.cells.fills_begun.add(1);
     }
 
-    /// A fill ended, having brought `bytes` into the cache.
+    /// Counts a finished fill, and the `bytes` that it cached.
     #[inline]
     pub fn fill_ended(&self, end: FillEnd, bytes: u64) {
         self.cells.fills_ended[end.index()].add(1);
         self.cells.filled_bytes.add(bytes);
     }
 
-    /// What became of an upload that was to populate the cache.
     #[inline]
     pub fn write_allocation(&self, how: WriteAllocation) {
         self.cells.write_allocations[how.index()].add(1);
     }
 
-    /// A mapping was installed.
     #[inline]
     pub fn mapping_installed(&self) {
         self.cells.mappings_installed.add(1);
     }
 
-    /// `count` mappings were dropped by a write, delete or purge.
+    /// Counts mappings that a write, delete or purge dropped.
     #[inline]
     pub fn mappings_invalidated(&self, count: u64) {
         self.cells.mappings_invalidated.add(count);
     }
 
-    /// Something was purged on all shards.
+    /// Counts a purge of all shards.
     #[inline]
     pub fn purged(&self, kind: PurgeKind) {
         self.cells.purges[kind.index()].add(1);
     }
 
-    /// `count` blocks (or mappings, for [`Tier::Mapping`]) were evicted to make room.
+    /// Counts evicted blocks, or mappings for [`Tier::Mapping`].
     #[inline]
     pub fn evicted(&self, tier: Tier, count: u64) {
         self.cells.evictions[tier.index()].add(count);
     }
 
-    /// A client connected.
     #[inline]
     pub fn connection_opened(&self) {
         self.cells.connections_opened.add(1);
     }
 
-    /// A client's connection was closed, by either side.
+    /// Counts a client connection that either side closed.
     #[inline]
     pub fn connection_closed(&self) {
         self.cells.connections_closed.add(1);
     }
 
-    /// How often something has happened at the cache device so far.
+    /// Sets a cumulative count for all cache devices together.
     #[inline]
     pub fn disk_so_far(&self, what: DiskCount, count: u64) {
         self.cells.disk[what.index()].set(count);
     }
 
-    /// The number of the last error that the kernel gave of the cache device, or zero.
+    /// Sets the last `errno` of a cache device, or zero.
     #[inline]
     pub fn disk_error(&self, number: u64) {
         self.cells.disk_error.set(number);
     }
 
-    /// How often something has happened at one device so far.
+    /// Sets a cumulative count for one device.
     pub fn device_so_far(&self, device: usize, what: DiskCount, count: u64) {
         self.cells.devices[device].counts[what.index()].set(count);
     }
 
-    /// The bytes in use on one device, and the number of its last error or zero.
+    /// Sets the bytes in use on one device, and its last `errno` or zero.
     pub fn device_state(&self, device: usize, used_bytes: u64, error: u64) {
         self.cells.devices[device].used_bytes.set(used_bytes);
         self.cells.devices[device].error.set(error);
@@ -256,43 +249,43 @@ impl ShardCounters {
         self.cells.disk_recovered.get() > 0
     }
 
-    /// How often something has happened to the journal of mappings so far.
+    /// Sets a cumulative count for the journal of mappings.
     #[inline]
     pub fn journal_so_far(&self, what: JournalCount, count: u64) {
         self.cells.journal[what.index()].set(count);
     }
 
-    /// All that the cache device held has been found.
+    /// Records that recovery of the cache device has finished.
     #[inline]
     pub fn disk_is_recovered(&self) {
         self.cells.disk_recovered.set(1);
     }
 
-    /// `count` leases were handed to a send.
+    /// Counts leases that were handed to a send.
     #[inline]
     pub fn leased(&self, count: u64) {
         self.cells.leases.add(count);
     }
 
-    /// A call to a shard, this one included.
+    /// Counts a call to any shard, including this one.
     #[inline]
     pub fn exchange_call(&self) {
         self.cells.exchange_calls.add(1);
     }
 
-    /// The shard's thread is running; its calls to other shards may be blocked all the same.
+    /// Records that the shard's thread is running, and whether its calls to other shards are blocked.
     pub fn heartbeat(&self, calls_blocked: bool) {
         self.cells.heartbeats.add(1);
         self.cells.calls_blocked.set(u64::from(calls_blocked));
     }
 
-    /// How much of `resource` is in use now.
+    /// Sets the current use of `resource`.
     #[inline]
     pub fn in_use(&self, resource: Resource, amount: u64) {
         self.cells.used[resource.index()].set(amount);
     }
 
-    /// The most of `resource` that this shard may use; set once at the start.
+    /// Sets this shard's hard limit on `resource`, once at startup.
     #[inline]
     pub fn ceiling(&self, resource: Resource, amount: u64) {
         self.cells.ceilings[resource.index()].set(amount);

@@ -44,7 +44,7 @@ pub(crate) struct TableCounters {
     history: Mutex<History>,
 }
 
-/// Its counts never go back. When another table gets the slot, `history` subtracts what they were.
+/// A slot's counts never decrease. When another table gets the slot, `history` subtracts their earlier values.
 #[derive(Default)]
 struct Slot {
     /// `BUCKET/PATH/`, padded with zeros. A reader that meets a half-written one notices by its hash.
@@ -101,7 +101,7 @@ impl TableCounters {
         }
     }
 
-    /// Counts served bytes that were no hit.
+    /// Counts served bytes that missed the cache.
     #[cold]
     pub(super) fn missed(&self, name: NameRef<'_>, bytes: u64) {
         if let Some((index, _)) = self.slot_of(name) {
@@ -149,7 +149,7 @@ impl TableCounters {
         None
     }
 
-    /// All that a slot has counted, for whichever tables.
+    /// A slot's totals over all tables that have used it.
     fn counts(&self, index: usize) -> Reads {
         let served = || self.served[index..].iter().step_by(TABLES_MAX);
         let slot = &self.slots[index];

@@ -1,4 +1,4 @@
-//! Makes the events of other nodes take effect in this node's cache. Callers hold the sender's turn.
+//! Applies the events of other nodes to this node's cache. Callers hold the sender's `turn` lock.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -71,7 +71,7 @@ pub(super) async fn hold(shard: &Shard, scope: Scope, remaining_ms: u32) {
     remote::invalidate(shard, Arc::new(scope), WriteChange::None, Some(remaining)).await;
 }
 
-/// Makes up for events that cannot be replayed: any key may have been written.
+/// Handles events that cannot be replayed. Any key may have been written, so all mappings must be revalidated.
 pub(super) async fn gap(shard: &Shard, is_reported: bool) {
     if Mutation::GapIgnored.is_planted() {
         return;
@@ -101,7 +101,7 @@ pub(super) async fn retire(shard: &Shard, incarnation: u64) {
     let open = {
         let mut received = cluster.received();
         let sender = received.sender(incarnation);
-        // A new connection may have come for the turn in the meantime.
+        // A new connection may have started to wait for the lock in the meantime.
         sender.is_active = sender.stop.is_some();
         sender.open_numbers()
     };

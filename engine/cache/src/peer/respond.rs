@@ -1,5 +1,5 @@
-//! One request of a peer. The owner node serves it through the same open and fill paths as a client's, so misses from
-//! all nodes share one origin request. Any other node answers from its cache only.
+//! Handles one request of a peer. The owner node serves it through the same open and fill paths as a client's, so
+//! misses from all nodes share one origin request. Any other node serves only from its cache.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ const RESIDENT_RANGES_MAX: usize = 8192;
 /// while they wait for the requester.
 const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Why a request is not served, or not to its end.
+/// Why a request is not served, or not completely.
 pub(super) enum Failure {
     Miss,
     Busy,
@@ -129,7 +129,8 @@ impl Serving<'_> {
         self.stream(&mapping, range, leases, Requester::Peer).await
     }
 
-    /// The node's own reads get only the status of a refusal, which a client could not be given.
+    /// Forwards the origin's 403 or 404. An internal read gets only the status of an error, which is not enough for a
+    /// client.
     async fn pass_on(&self, answer: OriginAnswer) -> Result<(), Failure> {
         let OriginAnswer { status, headers, body, .. } = answer;
         if !matches!(status, 403 | 404) || self.is_own {
@@ -160,7 +161,8 @@ impl Serving<'_> {
         Err(Failure::Miss)
     }
 
-    /// The requester has the origin's word on the version and the identity, so even an expired mapping will do.
+    /// Serves cached bytes only. The requester has verified the version and the identity at the origin, so even an
+    /// expired mapping is sufficient.
     async fn donate(&self, request: &Fill) -> Result<(), Failure> {
         let mapping = residency::peek(self.shard, self.name.to_name()).await;
         let mapping = mapping.filter(|it| is_version(it, request)).ok_or(Failure::Miss)?;
@@ -201,8 +203,8 @@ impl Serving<'_> {
         self.stream(mapping, range, first, requester).await
     }
 
-    /// Starts the fills of a range and waits for its first bytes, unless `leases` has them. The response waits with
-    /// them, so that it can say where they came from, and a request that gets none is counted as what it is.
+    /// Starts the fills of a range and waits for its first bytes, unless `leases` has them. The response is delayed
+    /// until then, so that it can report their source, and a request that gets no bytes is counted as failed.
     async fn start(
         &self,
         mapping: &Arc<Mapping>,

@@ -1,4 +1,4 @@
-//! An accepted data connection: starts a task for each request, and shows the requester that the work goes on.
+//! An accepted data connection: starts a task for each request, and sends keep-alives while requests are in progress.
 //! Opaque frames go to the staged uploads or to the service above the cache.
 
 use std::cell::RefCell;
@@ -19,7 +19,7 @@ use crate::cluster::send_queue::SendQueue;
 use crate::shard::Shard;
 use crate::upload::member;
 
-/// Requests of peers that one shard serves at a time. More are answered with "busy".
+/// Requests of peers that one shard serves at a time. Further requests get a "busy" response.
 const REQUESTS_MAX: usize = 1024;
 const KEEP_ALIVE_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
@@ -113,7 +113,7 @@ fn start(shard: &Rc<Shard>, responder: Responder, request: Request) {
     });
 }
 
-/// It waits only for this node's shards, so it needs no keep-alives.
+/// The call waits only for this node's shards, so it needs no keep-alives.
 fn start_upload_call(shard: &Rc<Shard>, responder: Responder, request: Bytes) {
     let serving = Rc::clone(shard);
     shard.spawn(async move {

@@ -1,5 +1,6 @@
-//! Whether clients keep most of the node's shards busy. Work that nobody waits for (commits, hints, warming) then goes
-//! on in steps, all on the same beat: never starved, and so rarely in a request's way that the 99th percentile does not see it.
+//! Detects when clients keep most of the node's shards busy. Background work (commits, hints, warming) then runs in
+//! steps that are aligned to a common tick. It is never starved, and delays requests too rarely to affect the 99th
+//! percentile.
 
 use std::rc::Weak;
 use std::sync::Arc;
@@ -13,19 +14,19 @@ use tokio::sync::Mutex;
 use crate::call::Call;
 use crate::shard::Shard;
 
-/// Between two looks of a shard, and between two steps of background work under pressure.
+/// The interval between two load samples of a shard, and between two steps of background work under pressure.
 const BEAT: Duration = Duration::from_millis(100);
 /// How long pressure lasts after a shard saw it.
 const HOLD: Duration = Duration::from_millis(300);
-/// The share of the time that a shard which serves clients wants its core, from which it is busy. What it gets would not
-/// do: that is least when background work takes most.
+/// A shard that serves clients is busy if it is runnable for more than this fraction of the time. CPU time would not
+/// work, because it is lowest when background work takes the most.
 const BUSY_SHARE: f64 = 0.5;
-/// Clients' reads that wait on one shard for the origin, the device or memory, from which it is busy as well.
+/// A shard is also busy when this many client reads wait on it for the origin, the device or memory.
 const WAITING_READS_MAX: usize = 16;
-/// Data that background work may load under pressure, for each shard and beat.
+/// The data that background work may load under pressure, per shard and tick.
 const BEAT_BYTES_PER_SHARD: u64 = 2 * MIB;
 
-/// The node's pressure; clones are the same.
+/// The node's pressure state; clones share it.
 #[derive(Clone)]
 pub struct Pressure(Arc<Shared>);
 
@@ -36,12 +37,11 @@ struct Shared {
     shards: AtomicUsize,
     /// The sum of the shards' loads. A load is the number of waiting reads, up to [`WAITING_READS_MAX`] for a busy shard.
     load: AtomicUsize,
-    /// Bytes that may still be loaded before the next beat.
+    /// Bytes that may still be loaded before the next tick.
     credit_bytes: Mutex<u64>,
 }
 
 impl Pressure {
-    /// None so far.
     pub fn new(clock: Clock) -> Pressure {
         Pressure(Arc::new(Shared {
             clock,
@@ -53,7 +53,7 @@ impl Pressure {
         }))
     }
 
-    /// Waits for the next beat if clients need the node; else returns at once.
+    /// Waits for the next tick if the node is under pressure, and otherwise returns immediately.
     pub async fn give_way(&self) {
         if let Some(wait) = self.wait() {
             self.0.yields.fetch_add(1, Ordering::Relaxed);
@@ -61,7 +61,7 @@ impl Pressure {
         }
     }
 
-    /// Waits until so many bytes of data fit the share that background work keeps under pressure.
+    /// Limits the rate at which background work loads data while the node is under pressure.
     pub async fn admit(&self, bytes: u64) {
         if self.wait().is_none() {
             return;
@@ -99,7 +99,7 @@ impl Pressure {
         }
     }
 
-    /// Looks at a shard for as long as it lives, on its thread.
+    /// Samples a shard's load until the shard is dropped. It must run on the shard's thread.
     pub async fn watch(self, shard: Weak<Shard>) {
         let mut before = (self.0.clock.now(), Duration::ZERO, 0);
         let mut load = 0;

@@ -1,6 +1,5 @@
-//! The door through which the control side has something purged: a bounded queue to the first
-//! shard, each order with the place of its acknowledgement. Orders are carried out one after
-//! another, so that every shard hears of them in one order.
+//! The port through which the control runtime requests purges: a bounded queue to the first shard, with a reply channel
+//! for each request. Purges run one at a time, so that every shard sees them in the same order.
 
 use std::rc::Rc;
 
@@ -9,10 +8,10 @@ use tokio::sync::{mpsc, oneshot};
 use crate::object::purge_log::Purge;
 use crate::shard::Shard;
 
-/// Purges that wait; one more is refused.
+/// The capacity of the queue. Further purges are rejected.
 pub const PURGES_WAITING_MAX: usize = 64;
 
-/// What to purge, and where to say that it is done.
+/// A purge, and the channel for its outcome.
 pub type Order = (Purge, oneshot::Sender<PurgeOutcome>);
 
 #[derive(Debug)]
@@ -22,7 +21,7 @@ pub struct PurgeOutcome {
     pub unconfirmed: Vec<String>,
 }
 
-/// Has things purged; clones reach the same node.
+/// Submits purges; clones reach the same node.
 #[derive(Clone, Debug)]
 pub struct PurgePort {
     orders: mpsc::Sender<Order>,
@@ -34,19 +33,19 @@ pub struct PurgeQueue {
     orders: mpsc::Receiver<Order>,
 }
 
-/// Why nothing is known to be purged.
+/// Why a purge may not have taken full effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PurgeError {
-    /// Too many wait.
+    /// The queue is full.
     #[error(
         "{PURGES_WAITING_MAX} purges are already queued; try again, and purge by prefix or bucket \
          instead of key by key"
     )]
     Busy,
-    /// The shards have ended.
+    /// The shards have stopped.
     #[error("the node is stopping; if it has a cache device, repeat the purge after it restarts")]
     Stopping,
-    /// The shards have forgotten, and one cannot have that on its disk.
+    /// The shards have purged their memory, but at least one could not make the purge durable.
     #[error(
         "purged from memory, but the purge cannot be written to the cache device, so the purged \
          objects may be served again after a restart. Restart the node without that device or \
@@ -68,7 +67,7 @@ impl PurgePort {
         (PurgePort { orders: sender }, PurgeQueue { orders })
     }
 
-    /// Purges, and waits until every shard has. Works on any executor.
+    /// Purges, and waits until every shard has finished. Works on any executor.
     pub async fn purge(&self, what: Purge) -> PurgeOutcome {
         let failed = |error| PurgeOutcome { result: Err(error), unconfirmed: Vec::new() };
         let (acknowledge, acknowledged) = oneshot::channel();
@@ -81,13 +80,13 @@ impl PurgePort {
 }
 
 impl PurgeQueue {
-    /// The next order, and where it is acknowledged; `None` when nobody can give any more.
+    /// The next purge and its reply channel; `None` once all ports are dropped.
     pub async fn next(&mut self) -> Option<Order> {
         self.orders.recv().await
     }
 }
 
-/// Carries the orders out until nobody can give any more.
+/// Runs the queued purges until all ports are dropped.
 pub async fn serve(shard: Rc<Shard>, mut queue: PurgeQueue) {
     while let Some((what, acknowledge)) = queue.next().await {
         let (purged, unconfirmed) = crate::home::purge::purge_everywhere(&shard, &what).await;
@@ -96,7 +95,7 @@ pub async fn serve(shard: Rc<Shard>, mut queue: PurgeQueue) {
             Ok(()) if unconfirmed.is_empty() => Ok(()),
             Ok(()) => Err(PurgeError::Unconfirmed),
         };
-        // Who has stopped waiting has been served all the same.
+        // The purge has taken effect even if the caller has stopped waiting.
         let _ = acknowledge.send(PurgeOutcome { result, unconfirmed });
     }
 }

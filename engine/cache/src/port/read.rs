@@ -1,6 +1,6 @@
-//! Reads that the node asks of itself: the control side names an object and a range, and a shard reads it as it would
-//! for a client, by the same mapping, blocks and fills. What is read so is warm for those who come later.
-//! Nothing here decides what is worth reading; a read that finds no place is refused, and nobody's GET waits for it.
+//! Internal reads: the control runtime names an object and a range, and a shard reads it as it would for a client,
+//! through the same mapping, blocks and fills. The data is then cached for later readers. This module does not decide
+//! what is worth reading. A read that finds the queue full is rejected, so that it delays no client's GET.
 
 mod owner_node;
 mod serve;
@@ -26,30 +26,27 @@ use crate::shares::regroup;
 
 pub use serve::serve;
 
-/// Reads that wait for one shard; one more is refused.
+/// The capacity of one shard's queue. Further reads are rejected.
 pub const INNER_READS_WAITING_MAX: usize = 256;
-/// The most bytes of one read that are given back.
+/// The maximum number of bytes that one read returns.
 pub const INNER_READ_BYTES_MAX: u64 = 64 << 20;
-/// How often a read begins anew because its version has gone from the origin.
+/// The attempts of a read whose version keeps disappearing from the origin.
 const RESTARTS_MAX: usize = 3;
 
-/// What is to be read.
 #[derive(Clone, Debug)]
 pub struct ReadRequest {
-    /// The bucket.
     pub bucket: String,
-    /// The key, as it is: nothing of it is encoded.
+    /// The key, without percent-encoding.
     pub key: String,
-    /// Which bytes.
     pub range: RangeForm,
-    /// From where on the object is planning metadata; `None` where that is as its name says.
+    /// The offset at which the object's planning metadata starts; `None` classifies the object by its name.
     pub tail_start: Option<u64>,
-    /// Whether they are wanted, or only to be at hand from now on.
+    /// Whether to return the bytes, or only to cache them.
     pub gives_bytes: bool,
 }
 
 impl ReadRequest {
-    /// Its bytes, if they do not depend on the object's length.
+    /// The requested range, if it does not depend on the object's length.
     fn slice(&self) -> Option<ByteRange> {
         let RangeForm::Single(SingleRange::FromTo { first, last }) = self.range else {
             return None;
@@ -58,21 +55,20 @@ impl ReadRequest {
     }
 }
 
-/// What was read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadResponse {
-    /// The bytes; none where they were not asked for.
+    /// The data; empty unless the request set `gives_bytes`.
     pub bytes: Bytes,
-    /// How many were read.
+    /// The number of bytes read.
     pub read_bytes: u64,
     /// The whole object's length.
     pub object_bytes: u64,
-    /// Whether the origin was asked.
+    /// Whether the read had to wait for data that was not cached.
     pub waited: bool,
 }
 
 impl ReadResponse {
-    /// Bytes that the origin was asked for.
+    /// The bytes that count as fetched from the origin: all of them if the read waited.
     pub fn origin_bytes(&self) -> u64 {
         if self.waited { self.read_bytes } else { 0 }
     }
@@ -89,25 +85,25 @@ pub struct ResidentRanges {
     pub on_owner: Vec<ByteRange>,
 }
 
-/// Why nothing was read.
+/// Why a read failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// The origin has an answer of its own.
+    /// The origin responded with this status instead of the data.
     #[error("the origin responded with status {0}")]
     Status(u16),
-    /// The origin does not answer in a way that can be kept.
+    /// The origin's response cannot be cached.
     #[error("the origin's response does not identify the object's version, so it cannot be cached")]
     Unproven,
-    /// The origin gave no answer.
+    /// The origin did not respond.
     #[error("{0}")]
     Unavailable(String),
-    /// There is too much to do.
+    /// The node is overloaded.
     #[error("the node is overloaded: its memory or its read queue is full")]
     Busy,
     /// More than [`INNER_READ_BYTES_MAX`].
     #[error("a read of {0} bytes exceeds the limit of {INNER_READ_BYTES_MAX} bytes")]
     TooLarge(u64),
-    /// The shards have ended.
+    /// The shards have stopped.
     #[error("the node is stopping")]
     Stopping,
 }
@@ -116,7 +112,7 @@ type Answer = Result<ReadResponse, ReadError>;
 
 #[derive(Debug)]
 enum Order {
-    /// With the uses that the tiers are to count for what it brings.
+    /// A read, with its [`crate::call::BlockWant::uses`].
     Read(ReadRequest, u8, oneshot::Sender<Answer>),
     LoadInOtherZones(Arc<ObjectName>, ByteRange, u8, oneshot::Sender<Result<u64, ReadError>>),
     Resident(Arc<ObjectName>, ByteRange, oneshot::Sender<Vec<ByteRange>>),
@@ -130,7 +126,7 @@ enum Order {
 }
 
 impl Order {
-    /// The shard that owns its first block, where most of its work is.
+    /// The shard that owns the request's first block, and so does most of its work.
     fn shard(&self, geometry: &Geometry) -> usize {
         let (name, range) = match self {
             Order::Read(what, ..) => {
@@ -151,7 +147,7 @@ impl Order {
     }
 }
 
-/// Has things read; clones reach the same node.
+/// Submits internal reads; clones reach the same node.
 #[derive(Clone, Debug)]
 pub struct ReadPort {
     queues: Arc<[mpsc::Sender<Order>]>,
@@ -159,7 +155,7 @@ pub struct ReadPort {
     geometry: Option<Geometry>,
 }
 
-/// The shards' side of an [`ReadPort`].
+/// The shards' side of a [`ReadPort`].
 #[derive(Debug)]
 pub struct ReadQueue {
     orders: mpsc::Receiver<Order>,
@@ -186,13 +182,13 @@ impl ReadPort {
         (ReadPort { queues: senders.into(), geometry: Some(geometry) }, queues)
     }
 
-    /// Reads. Dropped, the read goes on to its end, and what it brings is kept.
+    /// Reads a range. If the future is dropped, the read still completes and its data is cached.
     pub async fn read(&self, what: ReadRequest) -> Answer {
         self.preload(what, 0).await
     }
 
-    /// The same for bytes that are known to be wanted: nothing beyond their sectors is fetched, and both tiers protect
-    /// them from eviction; see [`crate::call::BlockWant::uses`].
+    /// Like [`ReadPort::read`], for bytes that are known to be needed: nothing beyond their sectors is fetched, and
+    /// both tiers protect them from eviction; see [`crate::call::BlockWant::uses`].
     pub async fn preload(&self, what: ReadRequest, uses: u8) -> Answer {
         self.ask(|reply| Order::Read(what, uses, reply)).await?
     }
@@ -217,7 +213,7 @@ impl ReadPort {
         self.ask(|reply| Order::Resident(NameRef { bucket, key }.to_name(), range, reply)).await
     }
 
-    /// The same, by tier.
+    /// Like [`ReadPort::resident`], by tier.
     pub async fn resident_by_tier(
         &self,
         (bucket, key): (&str, &str),
@@ -245,12 +241,12 @@ impl ReadPort {
         Ok(count)
     }
 
-    /// Has an object's bytes evicted before others, unless they are read again.
+    /// Makes an object's bytes the first to be evicted, unless they are read again.
     pub async fn demote(&self, (bucket, key): (&str, &str)) -> Result<(), ReadError> {
         self.ask(|reply| Order::Demote(NameRef { bucket, key }.to_name(), reply)).await
     }
 
-    /// Ends the pins of an object's bytes on this node.
+    /// Unpins an object's bytes on this node.
     pub async fn unpin(&self, (bucket, key): (&str, &str)) -> Result<(), ReadError> {
         self.ask(|reply| Order::Unpin(NameRef { bucket, key }.to_name(), reply)).await
     }
@@ -275,7 +271,7 @@ impl ReadPort {
     }
 }
 
-/// What was done stays done, whether anybody still wants the answer or not.
+/// Runs one request. It takes effect even if the caller has stopped waiting.
 async fn carry_out(shard: &Rc<Shard>, order: Order) {
     match order {
         Order::Read(what, uses, reply) => {
@@ -340,7 +336,7 @@ pub(crate) async fn read(
     requester: Requester,
 ) -> Answer {
     let name = NameRef { bucket: &what.bucket, key: &what.key };
-    // The home is not told which bytes are preloaded, or it would fetch them, and more, as a client's.
+    // A preload does not pass its range to the home, which would fetch those bytes and more, as it does for a client.
     let body = uses == 0;
     let want = OpenWant {
         body,
@@ -381,7 +377,7 @@ pub async fn read_version(
     read_range(shard, mapping, range, &Signer::Node, false).await
 }
 
-/// The same with any identity, and as the node's own read if `is_own`.
+/// Like [`read_version`], with any identity, and as an internal read if `is_own`.
 pub(crate) async fn read_range(
     shard: &Rc<Shard>,
     mapping: Arc<Mapping>,
@@ -421,7 +417,7 @@ struct Reader<'a> {
     is_own: bool,
 }
 
-/// Reads a version, whose mapping names the object; `None` where it has gone meanwhile.
+/// Reads the version of `mapping`, which also names the object; `None` if the origin no longer has that version.
 async fn read_found(
     shard: &Rc<Shard>,
     what: &ReadRequest,

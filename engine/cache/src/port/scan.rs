@@ -1,6 +1,6 @@
-//! The port through which the followers of scans read footers, list folders and start fills. Every origin request
+//! The port through which the tasks that follow scans read footers, list folders and start fills. Every origin request
 //! is signed as the client whose scan is followed, is paid for from the [`Credit`], and is declined if the origin has
-//! no capacity to spare. Orders are spread over the shards by file.
+//! no spare capacity. Requests are distributed over the shards by file.
 
 mod credit;
 mod serve;
@@ -20,10 +20,10 @@ use crate::telemetry::scan_feed::ScanFeed;
 pub use credit::Credit;
 pub use serve::serve;
 
-/// Orders that wait for one shard. The caller bounds how many it has in flight.
+/// The capacity of one shard's queue. The caller bounds how many requests it has in flight.
 const ORDERS_MAX: usize = 256;
 
-/// Why an order was not carried out.
+/// Why a request was skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Skipped {
     /// There is no credit or capacity for it now.
@@ -39,7 +39,7 @@ pub struct FileEnd {
     pub mapping: Arc<Mapping>,
     /// Its last bytes.
     pub bytes: Bytes,
-    /// What was taken from the credit.
+    /// The amount that was charged to the credit.
     pub cost_bytes: u64,
 }
 
@@ -74,7 +74,7 @@ impl ScanQueue {
 }
 
 impl ScanPort {
-    /// A port and its queue, for a node with so many shards and so much memory for data.
+    /// Creates a port and its queue, for a node with `data_bytes` of memory for data.
     pub fn pair(shards: u16, data_bytes: u64) -> (ScanPort, ScanQueue) {
         let (senders, orders): (Vec<_>, _) =
             (0..shards.max(1)).map(|_| mpsc::channel(ORDERS_MAX)).unzip();
@@ -83,12 +83,12 @@ impl ScanPort {
         (ScanPort { orders: senders.into(), feed, credit }, queue)
     }
 
-    /// What clients read.
+    /// The feed of clients' reads.
     pub fn feed(&self) -> &Arc<ScanFeed> {
         &self.feed
     }
 
-    /// What prefetch may spend.
+    /// The budget for prefetch.
     pub fn credit(&self) -> &Arc<Credit> {
         &self.credit
     }

@@ -1,7 +1,7 @@
-//! What the watched catalogs vouch for, brought to the shards: an index that each takes in the place of
-//! the one before, and the files that no snapshot lists any more. Those are forgotten where they are at
-//! home: the next reader has the origin asked. Their bytes are the first to go when others need the room; until then a
-//! reader of a file that is still there loses nothing.
+//! Delivers the state of the watched catalogs to the shards: an index of the files that are immutable, which replaces
+//! the previous index, and the files that no snapshot lists any more. The home shard drops the mappings of unlisted
+//! files, so their next read goes to the origin. Their blocks become the first to be evicted, but until then they still
+//! serve a file that the origin has kept.
 
 #[cfg(test)]
 mod tests;
@@ -22,28 +22,28 @@ use crate::object::identity::NameRef;
 use crate::object::mapping::{Freshness, Walk};
 use crate::shard::Shard;
 
-/// Announcements that wait.
+/// The capacity of the queue.
 const ANNOUNCEMENTS_WAITING_MAX: usize = 4;
-/// Mappings that are looked at in one turn.
+/// The mappings that a sweep examines in one step.
 const MAPPINGS_A_STEP: usize = 1024;
-/// How long a look rests between two turns.
+/// The pause between two steps of a sweep.
 const LOOK_PAUSE: Duration = Duration::from_millis(1);
-/// Retired keys that are looked at in one turn: about as long as one read takes.
+/// The retired keys that are handled in one step, which takes about as long as one read.
 const KEYS_A_STEP: usize = 256;
 
 /// Buckets and keys.
 pub type Retired = Vec<(Box<str>, Box<str>)>;
 
-/// What is new of the catalogs.
+/// An update from the catalogs.
 #[derive(Debug, Default)]
 pub struct Announcement {
-    /// What is vouched for from now on.
+    /// The files that count as immutable from now on.
     pub vouchers: Vouchers,
-    /// Files that were, and are not.
+    /// Files that are no longer listed.
     pub gone: Retired,
     /// Files that may have other content now: they are revalidated although a table lists them.
     pub replaced: Retired,
-    /// Whether all mappings are to be looked at: said once everything was read anew.
+    /// Whether to sweep all mappings. It is set after the catalogs were reloaded in full.
     pub must_sweep: bool,
 }
 
@@ -54,13 +54,13 @@ enum Order {
     HasDevice(oneshot::Sender<bool>),
 }
 
-/// Tells the shards; clones reach the same node.
+/// Sends updates to the shards; clones reach the same node.
 #[derive(Clone, Debug)]
 pub struct TableIndexPort {
     orders: mpsc::Sender<Order>,
 }
 
-/// The shards' side of an [`TableIndexPort`].
+/// The shards' side of a [`TableIndexPort`].
 #[derive(Debug)]
 pub struct TableIndexQueue {
     orders: mpsc::Receiver<Order>,
@@ -83,12 +83,12 @@ impl TableIndexPort {
         (TableIndexPort { orders }, TableIndexQueue { orders: queue })
     }
 
-    /// Tells every shard, and waits until each has heard; false where the node is stopping.
+    /// Sends an update to every shard, and waits until each has applied it; false if the node is stopping.
     pub async fn announce(&self, announcement: Announcement) -> bool {
         self.send(|heard| Order::Announce(announcement, heard)).await.is_some()
     }
 
-    /// Makes the next read of each object ask the origin, and waits until that is in force.
+    /// Makes the next read of each object revalidate at the origin, and waits until that is in force.
     pub async fn revalidate(&self, names: Retired) {
         if !names.is_empty() {
             self.send(|done| Order::Revalidate(names, done)).await;
@@ -107,7 +107,7 @@ impl TableIndexPort {
     }
 }
 
-/// Passes announcements on, one after another, until nobody can make any more.
+/// Applies announcements in order, until all ports are dropped.
 pub async fn serve(shard: Rc<Shard>, mut queue: TableIndexQueue) {
     while let Some(order) = queue.orders.recv().await {
         let (announcement, heard) = match order {
@@ -129,12 +129,12 @@ pub async fn serve(shard: Rc<Shard>, mut queue: TableIndexQueue) {
         if must_sweep {
             shard.call_all(|| Call::Unlisted(Arc::clone(&vouchers.roots))).await;
         }
-        // Who has stopped waiting has been served all the same.
+        // The announcement has taken effect even if the caller has stopped waiting.
         let _ = heard.send(());
     }
 }
 
-/// Sends the keys to their homes, some at a time, those of one bucket and home together.
+/// Sends the keys to their home shards in batches, grouped by bucket and home.
 async fn retire(shard: &Rc<Shard>, mut retired: Retired, even_listed: bool) {
     while !retired.is_empty() {
         let some = retired.split_off(retired.len().saturating_sub(KEYS_A_STEP));
@@ -151,7 +151,7 @@ async fn retire(shard: &Rc<Shard>, mut retired: Retired, even_listed: bool) {
     }
 }
 
-/// Answers [`Call::Retire`], at the home.
+/// Handles [`Call::Retire`] at the home shard.
 pub fn serve_retire(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Retire(call) = &mut *delivered else { return };
     let (bucket, keys) = (std::mem::take(&mut call.bucket), std::mem::take(&mut call.keys));
@@ -167,8 +167,8 @@ pub fn serve_retire(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     });
 }
 
-/// Makes the next read of each object ask the origin, also after a restart. The ETag is kept, so an unchanged object
-/// costs a 304 and none of its cached bytes.
+/// Makes the next read of each object revalidate at the origin, also after a restart. The ETag is retained, so an
+/// unchanged object costs a 304 and none of its cached bytes.
 async fn revalidate<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
     let mut persisted = Vec::new();
     for name in names {
@@ -192,13 +192,13 @@ async fn revalidate<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>)
     }
 }
 
-/// Forgets what is believed for good of objects that nobody vouches for.
+/// Drops the immutable mappings of those objects that no catalog lists.
 async fn forget_unvouched<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
     let unvouched = names.filter(|name| !shard.home.judge.borrow().is_vouched(*name));
     forget(shard, unvouched).await;
 }
 
-/// Forgets what is believed for good of objects, here and on the disk.
+/// Drops the immutable mappings of objects, in memory and in the journal.
 async fn forget<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
     let (mut gone, mut versions) = (Vec::new(), Vec::new());
     for name in names {
@@ -209,7 +209,7 @@ async fn forget<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
             versions.extend(residency::peek_here(shard, name));
             invalidate::forget(shard, name);
         }
-        // One that was evicted may still be on the disk.
+        // A mapping that was evicted from memory may still be in the journal.
         gone.push(shard.geometry.home_hash(name));
     }
     if let Some(persist) = shard.home.persist.as_ref().filter(|it| it.must_know_gone(&gone)) {
@@ -220,8 +220,8 @@ async fn forget<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
     }
 }
 
-/// Answers [`Call::Unlisted`] without waiting for the device, which may hang: mappings that it has yet
-/// to give back get a second sweep.
+/// Handles [`Call::Unlisted`] without waiting for the device, which may hang. Mappings that have not been recovered
+/// from it yet get a second sweep.
 pub fn serve_unlisted(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Unlisted(roots) = &*delivered else { return };
     let (looking, roots) = (Rc::clone(shard), Arc::clone(roots));
@@ -236,7 +236,7 @@ pub fn serve_unlisted(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     });
 }
 
-/// Looks at all mappings, some at a time.
+/// Examines all mappings, in steps.
 async fn sweep(shard: &Shard, roots: &TableRoots) {
     shard.home.mappings.borrow_mut().begin_walk(Walk::Unlisted);
     while !look_on(shard, roots).await {
@@ -244,7 +244,7 @@ async fn sweep(shard: &Shard, roots: &TableRoots) {
     }
 }
 
-/// Looks at some more; whether that were all.
+/// Examines the next batch of mappings. Returns whether the sweep is complete.
 async fn look_on(shard: &Shard, roots: &TableRoots) -> bool {
     let mut names = Vec::new();
     let is_over = shard.home.mappings.borrow_mut().walk(Walk::Unlisted, MAPPINGS_A_STEP, |entry| {

@@ -1,5 +1,6 @@
-//! What the node has learnt from open-ended responses, for the next ones. A reader that hangs up comes back on a new
-//! connection, so all shards share it. Only responses that meet a miss use it, and none takes a lock.
+//! The history of open-ended responses, which predicts how much the next readers will consume. A reader that
+//! disconnects returns on a new connection, so all shards share the history. Only responses that miss the cache use it,
+//! and none takes a lock.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,8 +17,9 @@ const ACCOUNT_BLOCKS_AT_START: u64 = 16;
 const ACCOUNT_BLOCKS_MAX: u64 = 128;
 
 pub(crate) struct ReaderHistory {
-    /// The account that pays for head starts, in blocks. It earns what clients take of cold responses, less what was
-    /// fetched for them in vain. So head starts never waste more than clients have taken, apart from the first balance.
+    /// The account that pays for initial read-ahead, in blocks. It earns what clients consume of cold responses, less
+    /// what was fetched for them and not read. So initial read-ahead never wastes more than clients have consumed,
+    /// apart from the opening balance.
     account_blocks: AtomicU64,
     /// Each has the upper half of a column's hash, and its [`Run`].
     runs: Box<[AtomicU64]>,
@@ -52,7 +54,7 @@ impl Default for ReaderHistory {
 }
 
 impl ReaderHistory {
-    /// Takes up to `blocks` from the account, and returns how many it had.
+    /// Takes up to `blocks` from the account, and returns how many it took.
     pub(crate) fn withdraw(&self, blocks: u64) -> u64 {
         self.account_blocks.update(Relaxed, Relaxed, |it| it.saturating_sub(blocks)).min(blocks)
     }
@@ -67,7 +69,7 @@ impl ReaderHistory {
         (slot >> 32 == column.0 >> 32 && run.last > 0).then_some(run)
     }
 
-    /// Of two readers that end at the same time, one may be forgotten.
+    /// If two readers finish at the same time, one update may be lost.
     pub(crate) fn note_run(&self, column: ColumnKey, chunks: u16) {
         let longest = self.run(column).map_or(chunks, |run| run.longest.max(chunks));
         let slot = column.0 >> 32 << 32 | u64::from(longest) << 16 | u64::from(chunks);

@@ -19,9 +19,10 @@ use crate::shard::Shard;
 
 /// After a start, the device evicts nothing until its blocks are in their shares, but a catalog may be down for long.
 const HOLD_TIME_MAX: Duration = Duration::from_mins(5);
-/// Regrouping is repeated, for objects that had no mapping or no table the last time. The pause is at least this long,
+/// The minimum pause between two passes. Regrouping is repeated for objects that had no mapping or no table in the last
+/// pass.
 const REGROUP_PAUSE_MIN: Duration = Duration::from_mins(1);
-/// and at least so many times as long as the last pass took.
+/// The pause is also at least this many times as long as the last pass took.
 const REGROUP_PAUSE_FACTOR: u32 = 100;
 
 /// One shard's state.
@@ -62,7 +63,7 @@ pub(crate) fn share_of(shard: &Shard, mapping: &Mapping) -> ShareId {
     rules.share_of(name, shard.home.judge.borrow().table_of(name))
 }
 
-/// Takes over the node's rules, if they have changed.
+/// Adopts the node's rules, if they have changed.
 pub(super) fn update_rules(shard: &Shard) {
     let local = &shard.sources.shares;
     let Some(node) = local.node.get() else { return };

@@ -18,9 +18,9 @@ use crate::object::mapping::{Mapping, StoreClass};
 use crate::owner::{fill, protect};
 use crate::shard::Shard;
 
-/// Mappings that a home looks at in one step.
+/// The mappings that a home examines in one step.
 const STEP_MAPPINGS: usize = 256;
-/// Blocks that an owner looks up in one step, about.
+/// The approximate number of blocks that an owner looks up in one step.
 const STEP_BLOCKS: u32 = 2048;
 const STEP_PAUSE: Duration = Duration::from_millis(1);
 /// A device that hangs must not keep the memory and the other devices from following the rules.
@@ -39,7 +39,7 @@ struct Order {
     change: Change,
 }
 
-/// Returns whether all shards have their blocks and mappings back from the devices.
+/// Waits for all shards to recover their blocks and mappings from the devices. Returns false on a timeout.
 pub(super) async fn wait_for_devices(shard: &Shard) -> bool {
     let recovered = async {
         for class in [StoreClass::Metadata, StoreClass::Data] {
@@ -68,7 +68,8 @@ pub(super) async fn all(shard: &Shard, have_changed: bool) -> bool {
     }
 }
 
-/// Leaves the pinned blocks of an object to the policies. On the device, all its blocks start again as unread.
+/// Returns the pinned blocks of an object to the eviction policies. On the device, all its blocks start again as
+/// unread.
 pub(crate) async fn unpin(shard: &Shard, name: Arc<ObjectName>) {
     if let Some(mapping) = residency::peek(shard, name).await {
         send(shard, vec![(mapping, Change::Unpin)]).await;
@@ -103,7 +104,7 @@ async fn send_step(shard: &Shard, orders: Arc<[Order]>) -> Option<()> {
 }
 
 fn apply(shard: &Rc<Shard>, orders: &[Order]) {
-    // Or the owner's next fill could move a block back by rules that are older than the home's.
+    // Otherwise the owner's next fill could move a block back, by rules that are older than the home's.
     local::update_rules(shard);
     let geometry = &shard.geometry;
     for Order { mapping, blocks, change } in orders {

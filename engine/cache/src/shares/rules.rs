@@ -22,7 +22,7 @@ pub(super) struct Sources {
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Rules {
     rules: Vec<Rule>,
-    /// By `bucket/path/`, the position of a rule.
+    /// The index of a rule, by `bucket/path/`.
     folders: HashMap<String, usize>,
     /// Whether a rule may name tables that are not known yet.
     pub(super) lacks_tables: bool,

@@ -1,7 +1,7 @@
-//! The audit file: who was refused, and who changed what is not an object. A shard hands a record to
-//! a bounded queue and goes on; one thread writes. A record that finds the queue full, or the file
-//! unwritable, is lost and counted: no request waits for the file.
-//! What a record tells is `record`; which requests leave one, `note`; the file itself, `writer`.
+//! The audit log: denied requests, and changes to anything other than objects. A shard pushes a record into a bounded
+//! queue, and one thread writes the file. No request waits for the file: if the queue is full or the file is
+//! unwritable, the record is dropped and counted. `record` defines a line, `writer` writes the file, and `s3::audit`
+//! selects the requests.
 
 mod record;
 mod writer;
@@ -18,12 +18,12 @@ use nilas_base::Clock;
 pub use record::{Outcome, Record};
 use writer::Writer;
 
-/// Records that wait to be written; the next one is lost.
+/// The capacity of the queue. Further records are dropped.
 pub const RECORDS_WAITING_MAX: usize = 1024;
-/// How long the end waits for records to be written.
+/// How long shutdown waits for queued records to be written.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// Where records go; clones lead to the same file. The default one leads nowhere.
+/// A handle to the audit log; clones write to the same file. The default handle discards records.
 #[derive(Clone, Debug, Default)]
 pub struct AuditLog(Option<Arc<Shared>>);
 
@@ -34,42 +34,41 @@ struct Shared {
     tally: Arc<Tally>,
 }
 
-/// What the writer is sent.
+/// A message to the writer thread.
 #[derive(Debug)]
 enum Message {
     Record(Box<Record>),
-    /// The file is wanted no more.
+    /// Stops the writer.
     End,
 }
 
-/// What became of the records.
+/// Counts of records, by outcome.
 #[derive(Debug, Default)]
 struct Tally {
     written: AtomicU64,
-    /// Those that found the queue full.
+    /// Records that found the queue full.
     dropped: AtomicU64,
-    /// Those that could not be written.
+    /// Records that could not be written.
     failed: AtomicU64,
-    /// No more are to come.
+    /// Set when shutdown has started.
     is_ending: AtomicBool,
 }
 
-/// What became of the records so far.
+/// Cumulative counts of records, by outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuditCounts {
-    /// Written.
     pub written: u64,
-    /// Lost, as too many waited.
+    /// Lost because the queue was full.
     pub dropped: u64,
-    /// Lost, as the file could not be written.
+    /// Lost because the file could not be written.
     pub failed: u64,
 }
 
-/// The thread that writes. What waits is written when it is dropped.
+/// The writer thread. Dropping it flushes the queued records.
 #[derive(Debug)]
 pub struct AuditThread {
     log: AuditLog,
-    /// Shut when the thread has ended.
+    /// Disconnected when the thread has ended.
     ended: Mutex<Receiver<()>>,
 }
 
@@ -88,7 +87,6 @@ impl AuditThread {
         Ok(AuditThread { log: AuditLog(Some(Arc::new(shared))), ended: Mutex::new(ended) })
     }
 
-    /// Where records go.
     pub fn log(&self) -> &AuditLog {
         &self.log
     }
@@ -98,21 +96,21 @@ impl Drop for AuditThread {
     fn drop(&mut self) {
         let Some(shared) = &self.log.0 else { return };
         shared.tally.is_ending.store(true, Ordering::SeqCst);
-        // Where the queue is full the thread is awake, and sees the flag.
+        // If the queue is full, the thread is awake and sees the flag.
         let _ = shared.records.try_send(Message::End);
-        // A disk that hangs is not waited for.
+        // The timeout keeps a hung disk from blocking shutdown.
         let ended = self.ended.get_mut().expect("nobody else takes it");
         let _ = ended.recv_timeout(CLOSE_TIME_MAX);
     }
 }
 
 impl AuditLog {
-    /// Whether there is a file.
+    /// Whether an audit file is configured.
     pub fn is_on(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Hands a record over, or loses it; never waits.
+    /// Queues a record, or drops and counts it; never waits.
     pub fn write(&self, record: Record) {
         let Some(shared) = &self.0 else { return };
         let record = Box::new(record.at(shared.clock.wall()));
@@ -121,7 +119,7 @@ impl AuditLog {
         }
     }
 
-    /// What became of the records; `None` where there is no file.
+    /// The counts of records; `None` if no audit file is configured.
     pub fn counts(&self) -> Option<AuditCounts> {
         let tally = &self.0.as_ref()?.tally;
         Some(AuditCounts {

@@ -1,6 +1,6 @@
-//! Clients' reads on their way to the heat ledger. All that a GET does for heat is one push into its shard's bounded
-//! queue: no allocation, no lock, no lookup. A sample that finds the queue full is dropped and counted.
-//! Misses and fetches have a second queue, from which the hit ratio and balance of partitions and columns follow.
+//! Carries samples of clients' reads to the heat ledger. A GET only pushes one sample into its shard's bounded queue:
+//! no allocation, lock or lookup. If the queue is full, the sample is dropped and counted. Misses and fetches have a
+//! second queue, which yields the hit ratio and balance of partitions and columns.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,7 +28,7 @@ pub enum OriginUse {
 
 const _: () = assert!(size_of::<(usize, HeatSample)>() as u64 <= SAMPLE_BYTES);
 
-/// A queue for each shard, or none where no heat is kept; clones are the same.
+/// A queue for each shard, or none if heat is not tracked; clones share the queues.
 #[derive(Clone, Default)]
 pub struct HeatSamples(Arc<[Queue]>);
 
@@ -79,17 +79,16 @@ impl HeatSamples {
         queues.flat_map(|it| (0..it.len()).map_while(|_| it.pop()))
     }
 
-    /// Takes what waits now; what comes meanwhile stays, so that this ends.
+    /// Drains the samples that are queued now. Later samples stay queued, so that the iterator ends.
     pub fn drain(&self) -> impl Iterator<Item = HeatSample> {
         self.0.iter().flat_map(|it| (0..it.samples.len()).map_while(|_| it.samples.pop()))
     }
 
-    /// Whether none waits.
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(|queue| queue.samples.is_empty() && queue.origin_samples.is_empty())
     }
 
-    /// How many were dropped so far.
+    /// The number of samples dropped so far.
     pub fn dropped(&self) -> u64 {
         self.0.iter().map(|queue| queue.dropped.load(Ordering::Relaxed)).sum()
     }

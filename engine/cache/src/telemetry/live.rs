@@ -58,7 +58,7 @@ impl Live {
         self.recent().top.report(index, rows_max, now)
     }
 
-    /// Everything, with what the shards have queued.
+    /// Locks the recent data, after adding the records that the shards have queued.
     fn recent(&self) -> MutexGuard<'_, Recent> {
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         for record in self.slow.drain() {

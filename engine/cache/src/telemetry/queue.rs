@@ -1,4 +1,4 @@
-//! The way from the shards to one consumer: a preallocated queue for each shard, which the consumer polls.
+//! Carries records from the shards to one consumer: a preallocated queue for each shard, which the consumer polls.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -49,7 +49,7 @@ impl Queues {
         counter.fetch_add(count as u64, Relaxed);
     }
 
-    /// What became of the records so far.
+    /// Cumulative counts of records, by outcome.
     pub fn outcomes(&self) -> [(&'static str, u64); 3] {
         [
             ("delivered", self.0.delivered.load(Relaxed)),

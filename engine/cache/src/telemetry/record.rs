@@ -19,7 +19,7 @@ pub struct Record {
     pub(crate) first_byte: Option<Duration>,
     pub(crate) id: RequestId,
     pub(crate) peer: Option<Peer>,
-    /// Only a verified one: a rejected one may be a secret key in the wrong place.
+    /// Set only if verified, because a rejected access key may be a secret key in the wrong field.
     pub(crate) access_key: ArrayString<128>,
     pub(crate) operation: &'static str,
     pub(crate) method: ArrayString<8>,
@@ -90,12 +90,12 @@ impl Serialize for Record {
     }
 }
 
-/// An id that no other request of this node has.
+/// An ID that is unique among this node's requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestId(pub u64);
 
 impl RequestId {
-    /// As it is sent: sixteen hexadecimal digits.
+    /// The wire format: sixteen hexadecimal digits.
     pub fn digits(self) -> [u8; 16] {
         let mut digits = [0; 16];
         for (place, digit) in digits.iter_mut().rev().enumerate() {
@@ -104,7 +104,7 @@ impl RequestId {
         digits
     }
 
-    /// The same, as text.
+    /// The digits as a string.
     pub fn text(self) -> String {
         String::from_utf8_lossy(&self.digits()).into_owned()
     }

@@ -1,6 +1,6 @@
-//! Clients' reads of Parquet files, on their way to the tasks that follow scans. Each task has one partition of the
-//! tables and folders, with a ring for each shard. A hit only overwrites the oldest entry of a ring: it allocates
-//! nothing and wakes nobody. A miss also wakes the task.
+//! Carries clients' reads of Parquet files to the tasks that follow scans. Each task has one partition of the tables
+//! and folders, with a ring for each shard. A hit only overwrites the oldest entry of a ring: it allocates nothing and
+//! wakes no task. A miss also wakes the task.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::prefetch::history::ReaderHistory;
 
 /// Entries of one shard's ring. Losing some only delays prefetch.
 const EVENTS_MAX: usize = 256;
-/// There is one partition for so many shards, up to a limit.
+/// There is one partition per this many shards, up to a limit.
 const SHARDS_PER_PARTITION: u16 = 8;
 const PARTITIONS_MAX: u16 = 8;
 
@@ -31,7 +31,7 @@ pub struct ScanEvent {
     pub range: ByteRange,
     /// Whether it is a fill from outside this node.
     pub is_miss: bool,
-    /// Whether a peer asked, which rounds its client's range out to whole sectors.
+    /// Whether the request came from a peer, which rounds its client's range out to whole sectors.
     pub is_rounded: bool,
     /// When it began.
     pub at: Monotonic,

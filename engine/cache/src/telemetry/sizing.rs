@@ -22,7 +22,7 @@ const QUEUED_ACCESSES_MAX: usize = 32 << 10;
 const BUSY_INTERVAL: Duration = Duration::from_millis(50);
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 const DAY: Duration = Duration::from_hours(24);
-/// A report covers the current day of the node's run, and so many before it.
+/// A report covers the current day of the node's run, and this many days before it.
 const PAST_DAYS_MAX: usize = 7;
 
 /// The estimate of one node.
@@ -31,7 +31,7 @@ pub(crate) struct SizeEstimator {
     /// The setting that `shape` follows from: the data budget of the devices, or else of the memory.
     size_bytes: u64,
     queue: ArrayQueue<Access>,
-    /// The simulation's, for the shards.
+    /// The simulation's sampling threshold, copied here for the shards.
     hash_max: AtomicU64,
     dropped_accesses: AtomicU64,
     /// The data that clients have read, from all blocks, by shard.

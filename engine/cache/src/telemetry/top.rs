@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::record::Record;
 
-/// What rates are averaged over.
+/// The period over which rates are averaged.
 const WINDOW_MS: u64 = 10_000;
 /// Samples of all shards in the window; with more it gets shorter.
 const SAMPLES_MAX: usize = 8192;
@@ -53,7 +53,7 @@ impl Stride {
         Some(weight as f64)
     }
 
-    /// Begins a second that is expected to be like the last.
+    /// Starts a new second, and assumes that it has the request rate of the last.
     pub(crate) fn restart(&self, rng: &mut Rng) {
         if let Some(mean) = self.requests.take().checked_div(self.samples_per_second) {
             self.mean.set(mean + 1);

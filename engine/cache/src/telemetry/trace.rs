@@ -1,6 +1,6 @@
-//! What clients read, for whoever records it; nothing is noted for anybody else. A shard hands a read to a bounded
-//! queue and goes on, and one that finds it full is lost and counted: no read waits. Names stay here: an object is a
-//! number, and another one as soon as it has another version.
+//! Records a trace of clients' reads, only while a recorder is active. A shard pushes each read into a bounded queue
+//! and never waits: if the queue is full, the read is dropped and counted. A trace contains no names. An object is
+//! identified by a number, which changes with its version.
 
 use std::fmt::Write;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,11 +12,11 @@ use nilas_base::{ByteRange, Clock, Monotonic};
 
 use crate::object::mapping::Mapping;
 
-/// The first line of what is recorded; then a line a read.
+/// The header line of a trace. Each further line is one read.
 pub const COLUMNS: &str = "object,length,start,end";
-/// Reads that wait to be fetched; the next one is lost.
+/// The capacity of the queue. Further reads are dropped.
 pub const READS_WAITING_MAX: usize = 64 << 10;
-/// A recording ends when nobody has fetched of it for so long.
+/// A recording ends when its recorder has not fetched for this long.
 pub const UNFETCHED_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// One read.
@@ -27,44 +27,44 @@ struct TracedRead {
     range: ByteRange,
 }
 
-/// Where reads go; clones lead to the same place.
+/// A handle to the trace queue; clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Tracer(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
     is_on: AtomicBool,
-    /// Made when the first recording begins.
+    /// Allocated when the first recording begins.
     reads: OnceLock<ArrayQueue<TracedRead>>,
     lost: AtomicU64,
     recording: Mutex<Option<Recording>>,
 }
 
-/// The recording under way.
+/// The active recording.
 #[derive(Clone, Copy, Debug)]
 struct Recording {
     recorder: u64,
     fetched: Monotonic,
 }
 
-/// What was fetched.
+/// The result of [`Tracer::fetch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetched {
-    /// The reads since the last time, a line each.
+    /// The reads since the last fetch, one per line.
     pub lines: String,
-    /// How many more there were.
+    /// The number of reads that were dropped since the last fetch.
     pub lost: u64,
 }
 
-/// Another one records.
+/// The error that another recording is active.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("another trace recording is in progress; stop it, wait ten seconds and try again")]
 pub struct Recorded;
 
 impl Tracer {
-    /// Notes a read of a version, where somebody records.
+    /// Records a read of a version, if a recording is active.
     pub fn note(&self, mapping: &Mapping, range: ByteRange) {
-        // A read that is noted too early or too late does no harm.
+        // A race with the start or end of a recording is harmless.
         if !self.0.is_on.load(Ordering::Relaxed) || range.is_empty() {
             return;
         }
@@ -80,10 +80,10 @@ impl Tracer {
         }
     }
 
-    /// The reads since `recorder` fetched last; its first call begins the recording.
+    /// Returns the reads since the last fetch of `recorder`. Its first call starts the recording.
     ///
     /// # Errors
-    /// While another one records.
+    /// If another recorder is active.
     pub fn fetch(&self, recorder: u64, clock: &Clock) -> Result<Fetched, Recorded> {
         let now = clock.now();
         let is_new = {
@@ -97,7 +97,7 @@ impl Tracer {
         };
         let reads = self.0.reads.get_or_init(|| ArrayQueue::new(READS_WAITING_MAX));
         if is_new {
-            // What is left of another recording is not of this one.
+            // Discards the remains of an earlier recording.
             while reads.pop().is_some() {}
             self.0.lost.store(0, Ordering::Relaxed);
             self.0.is_on.store(true, Ordering::Relaxed);
@@ -105,7 +105,7 @@ impl Tracer {
         Ok(Fetched { lines: self.lines(reads), lost: self.0.lost.swap(0, Ordering::Relaxed) })
     }
 
-    /// At most as many as fit at one time, so that a fetch ends.
+    /// Takes at most the queue's capacity, so that a fetch ends even under load.
     fn lines(&self, reads: &ArrayQueue<TracedRead>) -> String {
         let mut lines = String::new();
         for _ in 0..READS_WAITING_MAX {
@@ -115,7 +115,7 @@ impl Tracer {
         lines
     }
 
-    /// Ends a recording that nobody fetches of.
+    /// Ends a recording whose recorder has stopped fetching.
     pub fn look(&self, clock: &Clock) {
         let mut recording = self.0.recording.lock().unwrap_or_else(PoisonError::into_inner);
         if recording.is_some_and(|it| clock.now().since(it.fetched) >= UNFETCHED_TIME_MAX) {

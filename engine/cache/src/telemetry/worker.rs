@@ -43,7 +43,7 @@ impl Drop for Worker {
     }
 }
 
-/// For control threads and the admin port's, which share the shards' cores where there are no others.
+/// Lowers the priority of the calling control or admin thread, which shares the shards' cores if there are no others.
 pub fn give_way_to_shards() {
     if let Err(error) = give_way() {
         tracing::debug!(%error, "cannot lower the scheduling priority of a control thread");

@@ -11,7 +11,7 @@ pub(crate) fn allows_caching(name: &str, value: &[u8]) -> bool {
     }
 }
 
-/// A key that every reader must send too; a body that is added to what is there; a rename.
+/// Whether a header supplies an encryption key that every reader must send too, appends to an object, or renames one.
 fn needs_more(name: &str) -> bool {
     const OWN_KEY: &str = "x-amz-server-side-encryption-customer-";
     name.get(..OWN_KEY.len()).is_some_and(|start| start.eq_ignore_ascii_case(OWN_KEY))
@@ -19,13 +19,13 @@ fn needs_more(name: &str) -> bool {
         || name.eq_ignore_ascii_case("x-amz-rename-source")
 }
 
-/// What is archived the origin does not show until it was restored.
+/// Whether a storage class is known to be readable immediately. An archived object must be restored first.
 fn is_at_hand(storage_class: &[u8]) -> bool {
     let classes = [&b"STANDARD"[..], b"REDUCED_REDUNDANCY", b"STANDARD_IA", b"ONEZONE_IA"];
     classes.contains(&storage_class)
 }
 
-/// Some origins undo an encoding for readers who do not ask for it.
+/// Whether an encoding only frames the body. Some origins decode other encodings for readers that do not accept them.
 fn is_framing(encoding: &[u8]) -> bool {
     nilas_net::hop::tokens(encoding).all(|token| token.eq_ignore_ascii_case(b"aws-chunked"))
 }

@@ -48,7 +48,7 @@ enum Request {
 pub(super) struct Member {
     shard: Rc<Shard>,
     peer: Option<Arc<Peer>>,
-    /// A peer that has failed once is not asked again.
+    /// A peer that has failed once gets no further requests.
     has_failed: Cell<bool>,
 }
 
@@ -57,8 +57,8 @@ impl Completion {
         NameRef { bucket: &self.bucket, key: &self.key }
     }
 
-    /// Has the key's owner assemble the object, or this node if the owner cannot. The write must be settled. Waits for
-    /// no other member.
+    /// Makes the key's owner assemble the object, or this node if the owner cannot. The write must be settled. Waits
+    /// for no other member.
     pub(crate) async fn submit(self, shard: &Rc<Shard>) {
         let owner = shard.cluster.as_deref().and_then(|local| local.remote_owner(self.name()));
         let request = Request::Assemble(Box::new(self));

@@ -20,15 +20,15 @@ use crate::owner::{disk, fill};
 use crate::shard::Shard;
 use crate::shares::local::share_of;
 
-/// One read of a store leases so many.
+/// The number of sectors that one read of a store leases.
 const SEGMENT_SECTORS: u64 = 4;
 /// Consecutive segments that move to the same shard.
 const STRIPE_SEGMENTS: u32 = 4;
-/// One upload stages at most one part in so many of the node's memory for data. More would evict its own start.
+/// One upload stages at most 1/N of the node's memory for data. More would evict its own start.
 const UPLOAD_DIVISOR: u64 = 2;
-/// Open segments hold at most one part in so many of a store, since their clients may stall.
+/// Open segments hold at most 1/N of a store, since their clients may stall.
 const OPEN_DIVISOR: u64 = 8;
-/// Segments move only while less than one part in so many of a store's leases is in use.
+/// Segments move only while at most 1/N of a store's leases is in use.
 const LEASES_DIVISOR: u64 = 4;
 /// Where staged bytes are. They join a share when they become blocks of an object.
 const STAGED: (StoreClass, ShareId) = (StoreClass::Data, ShareId::NONE);

@@ -1,4 +1,4 @@
-//! When a layout counts as missing, and whose word is taken.
+//! Tests when a layout counts as missing, and which peers are trusted.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Limits the harm that one node's wrong verdicts can do.
+//! Limits the harm that one node's false failure reports can do.
 //!
 //! In SWIM, a report that a member is dead is final. But a node that is cut off, or that nobody can dial, gets no
 //! response to its probes and declares healthy members dead. Its reports reach the others if it can still send, or as
@@ -7,7 +7,8 @@
 //! - A report of a death is accepted only for a member that this node has suspected for a while, and that has thus had
 //!   its chance to respond. Any other report counts as a suspicion. A real death is preceded by five seconds of gossip
 //!   about the suspicion, so it spreads as quickly as without the rule.
-//! - A node that hears nobody, or suspects most members, doubts itself. It then reports no deaths and takes no logs.
+//! - A node that receives no gossip, or suspects most members, assumes that it may be isolated. It then reports no
+//!   deaths and takes over no logs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,7 +41,7 @@ struct Suspicion {
 }
 
 impl Suspicions {
-    /// Takes in the current records of the other live members.
+    /// Updates the suspicions from the current records of the other live members.
     pub(super) fn follow<'a>(&mut self, live: impl Iterator<Item = &'a Record>, now: Monotonic) {
         let mut earlier = std::mem::take(&mut self.by_name);
         let mut unsuspected = 1;
@@ -60,7 +61,7 @@ impl Suspicions {
         self.is_outnumbered = suspects > unsuspected || (self.is_outnumbered && suspects > 0);
     }
 
-    /// Whether a report would end the live member `known` before that has had time to respond.
+    /// Whether a report would declare the live member `known` dead before it has had time to respond.
     pub(super) fn is_premature(&self, report: &Record, known: &Record, now: Monotonic) -> bool {
         let (Identity(reported), Identity(member)) = (report.id(), known.id());
         let is_fatal = report.state() == State::Down

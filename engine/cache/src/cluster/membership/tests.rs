@@ -1,5 +1,4 @@
-//! What one node makes of the deaths that another reports.
-//! The simulator covers whole clusters.
+//! Tests how a node handles the deaths that another node reports. The simulator covers whole clusters.
 
 use proptest::{prop_assert_eq, proptest, sample};
 

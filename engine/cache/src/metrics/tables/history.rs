@@ -19,14 +19,14 @@ pub(super) struct History {
     marks: BTreeMap<usize, Marks>,
 }
 
-/// A slot's counts at some moments.
+/// Snapshots of a slot's counts.
 #[derive(Clone, Copy, Default)]
 struct Marks {
     /// When it was last freed.
     freed: Reads,
     /// At the start of each hour, from the current one backwards; or when it was freed, if that is later.
     hours: [Reads; HOURS + 1],
-    /// How long its table has had it.
+    /// The seconds for which the current table has had the slot.
     ticks: u64,
 }
 

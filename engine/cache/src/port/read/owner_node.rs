@@ -1,5 +1,5 @@
-//! Data that jobs bring into the cache belongs on its owner node, which is therefore asked to load it, and asked what
-//! it holds. Metadata is read on every node. A result of `None` means that this node does the work itself.
+//! Forwards loads and residency queries to a key's owner node, because data that jobs bring into the cache belongs
+//! there. Metadata is read on every node. A result of `None` means that this node does the work itself.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -55,7 +55,7 @@ pub(super) async fn load(shard: &Rc<Shard>, what: &ReadRequest, uses: u8) -> Opt
     }
 }
 
-/// Has the owners for the other zones load a range from the origin. Returns the bytes that they fetched.
+/// Makes the owners in the other zones load a range from the origin. Returns the bytes that they fetched.
 pub(super) async fn load_in_other_zones(
     shard: &Rc<Shard>,
     name: NameRef<'_>,
@@ -73,7 +73,7 @@ pub(super) async fn load_in_other_zones(
         match reply.await.map(|reply| reply.response) {
             Some(Response::Loaded { read_bytes, waited: true, .. }) => origin_bytes += read_bytes,
             Some(Response::Loaded { .. }) => {}
-            // A miss means that the two disagree about the owner, which passes.
+            // A miss means that the two nodes disagree about the owner, which is temporary.
             Some(Response::Busy | Response::Miss) => failure = Some(ReadError::Busy),
             _ => {
                 failure = Some(ReadError::Unavailable(format!(

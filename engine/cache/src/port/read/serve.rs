@@ -1,5 +1,5 @@
-//! Runs one shard's part of the node's own reads. Data and metadata have separate limits,
-//! so a manifest never waits behind the pieces of a warming job.
+//! Runs one shard's part of the internal reads. Data and metadata have separate limits, so a manifest never waits
+//! behind the pieces of a warming job.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,14 +13,15 @@ use crate::object::mapping::StoreClass;
 use crate::owner::disk;
 use crate::shard::Shard;
 
-/// Reads of data that a shard runs at once, and as many other orders. Together they fit the background lane.
+/// The data reads that a shard runs concurrently, and also the limit on its other requests. Together they fit the
+/// background lane.
 const RUNNING_MAX: u32 = 16;
-/// The part of the data store that those reads may be filling: half of what read-ahead may.
+/// Those reads may be filling at most 1/N of the data store, which is half of the limit for read-ahead.
 const DATA_DIVISOR: u64 = 8;
-/// How long the first reads wait for the cache device, before they ask the origin instead.
+/// How long the first reads wait for the cache device, before they fall back to the origin.
 const RECOVERY_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// What the first reads wait for. One shard finds out for all.
+/// The startup conditions that the first reads wait for. One shard checks them for all shards.
 #[derive(Debug, Default)]
 pub(super) struct Startup {
     metadata: OnceCell<()>,
@@ -31,12 +32,12 @@ struct Server {
     shard: Rc<Shard>,
     startup: Arc<Startup>,
     data_turns: Semaphore,
-    /// A read of data takes one turn for each so many bytes.
+    /// A data read takes one permit per this many bytes.
     turn_bytes: u64,
     other_turns: Semaphore,
 }
 
-/// Carries out the orders of a queue until its port is dropped.
+/// Serves the requests of a queue until its port is dropped.
 pub async fn serve(shard: Rc<Shard>, queue: ReadQueue) {
     let ReadQueue { mut orders, startup } = queue;
     // An object that is opened before the journal is read gets a new version, which orphans all its blocks on the

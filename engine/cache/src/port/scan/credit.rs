@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 const EARNING_DIVISOR: u64 = 4;
-/// The balance is at most one part in so many of the memory for data.
+/// The balance is at most 1/N of the memory for data.
 const MEMORY_DIVISOR: u64 = 8;
 const BALANCE_BYTES_MAX: u64 = 256 << 20;
 
@@ -21,14 +21,14 @@ pub struct Credit {
 }
 
 impl Credit {
-    /// An empty account for a node with so much memory for data.
+    /// An empty account for a node with `data_bytes` of memory for data.
     pub fn new(data_bytes: u64) -> Credit {
         let unread_bytes_max = data_bytes / MEMORY_DIVISOR;
         let balance_max = unread_bytes_max.min(BALANCE_BYTES_MAX);
         Credit { balance_max, unread_bytes_max, ..Credit::default() }
     }
 
-    /// Counts bytes from the origin that a client has asked for.
+    /// Credits the account for bytes that a client needed from the origin.
     pub fn earn(&self, needed_bytes: u64) {
         self.add(needed_bytes / EARNING_DIVISOR);
     }
@@ -54,7 +54,6 @@ impl Credit {
         self.balance.store(0, Relaxed);
     }
 
-    /// What may be spent now.
     pub fn balance_bytes(&self) -> u64 {
         self.balance.load(Relaxed)
     }
@@ -64,12 +63,12 @@ impl Credit {
         self.unread_bytes_max
     }
 
-    /// All that has been prefetched.
+    /// The total of prefetched bytes.
     pub fn spent_bytes(&self) -> u64 {
         self.spent.load(Relaxed)
     }
 
-    /// The part of it that clients have read.
+    /// The prefetched bytes that clients have read.
     pub fn refunded_bytes(&self) -> u64 {
         self.refunded.load(Relaxed)
     }

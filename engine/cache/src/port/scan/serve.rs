@@ -1,5 +1,5 @@
-//! Carries out the orders of a [`super::ScanPort`] on a shard, through the same mappings and fills as clients' reads.
-//! Each order has its own task, because it waits for other shards. The origin's scheduler queues what does not fit.
+//! Serves the requests of a [`super::ScanPort`] on a shard, through the same mappings and fills as clients' reads. Each
+//! request has its own task, because it waits for other shards. The origin's scheduler queues what does not fit.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -23,10 +23,10 @@ use crate::telemetry::scan_feed::is_parquet;
 use crate::{join, prefetch};
 
 const LISTED_KEYS_MAX: usize = 100;
-/// About the size of such a listing.
+/// The approximate size of a listing of `LISTED_KEYS_MAX` keys.
 const LISTING_COST_BYTES: u64 = 32 << 10;
 
-/// Serves orders until the port is dropped.
+/// Serves requests until the port is dropped.
 pub async fn serve(shard: Rc<Shard>, queue: ScanQueue) {
     let ScanQueue { orders, credit } = queue;
     join::all(orders.into_iter().map(|orders| serve_share(&shard, &credit, orders))).await;
@@ -111,7 +111,7 @@ impl Job {
             range: RangeForm::Single(SingleRange::Last { length }),
             checksums: false,
             tail_start: None,
-            // An own read would mark the mapping as confirmed by a catalog.
+            // An internal read would mark the mapping as confirmed by a catalog.
             is_own: false,
             requester: Requester::Local,
         };
@@ -141,7 +141,7 @@ impl Job {
         Ok(keys.filter(|key| is_parquet(key)).collect())
     }
 
-    /// Pays for the sectors of a range that are not in memory, on the device or on their way.
+    /// Pays for the sectors of a range that are not in memory, on the device or being fetched.
     async fn pay_for_missing(
         &self,
         mapping: &Arc<Mapping>,

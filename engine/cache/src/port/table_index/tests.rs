@@ -1,5 +1,5 @@
-//! Which objects lie under the roots of tables. What shards do when they hear of an index is shown with
-//! whole nodes, before a real catalog.
+//! Tests which objects are under the roots of tables. The shards' handling of an index is tested with whole nodes and a
+//! real catalog.
 
 use super::*;
 

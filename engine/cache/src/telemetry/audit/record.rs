@@ -1,33 +1,33 @@
-//! One line of the audit file. Its fields are all that is ever told: no header, no query, no body,
-//! no signature. What a client chose itself is cut, and escaped as JSON has it.
+//! One line of the audit file. Only these fields are logged: no header, query string, body or signature. Text that a
+//! client controls is truncated and JSON-escaped.
 
 use nilas_base::UnixMillis;
 use nilas_net::date::iso_date;
 use serde::Serialize;
 
-/// Bytes of a bucket's name or a method.
+/// The limit for a bucket name, a method or an origin's request ID.
 const NAME_BYTES_MAX: usize = 255;
-/// Bytes of a key: S3's longest.
+/// S3's maximum key length.
 const KEY_BYTES_MAX: usize = 1024;
-/// Bytes of an access key: one that is longer is nobody's.
+/// No valid access key is longer.
 const ACCESS_KEY_BYTES_MAX: usize = 128;
 
-/// What became of a request.
+/// The outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// It was not allowed.
+    /// The request was denied.
     Refused,
-    /// It was done.
+    /// The request succeeded.
     Done,
-    /// It was allowed, and not done.
+    /// The request was allowed, but failed.
     Failed,
-    /// No answer tells whether it was done.
+    /// No response shows whether the request took effect.
     Unknown,
 }
 
 impl Outcome {
-    /// What an answer of this status tells; zero stands for none.
+    /// The outcome that a status implies. Zero stands for no response.
     pub fn of(status: u16) -> Outcome {
         match status {
             401 | 403 => Outcome::Refused,
@@ -38,7 +38,7 @@ impl Outcome {
     }
 }
 
-/// A record; what it does not know is left empty.
+/// An audit record. Unknown fields are left empty.
 #[derive(Clone, Debug, Serialize)]
 pub struct Record {
     time: String,
@@ -59,7 +59,6 @@ pub struct Record {
 }
 
 impl Record {
-    /// A record of an operation.
     pub fn new(operation: &'static str, method: &str, outcome: Outcome) -> Record {
         Record {
             time: String::new(),
@@ -78,7 +77,7 @@ impl Record {
         }
     }
 
-    /// By which ids the node, and the origin, know it.
+    /// Sets the request IDs of the node and of the origin.
     #[must_use]
     pub fn ids(mut self, own: &str, of_origin: &str) -> Record {
         own.clone_into(&mut self.request_id);
@@ -86,7 +85,7 @@ impl Record {
         self
     }
 
-    /// Who asked.
+    /// Sets the client's address and access key.
     #[must_use]
     pub fn from(mut self, client: String, access_key: &str) -> Record {
         self.client = client;
@@ -94,7 +93,7 @@ impl Record {
         self
     }
 
-    /// What it was about.
+    /// Sets the bucket and the key.
     #[must_use]
     pub fn about(mut self, bucket: Option<&str>, key: Option<&str>) -> Record {
         self.bucket = cut(bucket.unwrap_or_default(), NAME_BYTES_MAX);
@@ -102,14 +101,14 @@ impl Record {
         self
     }
 
-    /// Which beginning of keys it was about.
+    /// Sets the key prefix.
     #[must_use]
     pub fn under(mut self, prefix: Option<&str>) -> Record {
         self.prefix = prefix.map(|prefix| cut(prefix, KEY_BYTES_MAX));
         self
     }
 
-    /// How it was answered.
+    /// Sets the response's status and error code.
     #[must_use]
     pub fn answered(mut self, status: u16, code: &'static str) -> Record {
         (self.status, self.code) = (status, code);
@@ -121,7 +120,7 @@ impl Record {
         self
     }
 
-    /// Appends it as a line.
+    /// Appends the record as a line of JSON.
     pub(super) fn write_line(&self, lines: &mut Vec<u8>) {
         serde_json::to_writer(&mut *lines, self).expect("texts and numbers are JSON");
         lines.push(b'\n');

@@ -1,6 +1,5 @@
-//! The audit file and its thread. Lines are appended, many at a time where many wait. The file is
-//! looked at now and then: one that was moved away or removed is opened anew under its name, so that
-//! whatever rotates logs may rotate this one.
+//! The thread that writes the audit file. It appends queued records in batches. It also checks the path periodically
+//! and reopens a file that was moved or removed, so that any log rotation tool works.
 
 use std::io;
 use std::path::Path;
@@ -14,12 +13,11 @@ use nilas_base::{Clock, Monotonic};
 use super::{Message, Tally};
 use crate::telemetry::log_file::LogFile;
 
-/// How often the file is looked at.
+/// How often the file is checked for rotation.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Records that are written at once.
+/// The maximum number of records in one write.
 const BATCH_RECORDS_MAX: usize = 256;
 
-/// The writing side.
 #[derive(Debug)]
 pub(super) struct Writer {
     file: LogFile,
@@ -35,7 +33,7 @@ impl Writer {
         Ok(Writer { file, clock, tally, looked, has_warned_of_drops: false })
     }
 
-    /// Writes until the end is told, or nobody is left to tell it.
+    /// Writes records until it is told to stop, or all senders are dropped.
     pub(super) fn run(mut self, queue: &Receiver<Message>) {
         let mut lines = Vec::new();
         loop {
@@ -47,7 +45,7 @@ impl Writer {
                 self.write(&lines, count);
                 lines.clear();
             }
-            // A full queue has no place for the word that it is the end.
+            // `Message::End` is lost if the queue is full, so the flag is checked too.
             let is_ending = count == 0 && self.tally.is_ending.load(Ordering::SeqCst);
             if is_last || is_ending {
                 return;
@@ -61,7 +59,7 @@ impl Writer {
         counter.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Opens the file anew where it is no longer the one under its name; tells what was lost.
+    /// Reopens the file if it was rotated, and warns once about dropped records.
     fn look(&mut self) {
         self.looked = self.clock.now();
         if self.tally.dropped.load(Ordering::Relaxed) > 0 && !self.has_warned_of_drops {
@@ -75,8 +73,8 @@ impl Writer {
     }
 }
 
-/// Waits for a record, and takes those that wait behind it; tells how many, and whether they are the
-/// last.
+/// Waits for a record, and appends it and those queued behind it to `lines`. Returns their number, and whether they are
+/// the last.
 fn gather(queue: &Receiver<Message>, lines: &mut Vec<u8>) -> (u64, bool) {
     let mut next = match queue.recv_timeout(LOOK_INTERVAL) {
         Ok(message) => Some(message),

@@ -23,7 +23,7 @@ use crate::shard::Shard;
 const RECENT_BLOCKS: usize = 1024;
 /// Repeated reads of a block that are pushed in a row. The default policy counts no further.
 const REPEATS_MAX: u8 = 3;
-/// Reads are recent until one part in so many of the smallest size has been pushed. No policy evicts a block so soon.
+/// Reads count as recent until 1/N of the smallest simulated size has been pushed. No policy evicts a block so soon.
 const RECENT_DIVISOR: u64 = 4;
 
 /// One shard's sampling state, which is empty while the estimate is off.
@@ -71,7 +71,7 @@ impl Shard {
 }
 
 impl BlockSampler {
-    /// Called once a second, because other shards' reads make this one's old too.
+    /// Called once a second, because other shards' reads also age this shard's recent reads.
     pub(crate) fn tick(&self) {
         self.0.get().into_iter().for_each(Sampling::begin_period);
     }
@@ -115,7 +115,7 @@ fn note_block(shard: &Shard, want: &BlockWant, range: ByteRange, kind: AccessKin
     }
 }
 
-/// What of a range is in the data store, if the estimate is on. Metadata has budgets of its own.
+/// The part of a range that belongs in the data store, if the estimate is on. Metadata has budgets of its own.
 #[inline]
 fn data_part<'a>(
     shard: &'a Shard,
@@ -183,7 +183,7 @@ impl Sampling {
         }
     }
 
-    /// Remembers a read. Returns true if it hits at every size, and teaches the policy nothing.
+    /// Records a read. Returns true if it hits at every size, and does not change the policy's state.
     #[inline]
     fn is_redundant(&self, hash: u64, pieces: u64) -> bool {
         let (slot, period) = (&self.recent[hash as usize % RECENT_BLOCKS], self.period.get());
