@@ -14,9 +14,9 @@ use crate::{dispatch, peer, report};
 
 /// Starts the tasks that run for the lifetime of a shard.
 pub fn start(shard: &Rc<Shard>, listener: Listener, pressure: Option<Pressure>) {
-    let answering = Rc::downgrade(shard);
+    let dispatching = Rc::downgrade(shard);
     shard.exchange.serve(move |delivered| {
-        if let Some(shard) = answering.upgrade() {
+        if let Some(shard) = dispatching.upgrade() {
             dispatch::serve(&shard, delivered);
         }
     });

@@ -335,8 +335,8 @@ impl Membership {
             self.view.entries.iter().any(|entry| entry.member.address == address)
         };
         let seeds = self.seeds.iter().filter(|(_, known)| {
-            !known.is_some_and(|(incarnation, answered_at)| {
-                self.view.has_incarnation(incarnation) && now.since(answered_at) < SEED_QUIET_TIME
+            !known.is_some_and(|(incarnation, responded_at)| {
+                self.view.has_incarnation(incarnation) && now.since(responded_at) < SEED_QUIET_TIME
             })
         });
         let seeds = seeds.map(|(address, _)| Contact { address: *address, name: None });

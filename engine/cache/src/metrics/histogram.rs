@@ -56,7 +56,7 @@ fn bucket_of(latency_ns: u64) -> usize {
 }
 
 /// The longest latency that bucket `index` holds, in microseconds.
-fn upper_border_us(index: usize) -> u64 {
+fn upper_bound_us(index: usize) -> u64 {
     if index < STEPS {
         return index as u64 + 1;
     }
@@ -102,7 +102,7 @@ impl HistogramSnapshot {
         for (index, count) in self.buckets.iter().enumerate() {
             seen += count;
             if seen >= rank {
-                return upper_border_us(index);
+                return upper_bound_us(index);
             }
         }
         0
@@ -111,7 +111,7 @@ impl HistogramSnapshot {
     /// The non-empty buckets, as `(upper bound in µs, count)`.
     pub fn buckets(&self) -> Vec<(u64, u64)> {
         let buckets = self.buckets.iter().enumerate().filter(|(_, count)| **count > 0);
-        buckets.map(|(index, count)| (upper_border_us(index), *count)).collect()
+        buckets.map(|(index, count)| (upper_bound_us(index), *count)).collect()
     }
 
     /// Cumulative counts at 1, 2, 4 … 2^26 µs, as `(bound in µs, latencies not above it)`. Longer latencies appear only
@@ -121,9 +121,9 @@ impl HistogramSnapshot {
         let mut octaves = Vec::new();
         for (index, count) in self.buckets[..BUCKETS - STEPS].iter().enumerate() {
             seen += count;
-            let border_us = upper_border_us(index);
-            if border_us.is_power_of_two() {
-                octaves.push((border_us, seen));
+            let bound_us = upper_bound_us(index);
+            if bound_us.is_power_of_two() {
+                octaves.push((bound_us, seen));
             }
         }
         octaves
@@ -148,11 +148,11 @@ mod tests {
     }
 
     #[test]
-    fn borders_rise_without_a_gap() {
+    fn bucket_bounds_are_contiguous() {
         for index in 0..BUCKETS {
-            let border_ns = upper_border_us(index) * 1000;
-            assert_eq!(bucket_of(border_ns), index, "a border belongs to its bucket");
-            assert_eq!(bucket_of(border_ns + 1), (index + 1).min(BUCKETS - 1));
+            let bound_ns = upper_bound_us(index) * 1000;
+            assert_eq!(bucket_of(bound_ns), index, "a border belongs to its bucket");
+            assert_eq!(bucket_of(bound_ns + 1), (index + 1).min(BUCKETS - 1));
         }
     }
 
@@ -184,8 +184,8 @@ mod tests {
         #[test]
         fn octaves_count_exactly(latencies in prop::collection::vec(latency(), 0..200)) {
             let snapshot = counted(&latencies);
-            for (border_us, count) in snapshot.octaves() {
-                let exact = latencies.iter().filter(|&&ns| ns <= border_us * 1000).count();
+            for (bound_us, count) in snapshot.octaves() {
+                let exact = latencies.iter().filter(|&&ns| ns <= bound_us * 1000).count();
                 prop_assert_eq!(count, exact as u64);
             }
             prop_assert_eq!(snapshot.count(), latencies.len() as u64);

@@ -15,7 +15,7 @@ use crate::call::Call;
 use crate::shard::Shard;
 
 /// The interval between two load samples of a shard, and between two steps of background work under pressure.
-const BEAT: Duration = Duration::from_millis(100);
+const TICK: Duration = Duration::from_millis(100);
 /// How long pressure lasts after a shard saw it.
 const HOLD: Duration = Duration::from_millis(300);
 /// A shard that serves clients is busy if it is runnable for more than this fraction of the time. CPU time would not
@@ -24,7 +24,7 @@ const BUSY_SHARE: f64 = 0.5;
 /// A shard is also busy when this many client reads wait on it for the origin, the device or memory.
 const WAITING_READS_MAX: usize = 16;
 /// The data that background work may load under pressure, per shard and tick.
-const BEAT_BYTES_PER_SHARD: u64 = 2 * MIB;
+const TICK_BYTES_PER_SHARD: u64 = 2 * MIB;
 
 /// The node's pressure state; clones share it.
 #[derive(Clone)]
@@ -69,7 +69,7 @@ impl Pressure {
         let mut credit_bytes = self.0.credit_bytes.lock().await;
         if *credit_bytes < bytes {
             self.give_way().await;
-            *credit_bytes += BEAT_BYTES_PER_SHARD * self.0.shards.load(Ordering::Relaxed) as u64;
+            *credit_bytes += TICK_BYTES_PER_SHARD * self.0.shards.load(Ordering::Relaxed) as u64;
         }
         *credit_bytes = credit_bytes.saturating_sub(bytes);
     }
@@ -80,9 +80,9 @@ impl Pressure {
     }
 
     fn wait(&self) -> Option<Duration> {
-        let (now_ns, beat_ns) = (self.0.clock.now().0, BEAT.as_nanos() as u64);
+        let (now_ns, tick_ns) = (self.0.clock.now().0, TICK.as_nanos() as u64);
         let is_on = now_ns < self.0.until_ns.load(Ordering::Relaxed);
-        is_on.then(|| Duration::from_nanos(beat_ns - now_ns % beat_ns))
+        is_on.then(|| Duration::from_nanos(tick_ns - now_ns % tick_ns))
     }
 
     fn raise(&self) {
@@ -115,7 +115,7 @@ impl Pressure {
             self.update_load(load, new_load);
             load = new_load;
             before = now;
-            let pause = shard.reactor.sleep(BEAT);
+            let pause = shard.reactor.sleep(TICK);
             drop(shard);
             pause.await;
         }
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn background_work_waits_for_a_common_beat_and_only_under_pressure() {
+    fn background_work_waits_for_a_common_tick_and_only_under_pressure() {
         let clock = Clock::simulated(UnixMillis(0));
         let pressure = Pressure::new(clock.clone());
         assert_eq!(pressure.wait(), None);

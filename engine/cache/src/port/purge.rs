@@ -106,7 +106,7 @@ mod tests {
     use crate::object::purge_log::PurgeScope;
 
     #[tokio::test]
-    async fn a_full_queue_refuses_and_a_shut_one_says_why() {
+    async fn a_full_queue_reports_busy_and_a_closed_one_stopping() {
         let (port, queue) = PurgePort::pair();
         let what = || Purge { bucket: "lake".to_owned(), scope: PurgeScope::Bucket };
         let waiting: Vec<_> = (0..PURGES_WAITING_MAX)

@@ -108,12 +108,12 @@ pub enum ReadError {
     Stopping,
 }
 
-type Answer = Result<ReadResponse, ReadError>;
+type ReadResult = Result<ReadResponse, ReadError>;
 
 #[derive(Debug)]
 enum Order {
     /// A read, with its [`crate::call::BlockWant::uses`].
-    Read(ReadRequest, u8, oneshot::Sender<Answer>),
+    Read(ReadRequest, u8, oneshot::Sender<ReadResult>),
     LoadInOtherZones(Arc<ObjectName>, ByteRange, u8, oneshot::Sender<Result<u64, ReadError>>),
     Resident(Arc<ObjectName>, ByteRange, oneshot::Sender<Vec<ByteRange>>),
     ResidentByTier(Arc<ObjectName>, ByteRange, oneshot::Sender<ResidentRanges>),
@@ -183,14 +183,14 @@ impl ReadPort {
     }
 
     /// Reads a range. If the future is dropped, the read still completes and its data is cached.
-    pub async fn read(&self, what: ReadRequest) -> Answer {
+    pub async fn read(&self, what: ReadRequest) -> ReadResult {
         self.preload(what, 0).await
     }
 
     /// Like [`ReadPort::read`], for bytes that are known to be needed: nothing beyond their sectors is fetched, and
     /// both tiers protect them from eviction; see [`crate::call::BlockWant::uses`].
-    pub async fn preload(&self, what: ReadRequest, uses: u8) -> Answer {
-        self.ask(|reply| Order::Read(what, uses, reply)).await?
+    pub async fn preload(&self, what: ReadRequest, uses: u8) -> ReadResult {
+        self.send_request(|reply| Order::Read(what, uses, reply)).await?
     }
 
     /// Preloads a range in the cluster's other zones, and returns the bytes that they fetched from the origin.
@@ -201,7 +201,7 @@ impl ReadPort {
         uses: u8,
     ) -> Result<u64, ReadError> {
         let name = NameRef { bucket, key }.to_name();
-        self.ask(|reply| Order::LoadInOtherZones(name, range, uses, reply)).await?
+        self.send_request(|reply| Order::LoadInOtherZones(name, range, uses, reply)).await?
     }
 
     /// The parts of a range of an object that the node holds.
@@ -210,7 +210,8 @@ impl ReadPort {
         (bucket, key): (&str, &str),
         range: ByteRange,
     ) -> Result<Vec<ByteRange>, ReadError> {
-        self.ask(|reply| Order::Resident(NameRef { bucket, key }.to_name(), range, reply)).await
+        self.send_request(|reply| Order::Resident(NameRef { bucket, key }.to_name(), range, reply))
+            .await
     }
 
     /// Like [`ReadPort::resident`], by tier.
@@ -220,7 +221,7 @@ impl ReadPort {
         range: ByteRange,
     ) -> Result<ResidentRanges, ReadError> {
         let name = NameRef { bucket, key }.to_name();
-        self.ask(|reply| Order::ResidentByTier(name, range, reply)).await
+        self.send_request(|reply| Order::ResidentByTier(name, range, reply)).await
     }
 
     /// Whether this node, and not another member, holds all of a range of an object.
@@ -229,34 +230,35 @@ impl ReadPort {
         (bucket, key): (&str, &str),
         range: RangeForm,
     ) -> Result<bool, ReadError> {
-        self.ask(|reply| Order::Holds(NameRef { bucket, key }.to_name(), range, reply)).await
+        self.send_request(|reply| Order::Holds(NameRef { bucket, key }.to_name(), range, reply))
+            .await
     }
 
     /// A count that grows whenever a tier evicts table metadata or a mapping.
     pub async fn metadata_evictions(&self) -> Result<u64, ReadError> {
         let mut count = 0;
         for shard in 0..self.queues.len() {
-            count += self.ask(|reply| Order::MetadataEvictions(shard, reply)).await?;
+            count += self.send_request(|reply| Order::MetadataEvictions(shard, reply)).await?;
         }
         Ok(count)
     }
 
     /// Makes an object's bytes the first to be evicted, unless they are read again.
     pub async fn demote(&self, (bucket, key): (&str, &str)) -> Result<(), ReadError> {
-        self.ask(|reply| Order::Demote(NameRef { bucket, key }.to_name(), reply)).await
+        self.send_request(|reply| Order::Demote(NameRef { bucket, key }.to_name(), reply)).await
     }
 
     /// Unpins an object's bytes on this node.
     pub async fn unpin(&self, (bucket, key): (&str, &str)) -> Result<(), ReadError> {
-        self.ask(|reply| Order::Unpin(NameRef { bucket, key }.to_name(), reply)).await
+        self.send_request(|reply| Order::Unpin(NameRef { bucket, key }.to_name(), reply)).await
     }
 
     /// Drops an object's mapping. Its blocks are found again if the origin still has that version.
     pub async fn forget(&self, (bucket, key): (&str, &str)) -> Result<(), ReadError> {
-        self.ask(|reply| Order::Forget(NameRef { bucket, key }.to_name(), reply)).await
+        self.send_request(|reply| Order::Forget(NameRef { bucket, key }.to_name(), reply)).await
     }
 
-    async fn ask<T>(
+    async fn send_request<T>(
         &self,
         order: impl FnOnce(oneshot::Sender<T>) -> Order,
     ) -> Result<T, ReadError> {
@@ -272,7 +274,7 @@ impl ReadPort {
 }
 
 /// Runs one request. It takes effect even if the caller has stopped waiting.
-async fn carry_out(shard: &Rc<Shard>, order: Order) {
+async fn execute(shard: &Rc<Shard>, order: Order) {
     match order {
         Order::Read(what, uses, reply) => {
             let answer = match owner_node::load(shard, &what, uses).await {
@@ -334,7 +336,7 @@ pub(crate) async fn read(
     what: &ReadRequest,
     uses: u8,
     requester: Requester,
-) -> Answer {
+) -> ReadResult {
     let name = NameRef { bucket: &what.bucket, key: &what.key };
     // A preload does not pass its range to the home, which would fetch those bytes and more, as it does for a client.
     let body = uses == 0;
@@ -423,7 +425,7 @@ async fn read_found(
     what: &ReadRequest,
     Reader { signer, uses, requester, is_own }: Reader<'_>,
     mapping: Arc<Mapping>,
-) -> Option<Answer> {
+) -> Option<ReadResult> {
     let mut waited = false;
     let mut rest = match what.range.resolve(mapping.length) {
         Resolved::Whole => ByteRange::new(0, mapping.length),

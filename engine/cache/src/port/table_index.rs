@@ -25,11 +25,11 @@ use crate::shard::Shard;
 /// The capacity of the queue.
 const ANNOUNCEMENTS_WAITING_MAX: usize = 4;
 /// The mappings that a sweep examines in one step.
-const MAPPINGS_A_STEP: usize = 1024;
+const MAPPINGS_PER_STEP: usize = 1024;
 /// The pause between two steps of a sweep.
-const LOOK_PAUSE: Duration = Duration::from_millis(1);
+const SWEEP_PAUSE: Duration = Duration::from_millis(1);
 /// The retired keys that are handled in one step, which takes about as long as one read.
-const KEYS_A_STEP: usize = 256;
+const KEYS_PER_STEP: usize = 256;
 
 /// Buckets and keys.
 pub type Retired = Vec<(Box<str>, Box<str>)>;
@@ -70,7 +70,7 @@ impl TableIndexQueue {
     /// For tests that stand in for the shards: the next announcement and its acknowledgement.
     pub async fn next(&mut self) -> Option<(Announcement, oneshot::Sender<()>)> {
         match self.orders.recv().await? {
-            Order::Announce(announcement, heard) => Some((announcement, heard)),
+            Order::Announce(announcement, applied) => Some((announcement, applied)),
             other => panic!("expected an announcement, got {other:?}"),
         }
     }
@@ -85,7 +85,7 @@ impl TableIndexPort {
 
     /// Sends an update to every shard, and waits until each has applied it; false if the node is stopping.
     pub async fn announce(&self, announcement: Announcement) -> bool {
-        self.send(|heard| Order::Announce(announcement, heard)).await.is_some()
+        self.send(|applied| Order::Announce(announcement, applied)).await.is_some()
     }
 
     /// Makes the next read of each object revalidate at the origin, and waits until that is in force.
@@ -110,8 +110,8 @@ impl TableIndexPort {
 /// Applies announcements in order, until all ports are dropped.
 pub async fn serve(shard: Rc<Shard>, mut queue: TableIndexQueue) {
     while let Some(order) = queue.orders.recv().await {
-        let (announcement, heard) = match order {
-            Order::Announce(announcement, heard) => (announcement, heard),
+        let (announcement, applied) = match order {
+            Order::Announce(announcement, applied) => (announcement, applied),
             Order::Revalidate(names, done) => {
                 retire(&shard, names, true).await;
                 let _ = done.send(());
@@ -130,14 +130,14 @@ pub async fn serve(shard: Rc<Shard>, mut queue: TableIndexQueue) {
             shard.call_all(|| Call::Unlisted(Arc::clone(&vouchers.roots))).await;
         }
         // The announcement has taken effect even if the caller has stopped waiting.
-        let _ = heard.send(());
+        let _ = applied.send(());
     }
 }
 
 /// Sends the keys to their home shards in batches, grouped by bucket and home.
 async fn retire(shard: &Rc<Shard>, mut retired: Retired, even_listed: bool) {
     while !retired.is_empty() {
-        let some = retired.split_off(retired.len().saturating_sub(KEYS_A_STEP));
+        let some = retired.split_off(retired.len().saturating_sub(KEYS_PER_STEP));
         let mut homes: BTreeMap<(u16, Box<str>), Vec<Box<str>>> = BTreeMap::new();
         for (bucket, key) in some {
             let hash = shard.geometry.home_hash(NameRef { bucket: &bucket, key: &key });
@@ -161,7 +161,7 @@ pub fn serve_retire(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
         let names = keys.iter().map(|key| NameRef { bucket: &bucket, key });
         match even_listed {
             true => revalidate(&retiring, names).await,
-            false => forget_unvouched(&retiring, names).await,
+            false => forget_unlisted(&retiring, names).await,
         }
         delivered.reply();
     });
@@ -193,9 +193,9 @@ async fn revalidate<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>)
 }
 
 /// Drops the immutable mappings of those objects that no catalog lists.
-async fn forget_unvouched<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
-    let unvouched = names.filter(|name| !shard.home.judge.borrow().is_vouched(*name));
-    forget(shard, unvouched).await;
+async fn forget_unlisted<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
+    let unlisted = names.filter(|name| !shard.home.judge.borrow().is_vouched(*name));
+    forget(shard, unlisted).await;
 }
 
 /// Drops the immutable mappings of objects, in memory and in the journal.
@@ -224,14 +224,14 @@ async fn forget<'a>(shard: &Shard, names: impl Iterator<Item = NameRef<'a>>) {
 /// from it yet get a second sweep.
 pub fn serve_unlisted(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Unlisted(roots) = &*delivered else { return };
-    let (looking, roots) = (Rc::clone(shard), Arc::clone(roots));
+    let (sweeping, roots) = (Rc::clone(shard), Arc::clone(roots));
     shard.spawn(async move {
-        let recovering = looking.home.persist.as_ref().filter(|it| !it.is_taken_back());
-        sweep(&looking, &roots).await;
+        let recovering = sweeping.home.persist.as_ref().filter(|it| !it.is_taken_back());
+        sweep(&sweeping, &roots).await;
         delivered.reply();
         if let Some(persist) = recovering {
             persist.taken_back().await;
-            sweep(&looking, &roots).await;
+            sweep(&sweeping, &roots).await;
         }
     });
 }
@@ -239,22 +239,23 @@ pub fn serve_unlisted(shard: &Rc<Shard>, delivered: Delivered<Call>) {
 /// Examines all mappings, in steps.
 async fn sweep(shard: &Shard, roots: &TableRoots) {
     shard.home.mappings.borrow_mut().begin_walk(Walk::Unlisted);
-    while !look_on(shard, roots).await {
-        shard.reactor.sleep(LOOK_PAUSE).await;
+    while !sweep_step(shard, roots).await {
+        shard.reactor.sleep(SWEEP_PAUSE).await;
     }
 }
 
 /// Examines the next batch of mappings. Returns whether the sweep is complete.
-async fn look_on(shard: &Shard, roots: &TableRoots) -> bool {
+async fn sweep_step(shard: &Shard, roots: &TableRoots) -> bool {
     let mut names = Vec::new();
-    let is_over = shard.home.mappings.borrow_mut().walk(Walk::Unlisted, MAPPINGS_A_STEP, |entry| {
-        let name = &entry.mapping.name;
-        let is_theirs = entry.is_hearsay || roots.contains(name.as_ref().as_ref());
-        if entry.freshness == Freshness::Immutable && is_theirs {
-            names.push(Arc::clone(name));
-        }
-        true
-    });
-    forget_unvouched(shard, names.iter().map(|name| name.as_ref().as_ref())).await;
+    let is_over =
+        shard.home.mappings.borrow_mut().walk(Walk::Unlisted, MAPPINGS_PER_STEP, |entry| {
+            let name = &entry.mapping.name;
+            let is_theirs = entry.is_hearsay || roots.contains(name.as_ref().as_ref());
+            if entry.freshness == Freshness::Immutable && is_theirs {
+                names.push(Arc::clone(name));
+            }
+            true
+        });
+    forget_unlisted(shard, names.iter().map(|name| name.as_ref().as_ref())).await;
     is_over
 }

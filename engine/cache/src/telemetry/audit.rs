@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_written_at_the_end() {
+    fn queued_records_are_flushed_at_shutdown() {
         let (thread, _folder, path) = started();
         for _ in 0..100 {
             thread.log().write(Record::new("GetObject", "GET", Outcome::Refused));
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_made_is_told() {
+    fn start_fails_if_the_file_cannot_be_created() {
         let folder = tempfile::tempdir().expect("a folder");
         AuditThread::start(&folder.path().join("none/audit.log"), Clock::system())
             .expect_err("there is no such folder");

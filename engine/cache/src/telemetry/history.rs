@@ -29,15 +29,16 @@ pub(super) struct Reading {
 
 impl Reading {
     pub(super) fn take(metrics: &Metrics, clock: &Clock) -> Reading {
-        let answered = |status| Operation::ALL.iter().map(|it| metrics.requests(*it, status)).sum();
+        let responses =
+            |status| Operation::ALL.iter().map(|it| metrics.requests(*it, status)).sum();
         let mut latencies = HistogramSnapshot::default();
         let gets =
             metrics.shards().iter().flat_map(|it| &it.latencies[Operation::GetObject.index()]);
         gets.for_each(|histogram| histogram.add_to(&mut latencies));
         let counters = [
             metrics.all_requests(),
-            answered(StatusClass::ClientError),
-            answered(StatusClass::ServerError),
+            responses(StatusClass::ClientError),
+            responses(StatusClass::ServerError),
             metrics.sent_bytes(&[Tier::Data, Tier::Metadata, Tier::Disk, Tier::Peer]),
             metrics.sent_bytes(&[Tier::Origin]),
             metrics.total(|shard| shard.fills_begun.get()),

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_since_the_last_fetch_is_fetched_once() {
+    fn each_read_is_fetched_once() {
         let (tracer, clock) = (Tracer::default(), Clock::system());
         tracer.push(read(1));
         assert_eq!(tracer.fetch(7, &clock), Ok(Fetched { lines: String::new(), lost: 0 }));

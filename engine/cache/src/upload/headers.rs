@@ -3,16 +3,16 @@
 
 pub(crate) fn allows_caching(name: &str, value: &[u8]) -> bool {
     if name.eq_ignore_ascii_case("x-amz-storage-class") {
-        is_at_hand(value)
+        is_readable_immediately(value)
     } else if name.eq_ignore_ascii_case("content-encoding") {
         is_framing(value)
     } else {
-        !needs_more(name)
+        !is_special_write(name)
     }
 }
 
 /// Whether a header supplies an encryption key that every reader must send too, appends to an object, or renames one.
-fn needs_more(name: &str) -> bool {
+fn is_special_write(name: &str) -> bool {
     const OWN_KEY: &str = "x-amz-server-side-encryption-customer-";
     name.get(..OWN_KEY.len()).is_some_and(|start| start.eq_ignore_ascii_case(OWN_KEY))
         || name.eq_ignore_ascii_case("x-amz-write-offset-bytes")
@@ -20,7 +20,7 @@ fn needs_more(name: &str) -> bool {
 }
 
 /// Whether a storage class is known to be readable immediately. An archived object must be restored first.
-fn is_at_hand(storage_class: &[u8]) -> bool {
+fn is_readable_immediately(storage_class: &[u8]) -> bool {
     let classes = [&b"STANDARD"[..], b"REDUCED_REDUNDANCY", b"STANDARD_IA", b"ONEZONE_IA"];
     classes.contains(&storage_class)
 }
@@ -41,12 +41,12 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_to_an_archive_is_not_at_hand() {
-        assert!(is_at_hand(b"STANDARD") && is_at_hand(b"ONEZONE_IA"));
+    fn archive_classes_are_not_readable_immediately() {
+        assert!(is_readable_immediately(b"STANDARD") && is_readable_immediately(b"ONEZONE_IA"));
         for class in
             ["GLACIER", "DEEP_ARCHIVE", "GLACIER_IR", "INTELLIGENT_TIERING", "standard", ""]
         {
-            assert!(!is_at_hand(class.as_bytes()), "{class}");
+            assert!(!is_readable_immediately(class.as_bytes()), "{class}");
         }
     }
 }

@@ -23,7 +23,7 @@ fn only_a_policy_in_a_layout_that_the_node_does_not_use_is_missing() {
 }
 
 #[test]
-fn a_layout_stays_missing_until_a_live_member_knows_better() {
+fn a_layout_stays_missing_until_a_live_member_supersedes_it() {
     let before = [layout(1, Some(true))];
     for own in [None, Some(layout(2, Some(false)))] {
         for unaware in [&[][..], &[layout(1, None)], &[layout(2, Some(false))]] {
@@ -35,11 +35,11 @@ fn a_layout_stays_missing_until_a_live_member_knows_better() {
 }
 
 #[test]
-fn a_peer_without_the_layout_is_believed_only_if_there_is_no_policy() {
+fn a_peer_without_the_layout_is_trusted_only_if_there_is_no_policy() {
     let reports = [None, Some(layout(2, Some(false))), Some(layout(1, None))];
-    let believed = |own| reports.map(|it| Layouts { own, missing: None }.are_shared_by(it));
-    assert_eq!(believed(Some(layout(1, Some(true)))), [false, false, true]);
-    assert_eq!(believed(Some(layout(1, None))), [false, false, true]);
-    assert_eq!(believed(Some(layout(1, Some(false)))), [true; 3]);
-    assert_eq!(believed(None), [true; 3]);
+    let trusted = |own| reports.map(|it| Layouts { own, missing: None }.are_shared_by(it));
+    assert_eq!(trusted(Some(layout(1, Some(true)))), [false, false, true]);
+    assert_eq!(trusted(Some(layout(1, None))), [false, false, true]);
+    assert_eq!(trusted(Some(layout(1, Some(false)))), [true; 3]);
+    assert_eq!(trusted(None), [true; 3]);
 }

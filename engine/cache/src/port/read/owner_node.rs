@@ -10,7 +10,7 @@ use nilas_net::peer::{MemberState, Operation, Response};
 use nilas_net::range::{RangeForm, SingleRange};
 use nilas_origin::Signer;
 
-use super::{Answer, ReadError, ReadRequest, ReadResponse};
+use super::{ReadError, ReadRequest, ReadResponse, ReadResult};
 use crate::call::Requester;
 use crate::cluster::client::{self, Subject, range_of, span_of};
 use crate::cluster::placement::KeyHash;
@@ -39,14 +39,14 @@ pub(super) async fn wait_for_owners(shard: &Shard) {
     }
 }
 
-pub(super) async fn load(shard: &Rc<Shard>, what: &ReadRequest, uses: u8) -> Option<Answer> {
+pub(super) async fn load(shard: &Rc<Shard>, what: &ReadRequest, uses: u8) -> Option<ReadResult> {
     let RangeForm::Single(SingleRange::FromTo { first, last }) = what.range else { return None };
     if uses == 0 || what.gives_bytes || what.tail_start.is_some() {
         return None;
     }
     let span = span_of(ByteRange::new(first, last.checked_add(1)?));
     let name = NameRef { bucket: &what.bucket, key: &what.key };
-    match ask(shard, name, Operation::Load(span, uses)).await? {
+    match send_request(shard, name, Operation::Load(span, uses)).await? {
         Response::Loaded { read_bytes, object_bytes, waited } => {
             Some(Ok(ReadResponse { bytes: Bytes::new(), read_bytes, object_bytes, waited }))
         }
@@ -92,14 +92,18 @@ pub(super) async fn resident(
     range: ByteRange,
 ) -> Option<Vec<ByteRange>> {
     let Response::Resident(spans) =
-        ask(shard, name.as_ref(), Operation::Resident(span_of(range))).await?
+        send_request(shard, name.as_ref(), Operation::Resident(span_of(range))).await?
     else {
         return None;
     };
     spans.into_iter().map(|span| range_of(span, range.end)).collect()
 }
 
-async fn ask(shard: &Rc<Shard>, name: NameRef<'_>, operation: Operation) -> Option<Response> {
+async fn send_request(
+    shard: &Rc<Shard>,
+    name: NameRef<'_>,
+    operation: Operation,
+) -> Option<Response> {
     let Route::Owner(owner) = route(shard, name, Requester::Local) else { return None };
     (class_of(name.key) == StoreClass::Data).then_some(())?;
     let subject = Subject { name, signer: &Signer::Node, is_own: true };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::{OnceCell, Semaphore};
 
-use super::{INNER_READS_WAITING_MAX, Order, ReadQueue, carry_out, owner_node};
+use super::{INNER_READS_WAITING_MAX, Order, ReadQueue, execute, owner_node};
 use crate::call::Call;
 use crate::object::mapping::StoreClass;
 use crate::owner::disk;
@@ -31,10 +31,10 @@ pub(super) struct Startup {
 struct Server {
     shard: Rc<Shard>,
     startup: Arc<Startup>,
-    data_turns: Semaphore,
+    data_permits: Semaphore,
     /// A data read takes one permit per this many bytes.
-    turn_bytes: u64,
-    other_turns: Semaphore,
+    permit_bytes: u64,
+    other_permits: Semaphore,
 }
 
 /// Serves the requests of a queue until its port is dropped.
@@ -51,9 +51,9 @@ pub async fn serve(shard: Rc<Shard>, queue: ReadQueue) {
     let server = Rc::new(Server {
         shard: Rc::clone(&shard),
         startup,
-        data_turns: Semaphore::new(RUNNING_MAX as usize),
-        turn_bytes: (data_bytes / u64::from(RUNNING_MAX)).max(1),
-        other_turns: Semaphore::new(RUNNING_MAX as usize),
+        data_permits: Semaphore::new(RUNNING_MAX as usize),
+        permit_bytes: (data_bytes / u64::from(RUNNING_MAX)).max(1),
+        other_permits: Semaphore::new(RUNNING_MAX as usize),
     });
     let tasks = Arc::new(Semaphore::new(INNER_READS_WAITING_MAX));
     while let Some(order) = orders.recv().await {
@@ -68,23 +68,23 @@ pub async fn serve(shard: Rc<Shard>, queue: ReadQueue) {
 
 impl Server {
     async fn run(&self, order: Order) {
-        let turn = match &order {
+        let permit = match &order {
             Order::Read(what, 1.., _) => {
                 let recovered = || wait_for_device(&self.shard, StoreClass::Data);
                 self.startup.data.get_or_init(recovered).await;
                 // A read fills one block at a time.
                 let block_bytes = self.shard.geometry.block_bytes;
                 let bytes = what.slice().map_or(block_bytes, |slice| slice.len().min(block_bytes));
-                let turns = bytes.div_ceil(self.turn_bytes).clamp(1, RUNNING_MAX.into());
-                let turn = self.data_turns.acquire_many(turns as u32).await;
+                let permits = bytes.div_ceil(self.permit_bytes).clamp(1, RUNNING_MAX.into());
+                let permit = self.data_permits.acquire_many(permits as u32).await;
                 disk::wait_for_backlog(&self.shard).await;
-                turn
+                permit
             }
-            Order::LoadInOtherZones(..) => self.data_turns.acquire().await,
-            _ => self.other_turns.acquire().await,
+            Order::LoadInOtherZones(..) => self.data_permits.acquire().await,
+            _ => self.other_permits.acquire().await,
         };
-        let _turn = turn.expect("it is never closed");
-        carry_out(&self.shard, order).await;
+        let _permit = permit.expect("it is never closed");
+        execute(&self.shard, order).await;
     }
 }
 

@@ -8,7 +8,7 @@ fn roots(of: &[(&str, &str)]) -> TableRoots {
 }
 
 #[test]
-fn a_root_holds_what_lies_below_it_in_its_bucket() {
+fn a_root_contains_the_keys_under_it_in_its_bucket() {
     let roots = roots(&[("lake", "db/t/"), ("lake", "db/t/inner/"), ("pond", ""), ("lake", "a/")]);
     for (bucket, key, is_below) in [
         ("lake", "db/t/data/x", true),
@@ -28,7 +28,7 @@ fn a_root_holds_what_lies_below_it_in_its_bucket() {
 
 proptest::proptest! {
     #[test]
-    fn whether_it_is_below_is_what_a_look_at_each_root_says(
+    fn contains_matches_a_linear_search_of_the_roots(
         keys in proptest::collection::vec("[ab/]{0,4}", 1..8),
         key in "[ab/]{0,6}",
     ) {

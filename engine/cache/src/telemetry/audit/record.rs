@@ -67,7 +67,7 @@ impl Record {
             client: String::new(),
             access_key: String::new(),
             operation,
-            method: cut(method, NAME_BYTES_MAX),
+            method: truncate(method, NAME_BYTES_MAX),
             bucket: String::new(),
             key: String::new(),
             prefix: None,
@@ -81,7 +81,7 @@ impl Record {
     #[must_use]
     pub fn ids(mut self, own: &str, of_origin: &str) -> Record {
         own.clone_into(&mut self.request_id);
-        self.origin_request_id = cut(of_origin, NAME_BYTES_MAX);
+        self.origin_request_id = truncate(of_origin, NAME_BYTES_MAX);
         self
     }
 
@@ -89,22 +89,22 @@ impl Record {
     #[must_use]
     pub fn from(mut self, client: String, access_key: &str) -> Record {
         self.client = client;
-        self.access_key = cut(access_key, ACCESS_KEY_BYTES_MAX);
+        self.access_key = truncate(access_key, ACCESS_KEY_BYTES_MAX);
         self
     }
 
     /// Sets the bucket and the key.
     #[must_use]
     pub fn about(mut self, bucket: Option<&str>, key: Option<&str>) -> Record {
-        self.bucket = cut(bucket.unwrap_or_default(), NAME_BYTES_MAX);
-        self.key = cut(key.unwrap_or_default(), KEY_BYTES_MAX);
+        self.bucket = truncate(bucket.unwrap_or_default(), NAME_BYTES_MAX);
+        self.key = truncate(key.unwrap_or_default(), KEY_BYTES_MAX);
         self
     }
 
     /// Sets the key prefix.
     #[must_use]
     pub fn under(mut self, prefix: Option<&str>) -> Record {
-        self.prefix = prefix.map(|prefix| cut(prefix, KEY_BYTES_MAX));
+        self.prefix = prefix.map(|prefix| truncate(prefix, KEY_BYTES_MAX));
         self
     }
 
@@ -128,7 +128,7 @@ impl Record {
 }
 
 /// The first `bytes_max` bytes at most, in whole characters.
-fn cut(text: &str, bytes_max: usize) -> String {
+fn truncate(text: &str, bytes_max: usize) -> String {
     text[..text.floor_char_boundary(bytes_max)].to_owned()
 }
 
@@ -150,16 +150,16 @@ mod tests {
         let text = String::from_utf8(lines).expect("JSON is UTF-8");
         assert_eq!(text.matches('\n').count(), 1, "{text}");
         assert!(!text.contains('\u{1b}'), "{text}");
-        let told: serde_json::Value = serde_json::from_str(&text).expect("JSON");
-        assert_eq!(told["time"], "2023-11-14T22:13:20.123Z");
-        assert_eq!(told["outcome"], "done");
-        assert_eq!(told["access_key"].as_str().map(str::len), Some(ACCESS_KEY_BYTES_MAX));
-        assert!(told["key"].as_str().is_some_and(|told| key.starts_with(told)));
-        assert!(told.get("origin_request_id").is_none() && told.get("prefix").is_none());
+        let logged: serde_json::Value = serde_json::from_str(&text).expect("JSON");
+        assert_eq!(logged["time"], "2023-11-14T22:13:20.123Z");
+        assert_eq!(logged["outcome"], "done");
+        assert_eq!(logged["access_key"].as_str().map(str::len), Some(ACCESS_KEY_BYTES_MAX));
+        assert!(logged["key"].as_str().is_some_and(|logged| key.starts_with(logged)));
+        assert!(logged.get("origin_request_id").is_none() && logged.get("prefix").is_none());
     }
 
     #[test]
-    fn the_status_tells_what_became_of_it() {
+    fn the_status_determines_the_outcome() {
         let of = [200, 204, 304, 403, 401, 404, 409, 501, 500, 503, 0].map(Outcome::of);
         use Outcome::{Done, Failed, Refused, Unknown};
         assert_eq!(of[..3], [Done; 3]);

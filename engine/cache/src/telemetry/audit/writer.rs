@@ -14,7 +14,7 @@ use super::{Message, Tally};
 use crate::telemetry::log_file::LogFile;
 
 /// How often the file is checked for rotation.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of records in one write.
 const BATCH_RECORDS_MAX: usize = 256;
 
@@ -23,14 +23,14 @@ pub(super) struct Writer {
     file: LogFile,
     clock: Clock,
     tally: Arc<Tally>,
-    looked: Monotonic,
+    checked_at: Monotonic,
     has_warned_of_drops: bool,
 }
 
 impl Writer {
     pub(super) fn open(path: &Path, clock: Clock, tally: Arc<Tally>) -> io::Result<Writer> {
-        let (file, looked) = (LogFile::open("log.audit_file", path)?, clock.now());
-        Ok(Writer { file, clock, tally, looked, has_warned_of_drops: false })
+        let (file, checked_at) = (LogFile::open("log.audit_file", path)?, clock.now());
+        Ok(Writer { file, clock, tally, checked_at, has_warned_of_drops: false })
     }
 
     /// Writes records until it is told to stop, or all senders are dropped.
@@ -38,8 +38,8 @@ impl Writer {
         let mut lines = Vec::new();
         loop {
             let (count, is_last) = gather(queue, &mut lines);
-            if self.clock.now().since(self.looked) >= LOOK_INTERVAL {
-                self.look();
+            if self.clock.now().since(self.checked_at) >= CHECK_INTERVAL {
+                self.check_file();
             }
             if count > 0 {
                 self.write(&lines, count);
@@ -60,8 +60,8 @@ impl Writer {
     }
 
     /// Reopens the file if it was rotated, and warns once about dropped records.
-    fn look(&mut self) {
-        self.looked = self.clock.now();
+    fn check_file(&mut self) {
+        self.checked_at = self.clock.now();
         if self.tally.dropped.load(Ordering::Relaxed) > 0 && !self.has_warned_of_drops {
             self.has_warned_of_drops = true;
             tracing::warn!(
@@ -76,7 +76,7 @@ impl Writer {
 /// Waits for a record, and appends it and those queued behind it to `lines`. Returns their number, and whether they are
 /// the last.
 fn gather(queue: &Receiver<Message>, lines: &mut Vec<u8>) -> (u64, bool) {
-    let mut next = match queue.recv_timeout(LOOK_INTERVAL) {
+    let mut next = match queue.recv_timeout(CHECK_INTERVAL) {
         Ok(message) => Some(message),
         Err(RecvTimeoutError::Timeout) => return (0, false),
         Err(RecvTimeoutError::Disconnected) => return (0, true),
@@ -107,25 +107,25 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_moved_away_is_opened_anew() {
+    fn a_rotated_file_is_reopened() {
         let folder = tempfile::tempdir().expect("a folder");
         let (path, moved) = (folder.path().join("audit"), folder.path().join("audit.1"));
         let mut writer = writer(&path);
         writer.write(b"{}\n", 1);
         std::fs::rename(&path, &moved).expect("a file");
-        writer.look();
+        writer.check_file();
         writer.write(b"{}\n{}\n", 2);
         std::fs::remove_file(&path).expect("a file");
-        writer.look();
+        writer.check_file();
         assert_eq!((lines(&moved), lines(&path)), (1, 0));
-        writer.look();
+        writer.check_file();
         writer.write(b"{}\n", 1);
         assert_eq!(lines(&path), 1);
         assert_eq!(writer.tally.written.load(Ordering::Relaxed), 4);
     }
 
     #[test]
-    fn a_restart_appends_and_the_file_is_its_owners() {
+    fn a_restart_appends_and_only_the_owner_can_read_the_file() {
         use std::os::unix::fs::PermissionsExt;
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("audit");
