@@ -1,4 +1,4 @@
-//! What a block's owner does: fills it from the origin or the cache device, and leases out its bytes.
+//! The work of the shard that owns a block: filling it from the origin or the cache device, and leasing out its bytes.
 
 pub(crate) mod copy;
 pub mod disk;
@@ -19,7 +19,7 @@ use fill::wait_queue::WaitQueues;
 
 /// The blocks that a shard owns, and the reads that wait for them.
 pub struct OwnerState {
-    /// They also hold copies of other shards' hot blocks.
+    /// The memory stores, which also hold copies of other shards' hot blocks.
     pub stores: RefCell<Stores>,
     /// The shard's part of the cache devices, if there are any.
     pub disk: Option<DiskTier>,
@@ -27,7 +27,7 @@ pub struct OwnerState {
     pub waiting: RefCell<HashMap<BlockId, Vec<Delivered<Call>>>>,
     /// Reads that wait for memory.
     pub(crate) lines: RefCell<WaitQueues>,
-    /// Whether a task looks for stalled sends that others wait for.
+    /// Whether the task that closes stalled sends is running.
     pub(crate) seeks_relief: Cell<bool>,
 }
 

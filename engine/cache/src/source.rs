@@ -1,7 +1,7 @@
-//! Where a miss is answered from: the origin, after any peer (`cluster`). A source is asked
-//! for an object's bytes or facts and answers with a version, a range and the bytes, all proven by
-//! what it said, or with the words of the last one asked. How the origin is asked patiently, but not
-//! too often, is `origin`; what it is judged by, `health`.
+//! Requests to the origin. A [`Source`] takes a request for an object's bytes or metadata. It returns either a verified
+//! version, range and body, or the origin's response as it is. Peers are tried before this, in `cluster`.
+//!
+//! `origin` implements timeouts, retries and hedging. `health` holds the circuit breakers and retry budgets.
 
 mod backoff;
 mod breaker;
@@ -36,68 +36,65 @@ use crate::object::mapping::{Mapping, Subject};
 use crate::owner::fill::schedule::ScheduledFills;
 use crate::shares::local::LocalShares;
 
-/// What a source is asked.
+/// A request for an object's bytes or metadata.
 #[derive(Debug)]
 pub struct Question<'a> {
-    /// About whom.
+    /// The object.
     pub subject: Subject<'a>,
-    /// As whom the origin is asked.
+    /// Signs the origin request.
     pub signer: &'a Signer,
     /// Whether only the head is wanted.
     pub facts_only: bool,
-    /// Whether it is the node's own: that it fails is no reason to leave the origin alone.
+    /// Whether the node reads for itself, not for a client. Failures of such reads do not count against the circuit
+    /// breakers.
     pub is_own: bool,
-    /// Which bytes; all of them where there is none.
+    /// `None` requests the whole object.
     pub range: Option<SingleRange>,
-    /// Under which condition.
     pub condition: Condition<'a>,
 }
 
-/// When a source is to answer with bytes.
+/// The precondition of a request.
 #[derive(Clone, Copy, Debug)]
 pub enum Condition<'a> {
-    /// Always.
     None,
-    /// Unless the version still has this ETag.
+    /// `If-None-Match` with this ETag.
     IfChanged(&'a str),
-    /// Only if the version has this ETag.
+    /// `If-Match` with this ETag.
     IfSame(&'a str),
 }
 
-/// What a source answers.
+/// A source's response.
 #[derive(Debug)]
 pub enum Reply {
-    /// A version and bytes of it.
+    /// The response head identifies a version and a range of it.
     Proven(Proven),
-    /// The version is the one that the question named.
+    /// The object still has the ETag of [`Condition::IfChanged`].
     Unchanged,
-    /// Anything else: an error, or a head that does not prove what follows it.
+    /// An error response, or one whose head does not identify the version and range of its body.
     Other(OriginAnswer),
 }
 
-/// Bytes of a version, with what proves both.
+/// A response body with its verified version and range.
 #[derive(Debug)]
 pub struct Proven {
-    /// The version.
     pub mapping: Arc<Mapping>,
-    /// The bytes that follow; empty where only facts were asked for.
+    /// The body's range in the object; empty if only the head was requested.
     pub range: ByteRange,
-    /// Where they come from.
     pub body: AnswerBody,
     /// Whether other content may get the same version: the ETag is empty, and the modification time may be recent.
     pub is_ambiguous: bool,
 }
 
-/// What asking a source comes to.
+/// The future that [`Source::ask`] returns.
 pub type Asking<'a> = Pin<Box<dyn Future<Output = Result<Reply, OriginError>> + 'a>>;
 
-/// A place that may hold what a miss misses.
+/// A backend that serves cache misses.
 pub trait Source {
-    /// Asks it; an error where it gave no answer.
+    /// Sends a request. Returns an error only if there was no response.
     fn ask<'a>(&'a self, question: &'a Question<'a>) -> Asking<'a>;
 }
 
-/// The system of record, whose response is final.
+/// A shard's access to the origin, with its state for prefetching, scheduled fills and shares.
 pub struct Sources {
     origin: Rc<dyn Source>,
     pub(crate) prefetch: Option<crate::prefetch::Prefetch>,
@@ -106,7 +103,7 @@ pub struct Sources {
 }
 
 impl Sources {
-    /// The origin alone.
+    /// Creates the state without a prefetcher.
     pub fn of_origin(origin: Rc<Origins>) -> Sources {
         Sources {
             origin,
@@ -116,7 +113,6 @@ impl Sources {
         }
     }
 
-    /// Asks it.
     pub async fn ask(&self, question: &Question<'_>) -> Result<Reply, OriginError> {
         self.origin.ask(question).await
     }

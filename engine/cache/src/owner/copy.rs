@@ -14,7 +14,7 @@ use crate::object::mapping::{Mapping, StoreClass};
 use crate::owner::fill::{self, missing};
 use crate::shard::Shard;
 
-/// Copies take at most one part in so many of a store.
+/// Copies take at most a store's budget divided by this.
 const STORE_DIVISOR: u64 = 8;
 /// Blocks of one owner that other shards have copies of.
 const PINS_MAX: usize = 4096;
@@ -29,7 +29,7 @@ type Key = (BlockId, StoreClass);
 #[derive(Debug, Default)]
 pub(crate) struct Copies {
     copies: HotTable<Key, BlockCopy>,
-    /// Their sectors, by store class.
+    /// The bytes of the copies' sectors, by store class.
     store_bytes: [u64; 2],
     pins: HashMap<Key, Arc<()>>,
 }

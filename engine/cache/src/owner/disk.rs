@@ -1,6 +1,7 @@
-//! The cache devices as one shard uses them: areas for data and for metadata. A block's missing bytes are read from
-//! here if they are here, else asked of the origin and kept here as well. Whatever goes wrong with the device is a
-//! miss. How the memory for its tables is found is `budget`; the areas themselves are `nilas_shards::area`.
+//! One shard's disk tier: its areas for data and metadata on the cache devices. A fill reads from here if it can, and
+//! bytes that were fetched from the origin are offered for writing. Any device error counts as a miss.
+//!
+//! `budget` sizes the in-memory tables. The areas are implemented in `nilas_shards::area`.
 
 mod budget;
 pub(crate) mod direct;
@@ -41,24 +42,24 @@ use crate::shares::local::share_of;
 use replica::Replicas;
 use unwritten::{Unwritten, UnwrittenRun};
 
-/// Bytes that are read from the device at once for one fill.
+/// The size limit of one device read for a fill.
 const READ_BYTES_MAX: u64 = 512 << 10;
-/// The same in sectors, each of which is a buffer of the operation.
+/// The sector limit of one device read. Each sector is a buffer of the vectored operation.
 const READ_SECTORS_MAX: u64 = 16;
-/// Runs that wait for room on the device. What they are is in the store meanwhile, or lost.
+/// Runs that may wait for the device. Their bytes stay in the memory store, and are lost if it evicts them first.
 const BACKLOG_MAX: usize = 1024;
 /// Further places for protected runs, so that a scan cannot crowd them out.
 const BACKLOG_PROTECTED_MAX: usize = 1024;
 /// How long a warming read waits for a device that is behind. A stalled device must not stop warming.
 const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Fills of a shard that read at a time, per device.
+/// Concurrent reads per shard and device.
 const READERS_MAX: usize = 64;
 
 /// How long a shutdown spends on runs that are only in memory. The rest of a shard's time to stop is for sealing the
 /// areas and flushing the journal.
 const UNWRITTEN_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// How often a shard looks whether an area is recovered, or all that waited has been written.
+/// The interval for polling whether an area is recovered, or the backlog is written.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One shard's part of the cache devices.
@@ -77,8 +78,8 @@ pub struct DiskTier {
 }
 
 impl DiskTier {
-    /// Nothing is known of what lies there before [`recover`]. The budgets are for the tables of data and of metadata;
-    /// metadata is admitted always, whatever the policies say.
+    /// The tier is empty until [`recover`] has run. The budgets are for the tables of data and of metadata. Metadata is
+    /// always admitted, regardless of `policies`.
     pub fn new(
         reactor: &Reactor,
         devices: Vec<DeviceAreas>,
@@ -126,7 +127,7 @@ impl DiskTier {
         }
     }
 
-    /// Tells the counters how much there may be.
+    /// Reports the tier's capacities to the metrics.
     pub fn announce_ceilings(&self, counters: &ShardCounters) {
         counters.ceiling(Resource::DiskDataBytes, self.data.bytes());
         counters.ceiling(Resource::DiskMetadataBytes, self.metadata.bytes());
@@ -155,7 +156,7 @@ impl DiskTier {
     }
 }
 
-/// Finds what was there before; the shard serves meanwhile.
+/// Rebuilds the index from the devices. The shard serves requests meanwhile.
 pub async fn recover(shard: Rc<Shard>) {
     let Some(disk) = &shard.owner.disk else { return };
     let clock = shard.reactor.clock();
@@ -188,7 +189,7 @@ pub async fn recover(shard: Rc<Shard>) {
     shard.counters.disk_is_recovered();
 }
 
-/// Answers [`Call::Recovered`].
+/// Handles [`Call::Recovered`].
 pub fn serve_recovered(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Recovered(class) = *delivered else { return };
     let waiting = Rc::clone(shard);
@@ -203,12 +204,12 @@ pub fn serve_recovered(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     });
 }
 
-/// Writes what is on its way and the newest runs that are only in memory, then seals the areas for a fast start.
+/// Writes the backlog and the newest runs that are only in memory, then seals the areas for a fast start.
 pub async fn close(shard: &Shard) {
     let Some(disk) = &shard.owner.disk else { return };
     let is_known = || disk.metadata.is_recovered() && disk.data.is_recovered();
     let deadline = shard.reactor.clock().now().after(UNWRITTEN_TIME_MAX);
-    // What waits for a device that is not known yet is not waited for.
+    // Do not wait for the backlog while an area is still being recovered.
     while !disk.backlog.borrow().is_empty() && is_known() {
         shard.reactor.sleep(LOOK_INTERVAL).await;
     }
@@ -257,13 +258,13 @@ fn is_in_memory(shard: &Shard, class: StoreClass, run: &UnwrittenRun) -> bool {
     shard.owner.stores.borrow_mut().of(class).missing(run.block, first, first.end).is_none()
 }
 
-/// How many of the first wanted bytes of a block one record of the device holds.
+/// The length of the prefix of the wanted bytes that one record on the device holds.
 pub fn held_bytes(shard: &Shard, want: &BlockWant) -> u64 {
     let Some(disk) = &shard.owner.disk else { return 0 };
     disk.of(want.class).find(want.id(), want.range).map_or(0, |(_, held)| held.len())
 }
 
-/// The beginning of a missing run that comes from one source, whole sectors of it.
+/// Returns the first sectors of a missing run that come from a single source, and that source.
 pub fn first_part(shard: &Shard, want: &BlockWant, run: ByteRange) -> (ByteRange, FillSource) {
     let Some(disk) = &shard.owner.disk else { return (run, FillSource::Origin) };
     let area = disk.of(want.class);
@@ -278,8 +279,8 @@ pub fn first_part(shard: &Shard, want: &BlockWant, run: ByteRange) -> (ByteRange
     (ByteRange::new(run.start, end), FillSource::Origin)
 }
 
-/// Brings what the device has of a fill, from its first byte on, into the store's own memory. Where that ends because
-/// what is found there is another object's, it will be found there again: the origin is to bring the rest.
+/// Reads a prefix of a fill's run from the device into the store's memory. Returns `Origin` if a record belongs to
+/// another object: a new fill would find the same record, so the origin must supply the rest.
 pub async fn read_into(shard: &Rc<Shard>, want: &BlockWant, permit: &mut FillPermit) -> FillSource {
     let Some(disk) = &shard.owner.disk else { return FillSource::Disk };
     // An object without a mapping in the journal has no share after a restart.
@@ -299,7 +300,7 @@ pub async fn read_into(shard: &Rc<Shard>, want: &BlockWant, permit: &mut FillPer
             Ok(bytes) => bytes
                 .pieces()
                 .for_each(|piece| fill::append(shard, want, permit, piece, FillSource::Disk)),
-            // Its memory came back with the answer.
+            // The read has completed, so the fill's memory can be reused.
             Err(NotOnDisk::Anothers) => return FillSource::Origin,
             Err(error) => {
                 tracing::debug!(%error, "cannot read from the cache device; falling back to the origin");
@@ -313,7 +314,7 @@ pub async fn read_into(shard: &Rc<Shard>, want: &BlockWant, permit: &mut FillPer
     FillSource::Disk
 }
 
-/// What of a fill is read next: whole sectors, but for its end.
+/// The range of a fill's next device read: whole sectors, except at the end of the run.
 fn next_read(shard: &Shard, want: &BlockWant, permit: &FillPermit) -> ByteRange {
     let rest = permit.remaining();
     let sectors = READ_SECTORS_MAX * shard.settings.sector_bytes(want.class);
@@ -321,14 +322,13 @@ fn next_read(shard: &Shard, want: &BlockWant, permit: &FillPermit) -> ByteRange 
     ByteRange::new(rest.start, rest.end.min(rest.start + most))
 }
 
-/// Keeps a run of a block that the origin has brought, if it is worth it, as far as its store still holds it when there
-/// is room.
+/// Writes a fetched run to the device if admission accepts it. If the device is busy, the run joins the backlog.
 pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
     let Some(disk) = &shard.owner.disk else { return };
     if run.is_empty() {
         return;
     }
-    // Before this run makes the device evict anything.
+    // Report hits first, because this run may cause evictions on the device.
     report_memory_hits(shard);
     let areas = disk.of(want.class);
     let number = areas.choose(want.id());
@@ -365,7 +365,7 @@ pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
     }
 }
 
-/// Tells the device what was read again from memory.
+/// Reports repeated reads from memory to the device's eviction policy.
 pub(crate) fn report_memory_hits(shard: &Shard) {
     let Some(disk) = &shard.owner.disk else { return };
     let mut stores = shard.owner.stores.borrow_mut();
@@ -393,7 +393,7 @@ pub(super) fn is_replica(shard: &Shard, want: &BlockWant) -> bool {
 }
 
 fn admits_replica(shard: &Shard, disk: &DiskTier, want: &BlockWant, run: ByteRange) -> bool {
-    // What waits in the backlog is not found yet.
+    // Runs in the backlog are not indexed yet, and would appear evicted.
     let is_settled = disk.backlog.borrow().is_empty();
     let is_evicted =
         |block: BlockId, run: ByteRange| is_settled && disk.data.gap(block, run) == run.len();
@@ -403,7 +403,7 @@ fn admits_replica(shard: &Shard, disk: &DiskTier, want: &BlockWant, run: ByteRan
     admits
 }
 
-/// Keeps what has waited, in order, as there is room.
+/// Writes the backlog in order, as the device accepts it.
 async fn keep_backlog(shard: Rc<Shard>) {
     let Some(disk) = &shard.owner.disk else { return };
     loop {
@@ -421,7 +421,7 @@ async fn keep_backlog(shard: Rc<Shard>) {
     }
 }
 
-/// Keeps what there is room for now; gives the rest. What the store holds no more is lost.
+/// Writes as much of a run as the area accepts now, and returns the rest. Bytes that the store has evicted are skipped.
 fn keep_now(shard: &Shard, area: &AreaStore, want: &BlockWant, run: ByteRange) -> ByteRange {
     let identity = want.mapping.full_identity(&shard.geometry);
     let block = (want.id(), share_of(shard, &want.mapping));
@@ -439,10 +439,10 @@ fn offer(
     let store = stores.of(class);
     let longest = u64::from(RECORD_DATA_BYTES_MAX);
     let nothing = ByteRange::new(run.end, run.end);
-    // A record begins at a page, wherever the device's own bytes have ended.
+    // A record starts at a page boundary, even if the run does not.
     let mut at = run.start.next_multiple_of(PAGE_BYTES as u64);
     while at < run.end {
-        // Cut at the same places always, so that a record is made needless by the next one of its piece.
+        // Records are cut at fixed offsets, so that a newer one replaces an older one.
         let end = (at + 1).next_multiple_of(longest).min(run.end);
         let leases = store.lease_for_write(block, ByteRange::new(at, end));
         let leased_end = at + leased_bytes(&leases);

@@ -1,6 +1,23 @@
-//! The block owner's story: bytes that are held are leased at once; bytes that are missing are
-//! fetched by one fill however many wait, and leased as they arrive. Memory is reserved before the
-//! origin is asked. `fetch` talks to peers and the origin; `adopt` takes bytes that are already on their way.
+//! Serves reads on the shard that owns a block, and fetches the bytes that are missing.
+//!
+//! A block has one owner, so concurrent readers share an origin request without a lock. A read finds its first byte in
+//! one of three states:
+//!
+//! - Cached: the read gets leases at once, possibly on only a prefix of its range.
+//! - In flight: the read waits, and is attempted again whenever a fill of the block receives bytes or ends.
+//! - Missing: the read starts a *fill*, a task that loads one run of sectors from the cache device, a peer or the
+//!   origin. A small disk hit may bypass the store instead (`disk::direct`).
+//!
+//! All cached bytes pass through memory that the fill reserves before it sends its request. So a slow reader cannot
+//! delay a fill, and a fill never waits for memory halfway. A read that finds no memory queues in `wait_queue`, and
+//! read-ahead gives way to it.
+//!
+//! Fetched bytes are offered to the cache device when their fill ends, not when they are evicted, so that hot data
+//! survives a crash. Fills never wait for that write. If a fill fails, a read that had only joined it gets one attempt
+//! of its own, unless the origin timed out or the version is gone.
+//!
+//! `fetch` sends the requests, `pump` moves a response body into memory, and `adopt` takes bytes from a response that
+//! is already in flight. `span` shares a request between two blocks, and `schedule` tracks the priority of fills.
 
 mod adopt;
 mod fetch;
@@ -37,8 +54,8 @@ use crate::telemetry::sizing;
 use schedule::class_of;
 use wait_queue::{Lack, SMALL_ANSWER_BYTES_MAX};
 
-/// The part of a store that fills may hold before none are begun ahead of their readers: half of
-/// what all fills may hold, so that readers who wait find room.
+/// Read-ahead starts no fill that would take the bytes in flight above a store's budget divided by this. That is half
+/// of the limit for all fills, so waiting readers still find memory.
 const AHEAD_DIVISOR: u64 = 4;
 
 /// Why a fill stopped early.
@@ -46,13 +63,13 @@ const AHEAD_DIVISOR: u64 = 4;
 pub enum FillError {
     /// The origin has another version now, or none.
     VersionGone,
-    /// The origin gave no answer.
+    /// The origin did not respond.
     Origin(OriginError),
-    /// The body broke off or stood still.
+    /// The response body was interrupted or stalled.
     BrokeOff(OriginError),
-    /// It answered with this error status.
+    /// The origin responded with this error status.
     Refused(u16),
-    /// Its answer does not prove that it holds the bytes that were asked for.
+    /// The response could not be verified to contain the requested bytes.
     Unproven,
 }
 
@@ -67,14 +84,12 @@ impl FillError {
 }
 
 impl BlockWant {
-    /// The block.
     pub fn id(&self) -> BlockId {
         self.mapping.block(self.index)
     }
 }
 
-/// The first block of a slice of the object, and what of it is wanted and lies in one store; `None` of an
-/// empty slice.
+/// The first part of `slice` that lies within one block and one store; `None` if the slice is empty.
 pub fn block_want(
     shard: &Shard,
     mapping: &Arc<Mapping>,
@@ -96,12 +111,12 @@ pub fn block_want(
     })
 }
 
-/// How an answer of these bytes reads.
+/// Classifies a response as small or large by its length.
 pub fn read_kind(answer: ByteRange) -> ReadKind {
     if answer.len() <= SMALL_ANSWER_BYTES_MAX { ReadKind::Small } else { ReadKind::Large }
 }
 
-/// Leases the first wanted bytes if they are held and nobody waits for leases.
+/// Leases the first wanted bytes if they are cached and no read is queued for leases.
 pub fn read_now(shard: &Shard, want: &BlockWant, kind: ReadKind) -> Option<Leases> {
     let class = want.class;
     if shard.owner.lines.borrow().has(class, Lack::Leases(kind)) {
@@ -116,7 +131,7 @@ pub fn read_now(shard: &Shard, want: &BlockWant, kind: ReadKind) -> Option<Lease
     }
 }
 
-/// Answers [`Call::Read`], at once or when its turn has come.
+/// Handles [`Call::Read`]. The read queues if it finds no memory, or if earlier reads are queued for leases.
 pub fn serve_read(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Read(call) = &*delivered else { return };
     let (class, lack) = (call.want.class, Lack::Leases(call.kind));
@@ -127,15 +142,14 @@ pub fn serve_read(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     }
 }
 
-/// Whether a read has stood in line.
+/// Whether a read has just arrived, or has reached the front of its queue.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Turn {
     New,
     Reached,
 }
 
-/// Answers a read, or lets it wait for bytes that are in flight. One that lacks memory is given
-/// back with what it lacks.
+/// Replies to a read, or makes it wait for bytes in flight. If it needs memory, returns it with the queue to join.
 fn attempt(
     shard: &Rc<Shard>,
     mut delivered: Delivered<Call>,
@@ -144,7 +158,7 @@ fn attempt(
     let is_remote = delivered.from() != shard.id;
     let Call::Read(call) = &mut *delivered else { return None };
     let (want, kind) = (&call.want, call.kind);
-    // What one receive has brought goes out in one send.
+    // The bytes of one receive go out in one send.
     let is_just_received = call.waited && !call.is_from_disk;
     let is_batched =
         (is_remote || is_just_received) && want.requester == Requester::Local && !want.is_own;
@@ -169,7 +183,7 @@ fn attempt(
             return None;
         }
         Read::Full => return Some((delivered, Lack::Leases(kind))),
-        // The fill in flight may be waiting for the very node that asks.
+        // The fill in flight may be waiting for the node that sent this read.
         Read::Filling | Read::Miss
             if want.requester == Requester::Donee && disk::held_bytes(shard, want) == 0 =>
         {
@@ -206,7 +220,8 @@ fn attempt(
     None
 }
 
-/// The answer to a read that may not wait for a fill's memory: a peer's, or one that the origin would probably throttle.
+/// The reply to a read that must not wait for a fill's memory: a peer's, or one that the origin would probably
+/// throttle.
 fn refusal_without_memory(shard: &Shard, want: &BlockWant) -> Option<ReadAnswer> {
     if want.requester != Requester::Local {
         return Some(ReadAnswer::Busy);
@@ -224,7 +239,7 @@ fn refuse<T>(mut delivered: Delivered<Call>, answer: ReadAnswer) -> Option<T> {
     None
 }
 
-/// Begins what a reader will come to next, unless others wait for the memory.
+/// Starts fills for the rest of the wanted bytes, unless other reads are queued for memory.
 fn begin_rest(shard: &Rc<Shard>, want: &BlockWant) {
     shard.sources.fills.promote(want);
     if !shard.owner.lines.borrow().has(want.class, Lack::Fill) {
@@ -232,22 +247,22 @@ fn begin_rest(shard: &Rc<Shard>, want: &BlockWant) {
     }
 }
 
-/// What could be begun.
+/// The result of [`begin_missing`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Begun {
-    /// The first missing bytes, at least, or none were missing.
+    /// A fill was started for at least the first missing run, or nothing was missing.
     First,
-    /// There was no memory.
+    /// No fill could be started.
     Nothing,
 }
 
-/// The first run in a range of the wanted block that is neither held nor in flight.
+/// The first run in a range of the wanted block that is neither cached nor in flight.
 pub(crate) fn missing(shard: &Shard, want: &BlockWant, range: ByteRange) -> Option<ByteRange> {
     let block_bytes = shard.geometry.block_range(want.index, want.mapping.length).len();
     shard.owner.stores.borrow_mut().of(want.class).missing(want.id(), range, block_bytes)
 }
 
-/// Begins fills for what is neither held nor in flight of a want, as far as there is memory.
+/// Starts fills for the wanted bytes that are neither cached nor in flight, until memory runs out.
 fn begin_missing(shard: &Rc<Shard>, want: &BlockWant, class: Class) -> Begun {
     let mut begun = Begun::Nothing;
     loop {
@@ -268,7 +283,7 @@ fn begin_missing(shard: &Rc<Shard>, want: &BlockWant, class: Class) -> Begun {
     }
 }
 
-/// Memory for a run of a block, for which others may have to leave; `None` where there is none.
+/// Reserves memory for a run of a block, evicting other blocks if necessary. Returns `None` if there is none.
 fn permit(shard: &Shard, want: &BlockWant, run: ByteRange) -> Option<FillPermit> {
     let share = share_of(shard, &want.mapping);
     // A device keeps this node's own blocks, so memory is then best left to whatever is read most.
@@ -282,7 +297,7 @@ fn permit(shard: &Shard, want: &BlockWant, run: ByteRange) -> Option<FillPermit>
     })
 }
 
-/// Reserves memory in a store, and counts the blocks that leave for it.
+/// Runs `reserve` on a store, and counts the evictions that it causes.
 pub(crate) fn evicting<T>(
     shard: &Shard,
     class: StoreClass,
@@ -296,7 +311,7 @@ pub(crate) fn evicting<T>(
     reserved
 }
 
-/// Has the owners of a slice's blocks begin their fills, ahead of its readers.
+/// Starts read-ahead for each block of a slice, on the block's owner.
 pub fn prepare_all(
     shard: &Rc<Shard>,
     mapping: &Arc<Mapping>,
@@ -309,7 +324,7 @@ pub fn prepare_all(
     }
 }
 
-/// Has a block's owner begin its fill, ahead of its reader.
+/// Starts read-ahead for one block, on its owner.
 pub(crate) fn prepare(shard: &Rc<Shard>, want: BlockWant) {
     let owner = shard.geometry.owner(want.mapping.home_hash, want.index);
     if owner == shard.id {
@@ -321,7 +336,8 @@ pub(crate) fn prepare(shard: &Rc<Shard>, want: BlockWant) {
     shard.exchange.notify(call.lane(), owner, call);
 }
 
-/// Answers [`Call::Prepare`]: where memory or the origin is short, those who wait go first.
+/// Handles [`Call::Prepare`]. Starts no fill if memory is short, or if the origin is failing or throttles heavily. An
+/// empty range withdraws an earlier call.
 pub fn begin_ahead(shard: &Rc<Shard>, want: &BlockWant) {
     if want.range.is_empty() {
         return shard.sources.fills.remove_reader(want);
@@ -349,7 +365,7 @@ pub fn begin_ahead(shard: &Rc<Shard>, want: &BlockWant) {
     }
 }
 
-/// Whether a store has room for so many bytes of which nobody waits for the first.
+/// Whether a store has room for `bytes` more of read-ahead.
 pub fn has_room_ahead(usage: &Usage, bytes: u64) -> bool {
     usage.in_flight_bytes + bytes <= usage.budget_bytes / AHEAD_DIVISOR
 }
@@ -370,7 +386,7 @@ async fn fill(
     }
     let result = ticket.clone().scope(pin!(fetch::fetch(&shard, &want, &mut permit, 0))).await;
     match result {
-        // The scheduler has dropped it, because nobody needed it.
+        // The scheduler dropped the request, because no reader needed it.
         Err(FillError::Origin(OriginError::Busy)) if ticket.class() == Class::Speculative => {
             settle(&shard, &want, permit, FillEnd::Abandoned);
             wake(&shard, want.id(), source);
@@ -379,15 +395,15 @@ async fn fill(
     }
 }
 
-/// Ends a fill from the cache device. Who waits for what it did not bring begins anew, without what the device could
-/// not give: the memory of this fill may still be with it.
+/// Ends a fill from the cache device. After a failed read, waiting readers start a new fill, because the kernel may
+/// still write to this one's memory.
 fn end_disk_fill(shard: &Rc<Shard>, want: &BlockWant, permit: FillPermit) {
     let is_whole = permit.remaining().is_empty();
     settle(shard, want, permit, if is_whole { FillEnd::Complete } else { FillEnd::Abandoned });
     wake(shard, want.id(), FillSource::Disk);
 }
 
-/// What was read into the memory of a fill can be read from now on.
+/// Publishes bytes that the device has read into a fill's memory, and wakes the block's readers.
 pub fn accept(
     shard: &Rc<Shard>,
     want: &BlockWant,
@@ -398,7 +414,7 @@ pub fn accept(
     wake(shard, want.id(), FillSource::Disk);
 }
 
-/// Bytes came: readers of the block look again.
+/// Copies bytes into a fill, and wakes the block's readers.
 pub fn append(
     shard: &Rc<Shard>,
     want: &BlockWant,
@@ -435,7 +451,7 @@ fn note_fetch(shard: &Shard, want: &BlockWant, run: ByteRange) {
     shard.s3.samples.note_origin(shard.id, name, range, OriginUse::Fetched);
 }
 
-/// Ends a fill in its store, and counts it; gives its run and how far it came.
+/// Ends a fill in its store, and counts it. Returns its run and the offset that it reached.
 fn settle(shard: &Shard, want: &BlockWant, permit: FillPermit, how: FillEnd) -> (ByteRange, u64) {
     let (run, came_to) = (permit.run(), permit.remaining().start);
     shard.owner.stores.borrow_mut().of(want.class).end_fill(permit);
@@ -445,7 +461,7 @@ fn settle(shard: &Shard, want: &BlockWant, permit: FillPermit, how: FillEnd) -> 
     (run, came_to)
 }
 
-/// Where the part of a run ends that its store has kept, if the run came as far as that.
+/// The end of the bytes that the store retains from a fill. An incomplete fill loses its last partial sector.
 fn kept_to(shard: &Shard, want: &BlockWant, (run, came_to): (ByteRange, u64)) -> u64 {
     let sector_bytes = shard.settings.sector_bytes(want.class);
     let whole_sectors = came_to / sector_bytes * sector_bytes;
@@ -463,14 +479,15 @@ fn wake(shard: &Rc<Shard>, id: BlockId, source: FillSource) {
     }
 }
 
-/// Tells those who waited for what this fill did not bring; others of the block wait on.
+/// Handles the readers of a block after one of its fills has failed. Each retries, waits for another fill, or gets the
+/// error.
 fn fail(shard: &Rc<Shard>, want: &BlockWant, error: &FillError) {
     let waiting = shard.owner.waiting.borrow_mut().remove(&want.id());
     for mut delivered in waiting.into_iter().flatten() {
         let Call::Read(call) = &mut *delivered else { continue };
         let is_gone = matches!(error, FillError::VersionGone);
-        // Once: else many who join one another's fills would fail one after the other. Not after a
-        // silence: to ask again would double the wait.
+        // A read that joined another's fill retries once. Otherwise reads that join each other's fills would fail one
+        // after another. It does not retry after a timeout, which would double the wait.
         let may_try = std::mem::take(&mut call.joined) && !error.is_silence();
         if !is_gone && may_try {
             serve_read(shard, delivered);
@@ -492,8 +509,8 @@ fn fail(shard: &Rc<Shard>, want: &BlockWant, error: &FillError) {
     }
 }
 
-/// Lets a reader wait for its first byte alone. What has just failed is not begun again before that
-/// has come: where the origin refuses at once, it would fail and begin again for ever.
+/// Makes a reader wait for its first byte without restarting the fill that has just failed. If the origin refuses at
+/// once, that fill would otherwise fail and restart in a loop.
 fn wait_on(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     let Call::Read(call) = &*delivered else { return };
     let (id, range, kind) = (call.want.id(), call.want.range, call.kind);
@@ -507,7 +524,7 @@ fn wait_on(shard: &Rc<Shard>, delivered: Delivered<Call>) {
     }
 }
 
-/// Whether the first wanted byte is held, or another fill brings it.
+/// Whether the first wanted byte is cached or in flight.
 fn is_at_hand_or_coming(shard: &Shard, want: &BlockWant) -> bool {
     let first = ByteRange::new(want.range.start, want.range.start + 1);
     let mut stores = shard.owner.stores.borrow_mut();

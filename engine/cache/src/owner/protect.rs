@@ -83,7 +83,6 @@ pub(crate) fn write_from_memory(shard: &Rc<Shard>, want: &BlockWant) {
     }
 }
 
-/// Ends the protections whose time is up.
 pub(crate) fn expire(shard: &Shard) {
     let now = shard.reactor.clock().now();
     for class in [StoreClass::Metadata, StoreClass::Data] {

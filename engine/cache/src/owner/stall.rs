@@ -1,6 +1,6 @@
-//! Relief under pressure: while anybody waits for memory that sends keep, the longest-stalled of
-//! those sends is closed, one after the other. Its memory comes back when the kernel has done with
-//! it. Without pressure nobody is closed here; `client` has a limit of its own for that.
+//! Frees memory that stalled clients hold. While a request waits for memory that sends hold, the longest-stalled of
+//! those connections are closed one at a time. A send's memory is released when the kernel has finished with it.
+//! Without memory pressure, only the send timeout in `s3::client` applies.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,17 +14,17 @@ use crate::object::mapping::StoreClass;
 use crate::owner::fill::wait_queue;
 use crate::shard::Shard;
 
-/// Between two looks at least: what was closed gives its memory back meanwhile.
+/// The shortest pause between checks, in which a closed connection can release its memory.
 const LOOK_PAUSE_MIN: Duration = Duration::from_millis(20);
 
-/// A send's progress is looked at so often within the time that it may stall.
+/// Progress checks per `send_stall_max`.
 const LOOKS_A_STALL: u32 = 4;
 
-/// How long a read waits for memory before it is refused with SlowDown: several times what it takes
-/// to close those who stall.
+/// How long a read waits for memory before it gets `SlowDown`: several times as long as it takes to close stalled
+/// connections.
 pub const MEMORY_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Begins to look for relief, unless that goes on already.
+/// Starts the task that closes stalled sends, unless it is running.
 pub fn begin(shard: &Rc<Shard>) {
     if !shard.owner.seeks_relief.replace(true) {
         shard.spawn(seek(Rc::clone(shard)));
@@ -44,14 +44,14 @@ async fn seek(shard: Rc<Shard>) {
         for scarce in wanted(&shard) {
             longest = longest.max(relieve(&shard, scarce, stall_max).await);
         }
-        // When the longest-stalled is due, but never too seldom to tell who goes on.
+        // Wake when the longest stall reaches the limit, but often enough to observe progress.
         let due = stall_max.saturating_sub(longest);
         pause = due.min(stall_max / LOOKS_A_STALL).max(LOOK_PAUSE_MIN);
     }
     shard.owner.seeks_relief.set(false);
 }
 
-/// What is waited for and kept by sends.
+/// The kinds of memory that requests wait for, and that sends can hold.
 fn wanted(shard: &Shard) -> Vec<Scarce> {
     let lines = shard.owner.lines.borrow();
     let classes = [StoreClass::Metadata, StoreClass::Data].into_iter();
@@ -62,7 +62,7 @@ fn wanted(shard: &Shard) -> Vec<Scarce> {
     wanted
 }
 
-/// Closes the longest-stalled send of all shards if it is due; gives its stall.
+/// Finds the longest stall on all shards, and closes that connection if it has reached `stall_max`. Returns the stall.
 async fn relieve(shard: &Rc<Shard>, scarce: Scarce, stall_max: Duration) -> Duration {
     let (mut longest, mut at) = (Duration::ZERO, shard.id);
     for number in 0..shard.geometry.shards {
@@ -90,7 +90,7 @@ async fn ask(
     }
 }
 
-/// Answers [`Call::Relieve`].
+/// Handles [`Call::Relieve`].
 pub fn serve(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Relieve(call) = &mut *delivered else { return };
     let now = shard.reactor.clock().now();

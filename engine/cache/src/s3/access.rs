@@ -1,6 +1,6 @@
-//! Who may ask, and as whom the origin is then asked. A request is admitted on its head alone: its
-//! signature, or the lack of one, against the credentials of the moment; then its bucket, and what
-//! its credential may do.
+//! Authenticates a request from its head alone, and chooses the signer for its origin requests. The signature, if any,
+//! is verified against the current credentials. Then the bucket is checked against the node's settings.
+//!
 //! The credentials themselves are in `nilas_service::access`.
 
 mod bucket_policy;
@@ -24,34 +24,33 @@ use super::exchange;
 use crate::object::naming::table_folder;
 use crate::shard::Shard;
 
-/// Who sent a request, as far as it was proved, and what was signed of its body.
+/// The sender of a request, as far as it is authenticated, and how the body is signed.
 #[derive(Debug)]
 pub struct Sender {
-    /// What it may do, and as whom the origin is asked for it.
+    /// The sender's permissions, and the signer for its origin requests.
     pub grant: Arc<Grant>,
-    /// What is claimed of the body.
+    /// The payload hash that the request declares.
     pub payload: PayloadHash,
-    /// Whether its proof is in its body: a form.
+    /// Whether the request is a POST form, whose signature is in its body.
     pub is_form: bool,
     /// For signed chunks: the chain that starts at the request's signature.
     pub chain: Option<Box<ChunkChain>>,
 }
 
 impl Sender {
-    /// Whether it proved nothing, and reads a public bucket under the node's own signature.
+    /// Whether the sender is anonymous, and reads a public bucket under the node's own signature.
     pub fn is_public(&self) -> bool {
         self.grant.signer == Signer::Node && self.grant.access_key.is_empty()
     }
 }
 
-/// A request that was admitted.
 pub(crate) struct Admitted<'a> {
     pub(crate) sender: Sender,
     /// For a URL with Signature Version 2: the head that replaces the client's.
     pub(crate) translated: Option<Box<RequestHead<'a>>>,
 }
 
-/// Admits a request as it was sent, or says why not. It does not verify URLs with Signature Version 2.
+/// Authenticates a request and checks its bucket. Rejects presigned URLs with Signature Version 2.
 pub fn admit(
     shard: &Shard,
     head: &RequestHead<'_>,
@@ -63,7 +62,7 @@ pub fn admit(
     Ok(sender)
 }
 
-/// The same for all requests. `memory` holds the translated head.
+/// Like [`admit`], but also accepts presigned URLs with Signature Version 2. `memory` holds the translated head.
 #[inline]
 pub(crate) fn admit_or_translate<'a>(
     shard: &Shard,
@@ -103,7 +102,7 @@ fn check_bucket(shard: &Shard, head: &RequestHead<'_>, target: &Target<'_>) -> R
     }
 }
 
-/// `None` for a URL with Signature Version 2, which is left to `link`.
+/// Returns `None` for a presigned URL with Signature Version 2, which `link` verifies.
 fn prove(
     shard: &Shard,
     roster: &Roster,
@@ -120,8 +119,8 @@ fn prove(
             .and_then(|access_key| roster.find(&access_key))
             .is_some_and(|it| roster.grant(it.index).is_known_to_origin)
     };
-    // A browser asks before it uses a signature: its question bears none, or one of another request.
-    // There are origins where a bucket is one of the key's tenant.
+    // A CORS preflight request has no signature, or that of the request that will follow. Some origins still need it,
+    // because they look the bucket up in the access key's tenant.
     if head.method() == Method::Options {
         let is_as_sent =
             is_of_shared_key() && (!sigv2::is_link(head) || link::may_be_relayed(roster, head));
@@ -138,7 +137,7 @@ fn prove(
         Err(error) if error.code == Code::InvalidAccessKeyId => {
             return Err(session_refusal.unwrap_or(error));
         }
-        // No origin takes such a lifetime, but each has words of its own for it.
+        // No origin accepts such a lifetime, but each has its own error for it.
         Err(_) if has_odd_lifetime(head) && is_of_shared_key() => {
             return left_to_origin(head, roster, Signer::AsSent).map(Some);
         }
@@ -174,7 +173,7 @@ fn prove(
     sender.map(Some)
 }
 
-/// A sender with a session token of this node; `None` without one.
+/// Authenticates a request with a session token of this node. Returns `None` if it has no such token.
 fn prove_session(
     shard: &Shard,
     head: &RequestHead<'_>,
@@ -194,7 +193,7 @@ fn prove_session(
     Some(shard.access.session(head, now)?.and_then(prove))
 }
 
-/// Within the table that its key was vended for, a session has the identity that is checked by table.
+/// Within the table that its key was vended for, a session uses the identity whose access is checked per table.
 #[inline(never)]
 fn in_table(sender: Sender, target: &Target<'_>) -> Sender {
     let own = target.bucket.zip(target.key.and_then(table_folder));
@@ -204,7 +203,7 @@ fn in_table(sender: Sender, target: &Target<'_>) -> Sender {
     }
 }
 
-/// A sender whom the origin judges. One who claims a key of this node has no more than its scope.
+/// A sender that the origin must authenticate. If it claims an access key of this node, that key's scope still applies.
 fn left_to_origin(
     head: &RequestHead<'_>,
     roster: &Roster,
@@ -221,7 +220,7 @@ fn left_to_origin(
     Ok(Sender { grant, payload: claimed_payload(head)?, is_form: false, chain: None })
 }
 
-/// Whether a request without a proof in its head is a form, which has it in its body.
+/// Whether an unsigned request is a POST form, whose signature is in its body.
 fn is_form(head: &RequestHead<'_>, target: &Target<'_>) -> bool {
     let operation = classify(head, target.bucket.is_some(), target.key.is_some()).operation;
     operation == Operation::PostObject

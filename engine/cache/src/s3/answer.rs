@@ -1,5 +1,5 @@
-//! Answers of the node's own: heads written into pooled memory, errors as S3 spells them.
-//! What an origin answered is passed on by `relay`; what a mapping proves is answered by `get`.
+//! Writes response heads into pooled memory, and sends the node's own errors in S3's format. `relay` forwards the
+//! origin's responses, and `get` builds responses from the cache.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -30,7 +30,6 @@ pub struct HeadSink {
 }
 
 impl HeadSink {
-    /// An empty head.
     pub fn new(shard: &Shard) -> HeadSink {
         HeadSink { buffer: shard.reactor.head_buffer(), overflow: Vec::new() }
     }
@@ -58,7 +57,7 @@ impl Sink for HeadSink {
     }
 }
 
-/// Begins a head with what every answer carries.
+/// Starts a response head with the headers that every response has.
 pub fn begin<'s>(
     sink: &'s mut HeadSink,
     shard: &Shard,
@@ -71,7 +70,7 @@ pub fn begin<'s>(
     begun(head, shard, next)
 }
 
-/// Begins a head whose request id the origin gave.
+/// Like [`begin`], for a response that carries the origin's request ID.
 pub fn begin_relayed<'s>(
     sink: &'s mut HeadSink,
     shard: &Shard,
@@ -102,13 +101,13 @@ fn begun<'s>(
     }
 }
 
-/// Refuses a request that was not read.
+/// Sends an error for a request whose head was not parsed.
 pub async fn refuse_unread(shard: &Shard, client: &Client, error: &S3Error) -> Next {
     let id = RequestId(shard.next_request_id());
     refuse(shard, client, error, ("/", false, id), shard.reactor.clock().now()).await
 }
 
-/// Refuses a request of which no more than the path is known, and whether it is a HEAD.
+/// Sends an error for a request that was not admitted.
 pub async fn refuse(
     shard: &Shard,
     client: &Client,
@@ -121,7 +120,7 @@ pub async fn refuse(
     send_error(shard, client, (error, resource, id), is_head, Next::Linger).await
 }
 
-/// Answers a request with an error. `next` is what its connection can still be used for.
+/// Sends an error for an admitted request. `next` says what happens to the connection afterwards.
 pub async fn fail(
     shard: &Shard,
     client: &Client,
@@ -167,10 +166,9 @@ async fn send_error(
     }
 }
 
-/// What a 503 asks the client to wait.
 const RETRY_AFTER_SECONDS: u64 = 1;
 
-/// An origin's silence as a client sees it, and how it is counted.
+/// Maps a failed origin request to the client's error and the failure metric.
 pub fn origin_failure(error: &OriginError) -> (S3Error, metrics::Failure) {
     let because =
         |code, message: String| S3Error::because(code, Cow::<'static, str>::Owned(message));

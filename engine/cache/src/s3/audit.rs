@@ -1,6 +1,5 @@
-//! Which requests leave a record: those that were refused, by the node or by the origin, and those
-//! that look at or change what is not an object, whatever became of them. Nothing is built for any
-//! other.
+//! Writes audit records for requests that the node or the origin refused, and for administrative requests, whatever
+//! their outcome. No record is built for any other request.
 
 use std::cell::{Cell, RefCell};
 
@@ -20,66 +19,64 @@ use crate::shard::Shard;
 use crate::telemetry::RequestId;
 use crate::telemetry::audit::{Outcome, Record};
 
-/// What a story notes of its request on the way.
+/// Facts about a request that its handler collects for the audit log and telemetry.
 #[derive(Debug, Default)]
 pub struct Notes {
-    /// The status of the answer; zero while there is none.
+    /// The response's status; zero until it is known.
     status: Cell<u16>,
-    /// Where the answer came from.
+    /// The tier that served the response.
     tier: Cell<Option<Tier>>,
-    /// How long it took.
     latency_ns: Cell<u64>,
-    /// The bytes of its body that the client took, and that do not count for its table yet.
+    /// Body bytes that the client has consumed, and that are not yet counted for the table.
     taken_bytes: Cell<u64>,
-    /// The code of an error of the node's own.
+    /// The error code, if the node itself sent an error.
     code: Cell<&'static str>,
     /// The access key in a request's body.
     access_key: RefCell<String>,
     /// Whether the origin rejected the session token, which it does with 400.
     is_token_rejected: Cell<bool>,
-    /// The id that the origin gave.
+    /// The origin's request ID.
     origin_id: RefCell<Option<HeaderValue>>,
 }
 
 impl Notes {
-    /// The request was answered.
+    /// Records the response's status, tier and latency.
     pub fn answered(&self, status: u16, tier: Tier, latency_ns: u64) {
         self.status.set(status);
         self.tier.set(Some(tier));
         self.latency_ns.set(latency_ns);
     }
 
-    /// The client took further bytes of the response's body.
+    /// Records that the client consumed more bytes of the response body.
     pub(crate) fn took(&self, bytes: u64) {
         self.taken_bytes.set(self.taken_bytes.get() + bytes);
     }
 
-    /// The sum of those.
     pub(crate) fn taken_bytes(&self) -> u64 {
         self.taken_bytes.get()
     }
 
-    /// How long the answer took; zero while there is none.
+    /// The response's latency; zero until it is known.
     pub fn latency_ns(&self) -> u64 {
         self.latency_ns.get()
     }
 
-    /// The answer's status, error code and source.
+    /// The response's status, error code and tier.
     pub fn outcome(&self) -> (u16, &'static str, Tier) {
         (self.status.get(), self.code.get(), self.tier.get().unwrap_or(Tier::Node))
     }
 
-    /// An answer of the node's own has this code.
+    /// Records the code of an error that the node itself sends.
     pub fn code(&self, error: &S3Error) {
         self.code.set(error.code.name());
     }
 
-    /// A form claims this access key.
+    /// Records the access key that the request's body claims.
     pub fn access_key(&self, access_key: &str) {
         access_key.clone_into(&mut self.access_key.borrow_mut());
     }
 
-    /// The origin's answer is passed on, with its id.
+    /// Records the request ID of a relayed response, and whether the origin rejected the session token.
     pub fn origin_answer(&self, answer: &OriginAnswer) {
         self.is_token_rejected.set(answer.error_code().is_some_and(is_token_error));
         if let Some(id) = answer.headers.get("x-amz-request-id") {
@@ -109,7 +106,7 @@ pub fn note_refused(
     shard.s3.audit.write(record);
 }
 
-/// Records a request that was admitted, if it is of the kind, once it is over.
+/// Records an admitted request that has ended, if it was refused or is administrative.
 pub fn note_answered(shard: &Shard, client: &Client, request: &Request<'_>) {
     if !shard.s3.audit.is_on() {
         return;

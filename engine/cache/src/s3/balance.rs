@@ -9,7 +9,8 @@ use nilas_base::ShardId;
 use nilas_shards::DetachedSocket;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// A shard keeps a connection while it exceeds the lowest count by at most one part in so many, which saves a wake-up.
+/// A shard keeps a connection while its count exceeds the lowest by at most the lowest divided by this, which saves a
+/// wake-up.
 const TOLERANCE_DIVISOR: usize = 8;
 
 /// The connections of all shards. Clones are the same balancer.
@@ -54,7 +55,7 @@ impl Balancer {
     /// Chooses the shard for a connection that `acceptor` has accepted; `None` if every shard has `count_max`.
     pub(super) fn assign(&self, acceptor: ShardId, count_max: usize) -> Option<Assignment> {
         let load = |shard: usize| (shard, self.counts[shard].load(Ordering::SeqCst));
-        // It repeats only if another shard has opened or closed a connection meanwhile.
+        // The loop repeats only if another shard has opened or closed a connection meanwhile.
         loop {
             let shards = (acceptor.index()..self.counts.len()).chain(0..acceptor.index());
             let (emptiest, least) = shards.map(load).min_by_key(|(_, count)| *count)?;

@@ -16,19 +16,19 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::owner::stall::{self, MEMORY_WAIT_MAX};
 use crate::shard::Shard;
 
-/// What one body on its way holds at most. Up: a piece being received, one held back, those that
-/// wait for the origin's connection, and what that connection has taken and not sent. Down: the
-/// parts that wait for the client, the one being sent and the one being received.
+/// The most memory that one body in transit holds. For an upload: the piece being received, one held back, those queued
+/// for the origin's connection, and that connection's unsent bytes. For a response: the pieces queued for the client,
+/// the one being sent and the one being received.
 pub const BODY_WINDOW_BYTES: u64 = 1536 << 10;
 
-/// The grain in which memory is counted.
+/// The unit in which memory is counted.
 const UNIT_BYTES: u64 = 1 << 10;
 
-/// Uploads have at most one part in so many of the memory for what is kept aside of them.
+/// Write-allocate buffers take at most the budget divided by this.
 const ASIDE_DIVISOR: u32 = 4;
-/// Bodies of which nobody knows yet who sends them have at most one part in so many.
+/// Unauthenticated bodies take at most the pool divided by this.
 const UNPROVED_DIVISOR: u32 = 4;
-/// The floors together take at most one part in so many.
+/// The floors together take at most the budget divided by this.
 const FLOORS_DIVISOR: u32 = 4;
 /// The largest reservation that counts as small: a listing of a thousand keys.
 pub(super) const SMALL_BYTES_MAX: u64 = 256 << 10;
@@ -37,7 +37,7 @@ const KEPT_UNITS: u32 = 2 * (SMALL_BYTES_MAX / UNIT_BYTES) as u32;
 /// A floor also has room for one upload, or for the frames of peer connections.
 const FLOOR_UNITS_MAX: u32 = KEPT_UNITS + (BODY_WINDOW_BYTES / UNIT_BYTES) as u32;
 
-/// The memory of a node.
+/// The body memory that all shards of a node share.
 pub struct NodeBuffers {
     shards: u16,
     units_max: u32,
@@ -47,9 +47,9 @@ pub struct NodeBuffers {
     /// A larger reservation is reduced to this, which is more than half of the pool. So it can be served, but only
     /// one such body exceeds its reservation at a time.
     reservation_units_max: u32,
-    /// What may still be set aside.
+    /// The remaining share of write-allocate buffers.
     aside_units: Arc<Semaphore>,
-    /// What unauthenticated bodies may still take.
+    /// The remaining share of unauthenticated bodies.
     unproved_units: Arc<Semaphore>,
 }
 
@@ -64,17 +64,17 @@ pub struct Buffers {
 #[derive(Debug)]
 pub struct Reserved(#[expect(dead_code, reason = "held until it is dropped")] OwnedSemaphorePermit);
 
-/// Memory out of a share that is a part of all, until this is dropped.
+/// A reservation that counts against both a share and the whole budget, until it is dropped.
 #[derive(Debug)]
 #[expect(dead_code, reason = "held until it is dropped")]
 pub struct OfShare(Reserved, Reserved);
 
-/// There was none for too long.
+/// The wait for memory timed out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoBuffers;
 
 impl NodeBuffers {
-    /// Memory of `bytes_max` for all of `shards` shards together.
+    /// Creates a budget of `bytes_max` for all shards together.
     pub fn new(bytes_max: u64, shards: u16) -> Arc<NodeBuffers> {
         let units_max = u32::try_from(bytes_max / UNIT_BYTES).unwrap_or(u32::MAX).max(1);
         let floors = (units_max / FLOORS_DIVISOR / KEPT_UNITS).clamp(1, shards.into());
@@ -96,7 +96,7 @@ impl NodeBuffers {
         })
     }
 
-    /// A shard's access to it.
+    /// Returns a shard's handle to the budget.
     pub fn of_shard(self: &Arc<Self>, id: ShardId) -> Buffers {
         let floor = Arc::clone(&self.floors[id.index() % self.floors.len()]);
         Buffers { node: Arc::clone(self), floor, waiting: Cell::default() }
@@ -104,7 +104,7 @@ impl NodeBuffers {
 }
 
 impl Buffers {
-    /// Memory of so many bytes, for a single shard.
+    /// Creates a budget for a single shard.
     pub fn new(bytes_max: u64) -> Buffers {
         NodeBuffers::new(bytes_max, 1).of_shard(ShardId(0))
     }
@@ -121,7 +121,7 @@ impl Buffers {
         (u64::from(*units_max) - free_units as u64) * UNIT_BYTES / u64::from(*shards)
     }
 
-    /// Memory for so many bytes, if it is there at once. The caller's result must not depend on getting it.
+    /// Reserves memory without waiting. The caller's result must not depend on getting it.
     pub fn try_reserve(&self, bytes: u64) -> Option<Reserved> {
         let spare_units = self.floor.available_permits().saturating_sub(KEPT_UNITS as usize);
         if bytes <= spare_units as u64 * UNIT_BYTES
@@ -132,7 +132,7 @@ impl Buffers {
         try_take(&self.node.pool, bytes)
     }
 
-    /// The same for a request, which may use all of the floor if it is small.
+    /// Like `try_reserve`, but a small request may use all of the floor.
     pub(super) fn try_admit(&self, bytes: u64) -> Option<Reserved> {
         if bytes <= SMALL_BYTES_MAX
             && let Some(reserved) = try_take(&self.floor, bytes)
@@ -153,7 +153,7 @@ impl Buffers {
         }
     }
 
-    /// The same for bytes that are kept aside, unless others wait or too many are.
+    /// Reserves memory for a write-allocate buffer, unless a body is waiting or their share is used up.
     pub fn try_set_aside(&self, bytes: u64) -> Option<OfShare> {
         if self.is_waited_for() {
             return None;
@@ -161,8 +161,8 @@ impl Buffers {
         Some(OfShare(try_take(&self.node.aside_units, bytes)?, self.try_reserve(bytes)?))
     }
 
-    /// The same for a body of which nobody knows yet who sends it: those who have proved who they are
-    /// keep the greater part, however many come who have not.
+    /// Reserves memory for an unauthenticated body. Its share is limited, so that authenticated requests keep most of
+    /// the memory under any load.
     pub fn try_reserve_unproved(&self, bytes: u64) -> Option<OfShare> {
         Some(OfShare(try_take(&self.node.unproved_units, bytes)?, self.try_reserve(bytes)?))
     }
@@ -183,7 +183,7 @@ async fn take(units: &Arc<Semaphore>, bytes: u64) -> Reserved {
     Reserved(Arc::clone(units).acquire_many_owned(count).await.expect("it is never closed"))
 }
 
-/// Reserves memory for a body, in turn. The caller must hold no other [`Reserved`].
+/// Reserves memory for a body, waiting in arrival order. The caller must hold no other [`Reserved`].
 pub async fn reserve(shard: &Rc<Shard>, bytes: u64) -> Result<Reserved, NoBuffers> {
     if let Some(reserved) = shard.buffers.try_admit(bytes) {
         return Ok(reserved);
@@ -194,8 +194,8 @@ pub async fn reserve(shard: &Rc<Shard>, bytes: u64) -> Result<Reserved, NoBuffer
     shard.reactor.timeout(MEMORY_WAIT_MAX, turn).await.map_err(|_| NoBuffers)
 }
 
-/// The same for a body that is not authenticated yet. It waits for other such bodies only as long as a request's
-/// headers may take.
+/// Like [`reserve`], for a body that is not authenticated yet. It waits for other such bodies only as long as a
+/// request's headers may take.
 pub(super) async fn reserve_unproved(shard: &Rc<Shard>, bytes: u64) -> Result<OfShare, NoBuffers> {
     if let Some(reserved) = shard.buffers.try_reserve_unproved(bytes) {
         return Ok(reserved);

@@ -1,5 +1,5 @@
-//! One client's connection: heads come in, whole and pipelined, and answers go out. What follows a
-//! head is read by `body`. Every wait for the client has a time-out with a name.
+//! The I/O of one client connection: receives request heads, which may be pipelined, and sends responses. `body` reads
+//! request bodies. Every wait for the client has a named timeout.
 
 pub mod body;
 mod link;
@@ -33,14 +33,14 @@ const HEAD_BYTES_KEPT_MAX: usize = 8 << 10;
 /// Two sends, so that the kernel has one left while the next is prepared. By default it would queue 4 MiB.
 const UNSENT_BYTES_MAX: u32 = 512 << 10;
 
-/// Bytes of a refused request's body that are read and thrown away, so that the client reads the
-/// answer instead of a reset.
+/// The most bytes of a refused request's body that are read and discarded, so that the client receives the response
+/// instead of a reset.
 const LINGER_BYTES_MAX: usize = 256 << 20;
-/// Each so many of them must arrive within `LINGER_MAX`, so a trickle gains no time.
+/// This many bytes must arrive within each `LINGER_MAX`, so a slow sender cannot keep the connection open.
 const LINGER_STEP_BYTES: usize = 1 << 20;
 const LINGER_MAX: Duration = Duration::from_secs(2);
 
-/// A connection, and the bytes that came after what was read so far.
+/// A client connection and its receive buffer.
 pub struct Client {
     shard: Rc<Shard>,
     link: Rc<Link>,
@@ -48,31 +48,30 @@ pub struct Client {
     ahead: Vec<u8>,
     /// An empty vector that keeps its memory for the next head.
     spare: Vec<u8>,
-    /// When the head that is being received must be whole; set with its first byte.
+    /// The deadline for the head that is being received; set at its first byte.
     head_deadline: Option<Monotonic>,
-    /// Who pays for the bytes of the request under way.
+    /// The account that is charged for the current request's bytes.
     account: Option<Account>,
-    /// Where it comes from, if that is to be recorded.
+    /// The client's address, if a log may need it.
     peer: Option<Peer>,
     /// What was sent of the current response.
     pub meter: ResponseMeter,
 }
 
-/// Why no head came.
+/// Why no request head was received.
 #[derive(Debug, PartialEq, Eq)]
 pub enum NoHead {
     /// The client closed the connection, or it broke, between two requests.
     Gone,
     /// The client was silent for too long between two requests.
     Idle,
-    /// It was too slow within a head.
+    /// The client took too long to complete a head.
     Slow,
 }
 
 impl Client {
-    /// A client on a fresh connection.
     pub fn new(shard: Rc<Shard>, socket: Socket) -> Client {
-        // Asked at once: of a connection that was reset nobody can tell any more.
+        // Query the address now, because it is unavailable after a reset.
         let is_recorded =
             shard.s3.audit.is_on() || shard.s3.tls.is_some() || shard.s3.sampler.is_detailed();
         let peer = is_recorded.then(|| socket.peer().ok()).flatten();
@@ -90,27 +89,27 @@ impl Client {
         }
     }
 
-    /// Its connection, to be looked at while the client is borrowed.
+    /// A handle to the connection that stays usable while the client is borrowed.
     pub fn link(&self) -> Rc<Link> {
         Rc::clone(&self.link)
     }
 
-    /// Where it comes from; asks the kernel if that was not recorded.
+    /// The client's address; queries the kernel if it was not recorded.
     pub fn peer(&self) -> Option<Peer> {
         self.peer.or_else(|| self.link.socket.peer().ok())
     }
 
-    /// Where it comes from, for a record.
+    /// The recorded address as text, or an empty string.
     pub fn peer_text(&self) -> String {
         self.peer.map(|peer| peer.to_string()).unwrap_or_default()
     }
 
-    /// Who pays for the bytes of the request under way, if anybody does.
+    /// Sets the account that is charged for the current request's bytes.
     pub fn set_account(&mut self, account: Option<Account>) {
         self.account = account;
     }
 
-    /// Pays for bytes that pass.
+    /// Charges transferred bytes to the current account.
     pub fn pay(&self, bytes: u64) {
         if let Some(account) = &self.account {
             account.pay(bytes, self.shard.reactor.clock().now());
@@ -127,7 +126,7 @@ impl Client {
         std::mem::replace(&mut self.ahead, std::mem::take(&mut self.spare))
     }
 
-    /// Gives back the bytes that held a head, with what follows it from `consumed` on.
+    /// Returns the bytes that follow a head of `consumed` bytes to the receive buffer.
     pub fn put_back(&mut self, bytes: &[u8], consumed: usize) {
         debug_assert!(self.ahead.is_empty(), "nothing is received while a head is parsed");
         self.ahead.extend_from_slice(&bytes[consumed..]);
@@ -140,7 +139,7 @@ impl Client {
         self.spare = bytes;
     }
 
-    /// Receives more bytes of a head that is not whole yet.
+    /// Receives more bytes of an incomplete head.
     pub async fn receive_more(&mut self, bytes: &mut Vec<u8>) -> Result<(), NoHead> {
         debug_assert!(bytes.len() <= HEAD_BYTES_MAX, "the parser refuses longer heads");
         let (limit, expired) = match bytes.is_empty() {
@@ -154,7 +153,7 @@ impl Client {
         }
     }
 
-    /// Receives what comes next. False where nothing more will come; `None` where nothing did in time.
+    /// Appends received bytes. Returns false at the end of the connection, and `None` on a timeout.
     async fn receive(&self, limit: Duration, bytes: &mut Vec<u8>) -> Option<bool> {
         self.link.is_idle.set(bytes.is_empty());
         let receiving = async {
@@ -171,15 +170,14 @@ impl Client {
         received
     }
 
-    /// What is left of the time for a head: each further byte gains none.
+    /// The time left to complete the head. Further bytes do not extend it.
     fn time_for_head(&mut self) -> Duration {
         let now = self.shard.reactor.turn_time();
         let whole = self.limits().header_timeout;
         self.head_deadline.get_or_insert_with(|| now.after(whole)).since(now)
     }
 
-    /// Sends one answer's next parts, all of them or an error. A client that takes none of them for
-    /// too long is an error too.
+    /// Sends all of `parts`. Fails if the connection ends, or if the client accepts nothing for too long.
     pub async fn send(&self, parts: Parts) -> Result<(), SendError> {
         let bytes = parts.len() as u64;
         self.pay(bytes);
@@ -191,7 +189,8 @@ impl Client {
         sent
     }
 
-    /// Fails if the client has taken nothing of earlier sends for too long. A send under way has its own time limit.
+    /// Fails if the client has accepted nothing of earlier sends for too long. A send in progress has its own time
+    /// limit.
     pub(crate) fn check_stall(&self, stalled_for: Duration) -> Result<(), SendError> {
         if stalled_for < self.limits().send_idle_timeout || self.link.is_sending() {
             return Ok(());
@@ -219,7 +218,7 @@ impl Client {
         self.link.socket.sent_bytes()
     }
 
-    /// How far those bytes have come.
+    /// The TCP delivery state of the bytes sent.
     pub(crate) fn delivery(&self) -> Delivery {
         self.link.socket.delivery()
     }
@@ -237,12 +236,11 @@ impl Client {
         self.send(parts).await
     }
 
-    /// Notes what the next send will keep from others.
+    /// Records which scarce memory the next send will hold.
     pub fn keep_ahead(&self, scarce: Scarce) {
         self.link.keep_ahead(scarce);
     }
 
-    /// An empty send.
     pub fn parts(&self) -> Parts {
         self.shard.reactor.parts()
     }
@@ -255,8 +253,8 @@ impl Client {
         self.link.socket.receive_into(buffer).await
     }
 
-    /// Closes the connection so that the client can still read the answer that was sent: the
-    /// sending side first, the receiving side when the client has closed its own, or has had time.
+    /// Closes the connection so that the client can still read the response: shuts down the sending side, and discards
+    /// input until the client closes its side or a limit is reached.
     pub async fn linger(self) {
         self.close_tls().await;
         if self.link.socket.shutdown(Shutdown::Write).is_err() {
@@ -273,7 +271,7 @@ impl Client {
     /// Reads and drops at least `count` bytes. Returns false if the connection ends first.
     async fn discard(&self, mut count: usize) -> bool {
         while count > 0 {
-            // As heads, since a sized receive may have been given up in the middle.
+            // Use `receive_head`, because a sized receive may have been cancelled halfway.
             match self.link.socket.receive_head().await {
                 Ok(received) if !received.is_empty() => {
                     count = count.saturating_sub(received.len())

@@ -1,5 +1,5 @@
-//! The story of one connection: request after request, each parsed in place, proved, routed to its
-//! story, and answered before the next is looked at.
+//! Accepts and serves client connections. Each request is parsed in place, authenticated and routed to its handler. Its
+//! response is sent before the next request is parsed.
 
 use std::rc::Rc;
 
@@ -19,10 +19,10 @@ use crate::s3::{answer, exchange, get, relay};
 use crate::shard::Shard;
 use crate::telemetry::RequestId;
 
-/// A pause after an accept that failed (out of descriptors, say), so as not to spin.
+/// The pause after a failed accept (for example, out of descriptors), which avoids a busy loop.
 const ACCEPT_RETRY: std::time::Duration = std::time::Duration::from_millis(10);
 
-/// Connections over the limit that are being told so at one time; more are closed without a word.
+/// How many connections over the limit may be receiving an error at once. Further ones are closed without a response.
 pub const TURNED_AWAY_MAX: usize = 256;
 
 /// Accepts connections until the node drains, and serves each in a task of its own.
@@ -94,7 +94,7 @@ pub fn join_balancer(shard: &Rc<Shard>, seat: BalancerSeat) {
     });
 }
 
-/// Says SlowDown without waiting for the request, and gives the client a while to read it.
+/// Sends `SlowDown` without waiting for the request, and gives the client time to read it.
 async fn turn_away(shard: Rc<Shard>, socket: Socket) {
     let mut client = Client::new(Rc::clone(&shard), socket);
     if client.is_tls()
@@ -126,7 +126,7 @@ async fn serve(counted: Counted, socket: Socket) {
     close(client, next).await;
 }
 
-/// What may precede the first request: a PROXY header, then a TLS handshake.
+/// Handles what may precede the first request: a PROXY header, then a TLS handshake.
 async fn establish(shard: &Rc<Shard>, client: &mut Client) -> Result<(), Next> {
     if !client.receive_proxy_header().await {
         return Err(Next::Close);
@@ -151,7 +151,7 @@ async fn close(client: Client, next: Next) {
     }
 }
 
-/// A connection among those of its shard.
+/// Counts a connection for its shard until it is dropped.
 struct Counted(Rc<Shard>, Option<Assignment>);
 
 impl Counted {
@@ -205,7 +205,7 @@ async fn one_request(shard: &Rc<Shard>, client: &mut Client, decoded_path: &mut 
     next
 }
 
-/// Routes a request whose head is whole.
+/// Authenticates, authorises and routes a request whose head is complete.
 async fn answer_head(
     shard: &Rc<Shard>,
     client: &mut Client,
@@ -249,7 +249,7 @@ async fn answer_head(
     next
 }
 
-/// Whether its credential may do it, now.
+/// Checks the credential's permissions and rate limits.
 fn authorise(request: &Request<'_>, client: &mut Client) -> Result<(), S3Error> {
     let grant = &request.sender.grant;
     grant.admits(request.head, &request.target, request.classified)?;

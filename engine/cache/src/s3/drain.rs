@@ -17,18 +17,18 @@ use crate::telemetry::RequestId;
 /// A listener that refuses new connections is closed once none has arrived for so long: many round
 /// trips within a region, for the handshakes that had begun.
 const BACKLOG_QUIET: Duration = Duration::from_millis(25);
-/// It is closed after so long in any case, for kernels that cannot refuse.
+/// The listener is closed after this long in any case, for kernels that cannot refuse new connections.
 const BACKLOG_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// How far the shutdown has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stage {
-    /// It has not begun.
+    /// The shutdown has not begun.
     #[default]
     Serving,
     /// Everything is served, but no connection is kept alive.
     Announced,
-    /// No new connections; those idle for so long are closed.
+    /// No new connections are accepted, and those that are idle for this long are closed.
     Closing(Duration),
 }
 
@@ -41,8 +41,8 @@ pub struct Drain {
 }
 
 impl Drain {
-    /// Whether a request is its connection's last. The answer never changes during a request, so a
-    /// response that promised keep-alive is not followed by a close.
+    /// Whether a request is its connection's last. The result never changes during a request, so a response that
+    /// promised keep-alive is not followed by a close.
     pub fn closes_after(&self, request: RequestId) -> bool {
         self.closes_from.get().is_some_and(|first| request.0 >= first)
     }

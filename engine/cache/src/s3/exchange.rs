@@ -93,7 +93,7 @@ async fn read_body(client: &mut Client, head: &RequestHead<'_>) -> Result<Vec<u8
     Ok(bytes)
 }
 
-/// Has the origin list a folder, or show an object, to the key.
+/// Checks that the origin lets the key list a folder or read an object.
 async fn verify(shard: &Shard, name: NameRef<'_>, signer: &Signer) -> Result<(), S3Error> {
     let NameRef { bucket, key } = name;
     let denied = |message: String| S3Error::because(Code::AccessDenied, message);

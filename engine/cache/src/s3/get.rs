@@ -1,6 +1,14 @@
-//! The story of a read that is served: find the current version, decide what of it is wanted, send
-//! its head and first bytes at once, then slice by slice while the next one is looked up.
-//! HEAD is the same story without its bytes. What cannot be proven here is relayed.
+//! Serves GetObject and HeadObject from the cache.
+//!
+//! 1. `open` finds the object's *mapping*: its current version, length and headers. On a miss, it requests the object
+//!    from the origin.
+//! 2. The request's conditions and range are evaluated against the mapping, and `head` writes the response head.
+//! 3. A small cached body goes out in one send (`at_once`). Any other body is sent piece by piece, while the blocks
+//!    ahead of it are fetched (`stream`). A HEAD request skips this step.
+//!
+//! A response never mixes two versions. If the version disappears from the origin before anything was sent, the read
+//! restarts. After that, the connection is closed. If the node cannot be sure how the origin would respond, it relays
+//! the request.
 
 mod at_once;
 mod chunks;
@@ -35,27 +43,26 @@ use stream::Stream;
 
 pub use stream::BLOCKS_AHEAD_MAX;
 
-/// How often a read begins anew because its version has gone from the origin; after that the
-/// origin answers it.
+/// Attempts at a read whose version keeps disappearing from the origin. After that, the request is relayed.
 const RESTARTS_MAX: usize = 3;
 
-/// What a try at serving came to.
+/// The result of one attempt to serve a read. Only `Done` has sent anything to the client.
 enum Served {
-    /// It was answered, or the connection is lost.
+    /// The response was sent, or the connection is lost.
     Done(Next),
-    /// The version has gone; nothing was sent.
+    /// The origin no longer has the version.
     VersionGone,
-    /// The origin must answer; nothing was sent.
+    /// The request must be relayed to the origin.
     Relay,
-    /// The origin has responded to a fill with 429 or 503; nothing was sent.
+    /// The origin responded to a fill with 429 or 503.
     Throttled,
-    /// The origin gave no answer; nothing was sent.
+    /// The origin did not respond, or its response was interrupted.
     Unavailable(OriginError),
-    /// There is too much to do; nothing was sent.
+    /// The node is overloaded.
     Busy,
 }
 
-/// Answers a GetObject or HeadObject.
+/// Serves a GetObject or HeadObject request.
 pub async fn serve(
     shard: &Rc<Shard>,
     client: &mut Client,
@@ -64,7 +71,8 @@ pub async fn serve(
 ) -> Next {
     let (body, range) = (request.classified.kind == Kind::ServedGet, RangeForm::of(request.head));
     let is_ranged = range != RangeForm::Absent;
-    // Origins differ in what they make of a range on a HEAD; and who only they know, they answer.
+    // Only the origin can authorise a sender without an identity here. Origins also differ in how they treat unusual
+    // ranges, and a range on a HEAD.
     if request.sender.grant.signer.identity().is_none()
         || range == RangeForm::Other
         || (is_ranged && !body)
@@ -73,7 +81,7 @@ pub async fn serve(
     }
     let part = match request.part() {
         None => None,
-        // Only the origin knows where a part lies, until it has told; and what a range of it is.
+        // A part's position is known only after the origin has reported it. A range within a part is always relayed.
         Some(asked) => match known_part(shard, name, asked).filter(|_| !is_ranged) {
             Some(part) => Some(part),
             None => return relay::relay(shard, client, request).await,
@@ -90,10 +98,10 @@ pub async fn serve(
             OpenAnswer::Found(ref mut found) => {
                 answer_found(shard, client, request, (want, part, signer), found).await
             }
-            // That was about a range, and the client asked for a part.
+            // The origin responded to a range request, but the client requested a part.
             OpenAnswer::PassOn(_) if part.is_some() => Served::Relay,
-            // The question was the node's own: it left the client's conditions out, by which
-            // origins may refuse before they look for the object.
+            // The node's request omitted the client's conditions, which some origins evaluate before they look for the
+            // object.
             OpenAnswer::PassOn(answer) if leaves_conditions(&answer, request) => Served::Relay,
             OpenAnswer::PassOn(answer) => {
                 Served::Done(relay::pass_on(shard, client, request, answer).await)
@@ -125,14 +133,14 @@ pub async fn serve(
     relay::relay(shard, client, request).await
 }
 
-/// What a client wants of an object, or of a part of it.
+/// Translates the client's request for an object or a part into the arguments of `open`.
 fn want_of(
     request: &Request<'_>,
     (body, range): (bool, RangeForm),
     part: Option<&Part>,
 ) -> OpenWant {
     let (range, checksums) = match part {
-        // A checksum belongs to the whole object; a range of it is answered without one.
+        // A checksum covers the whole object, so the response to a range request has none.
         None => (range, request.classified.checksum_mode && range == RangeForm::Absent),
         Some(part) if body => (part.range_form(), false),
         Some(_) => (range, false),
@@ -147,7 +155,7 @@ fn want_of(
     }
 }
 
-/// Whether an answer to the node's own question may be another than one to the client's conditions.
+/// Whether the origin might have responded differently if the node's request had included the client's conditions.
 fn leaves_conditions(answer: &OriginAnswer, request: &Request<'_>) -> bool {
     answer.status < 500 && !answer.is_throttled() && !Conditions::of(request.head).is_empty()
 }
@@ -176,7 +184,7 @@ async fn answer_found(
         (Some(part), _) => Shape::Part(part),
         (None, Resolved::Whole) => Shape::Whole,
         (None, Resolved::Slice(slice)) => Shape::Slice(slice),
-        // Not every origin says 416 to a range past the end.
+        // Not every origin responds with 416 to a range past the end.
         (None, Resolved::Unsatisfiable | Resolved::Relay) => return Served::Relay,
     };
     if !want.body {
@@ -189,7 +197,8 @@ async fn answer_found(
     Stream::new(shard, client, found, signer, bytes).send(client, request, shape).await
 }
 
-/// Counts a response with a body that has ended, or was cut for a reason that may still have to be counted.
+/// Records the metrics of a response with a body. An error in `sent` means that the body was cut short, and holds the
+/// failure unless that was already counted.
 fn end(
     shard: &Rc<Shard>,
     request: &Request<'_>,
@@ -230,7 +239,8 @@ async fn fail(
     Served::Done(answer::fail(shard, client, request, error, request.next(shard)).await)
 }
 
-/// A table's metadata that was read shows its `data/` to be a table's.
+/// After a read of table metadata, registers the table's root, so that files under its `data/` are recognised as table
+/// data.
 fn note_table(shard: &Rc<Shard>, name: NameRef<'_>) {
     if let Some(root) = table_root_of_metadata(name.key) {
         let is_known = shard.home.judge.borrow().knows_table(name.bucket, root);

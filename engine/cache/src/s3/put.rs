@@ -1,6 +1,7 @@
-//! A body on its way to the origin: read as fast as the origin takes it, checked as it passes, its
-//! last bytes held back until every check has passed, so that a failing one leaves the origin's
-//! object as it was. `check` knows what is to be checked; what the cache is to have of it, `capture`.
+//! Streams a request body to the origin, reading it only as fast as the origin accepts it. The last piece is held back
+//! until every check has passed, so a failed check leaves the origin's object unchanged.
+//!
+//! `check` verifies signatures and checksums. `capture` collects the bytes that the cache will store.
 
 mod capture;
 mod check;
@@ -27,35 +28,35 @@ use crate::s3::request::Request;
 use crate::shard::Shard;
 use check::Check;
 
-/// What a relayed request sends, and who sends it.
+/// The body of the origin request, and the upload that feeds it unless it is empty.
 pub type Prepared = (RequestBody, Option<Upload>);
 
-/// What is read ahead is looked at anew when it has grown by one part in so many.
+/// `peek` examines its buffer again once that has grown by its length divided by this.
 const LOOK_DIVISOR: usize = 8;
 
-/// A body to be sent.
+/// A request body that is relayed to the origin.
 pub struct Upload {
     body: Body,
     check: Check,
     origin: BodySender,
-    /// Its decoded length, where it is known beforehand.
+    /// The decoded length in bytes, if it is known in advance.
     length: Option<u64>,
-    /// What was read and not sent.
+    /// Pieces that were read but not yet sent.
     ahead: VecDeque<Bytes>,
 }
 
-/// Why a body was not sent whole.
+/// Why a body was not sent completely.
 #[derive(Debug)]
 pub enum UploadError {
-    /// The origin takes no more: its answer says why.
+    /// The origin stopped accepting the body; its response says why.
     OriginStopped,
     /// The client's body did not arrive.
     Body(BodyError),
     /// A check failed.
     Check(S3Error),
-    /// There was no memory for it for too long.
+    /// The wait for memory timed out.
     NoBuffers,
-    /// It could not be noted on the disk that it begins.
+    /// The start of the write could not be journaled.
     NotDurable,
 }
 
@@ -72,7 +73,7 @@ impl From<NotDurable> for UploadError {
 }
 
 impl UploadError {
-    /// How it is counted.
+    /// The failure metric for this error.
     pub fn failure(&self) -> Failure {
         match self {
             UploadError::OriginStopped => Failure::OriginBroken,
@@ -85,7 +86,7 @@ impl UploadError {
         }
     }
 
-    /// What the client is told; `None` where it has gone.
+    /// The error to send to the client; `None` if the client has disconnected or the origin's response applies.
     pub fn answer(self) -> Option<S3Error> {
         match self {
             UploadError::OriginStopped | UploadError::Body(BodyError::Gone) => None,
@@ -102,7 +103,7 @@ impl UploadError {
     }
 }
 
-/// Makes ready to send a request's body.
+/// Sets up the checks and the channel for a request's body.
 pub fn prepare(request: &Request<'_>) -> Result<Prepared, S3Error> {
     let head = request.head;
     if matches!(head.body(), BodyLength::None | BodyLength::Bytes(0))
@@ -142,18 +143,18 @@ fn framing(request: &Request<'_>) -> BodyFraming {
 }
 
 impl Upload {
-    /// As long as this is kept, a body that is not sent whole is not known to be given up.
+    /// Returns a handle that keeps the origin request from being aborted if the upload is dropped before its end.
     pub fn keep_open(&self) -> BodySender {
         self.origin.clone()
     }
 
-    /// Its decoded length in bytes, where it is known beforehand.
+    /// The decoded length in bytes, if it is known in advance.
     pub fn length(&self) -> Option<u64> {
         self.length
     }
 
-    /// Reads the body to its end before any of it is sent, and gives it; `None` of one that is
-    /// longer than `bytes_max`. Either way it is still to be sent, and its checks to be ended.
+    /// Reads and returns the whole body before any of it is sent; `None` if it is longer than `bytes_max`. In both
+    /// cases, `send` must still send it and finish the checks.
     pub async fn read_ahead(
         &mut self,
         shard: &Shard,
@@ -164,9 +165,9 @@ impl Upload {
         Ok((seen.len() <= bytes_max).then_some(seen))
     }
 
-    /// Reads the body until `is_enough` of it is here, or it is longer than `bytes_max`, or ended;
-    /// gives what was read, all of which is still to be sent. However small the pieces are in which it
-    /// comes, it is looked at a few times only, and kept as one.
+    /// Reads until `is_enough` accepts the bytes so far, they exceed `bytes_max`, or the body ends. Returns those
+    /// bytes, which stay queued for sending. However small the pieces are, the bytes are stored in one buffer and
+    /// examined only a logarithmic number of times.
     pub async fn peek(
         &mut self,
         shard: &Shard,
@@ -195,7 +196,7 @@ impl Upload {
         Ok(seen)
     }
 
-    /// The object's bytes in the next piece that HTTP brings; `None` at the end.
+    /// Receives the next piece, and returns the object's bytes in it; `None` at the end.
     async fn next(
         &mut self,
         shard: &Shard,
@@ -209,8 +210,7 @@ impl Upload {
         self.check.pass(piece).map(Some).map_err(UploadError::Check)
     }
 
-    /// Sends the body to its end, the last bytes only when all checks have passed; all of it is kept
-    /// aside too, where there is room.
+    /// Sends the whole body, and passes it to `capture`. The last piece is sent only after all checks have passed.
     pub async fn send(
         mut self,
         shard: &Rc<Shard>,

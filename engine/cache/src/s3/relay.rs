@@ -1,7 +1,8 @@
-//! The story of a request that the origin answers: told on as it came, but for the client's proof of
-//! identity; its answer passed back as it came. What it may have changed is forgotten here before it
-//! is sent and again before its answer is passed on, and held where nobody knows what became of it.
-//! Bodies on their way up are checked by `put`.
+//! Relays a request to the origin, and its response to the client. Both are unchanged, apart from authentication and
+//! addresses.
+//!
+//! The keys that a write may change are invalidated before it is sent, and again before its response is forwarded. If
+//! the outcome is unknown, they are put on hold. `put` verifies request bodies.
 
 mod bucket_list;
 mod form;
@@ -42,7 +43,7 @@ use crate::shard::Shard;
 use crate::source::is_missing;
 use pass::pass_on_then;
 
-/// Tells a request on, and its answer back.
+/// Forwards a request to the origin, and the response to the client.
 pub async fn relay(shard: &Rc<Shard>, client: &mut Client, request: &Request<'_>) -> Next {
     let (body, mut upload) = match put::prepare(request) {
         Ok(prepared) => prepared,
@@ -105,16 +106,16 @@ pub async fn relay(shard: &Rc<Shard>, client: &mut Client, request: &Request<'_>
     }
 }
 
-/// A request that may be told on.
+/// A request that is ready to be relayed.
 struct Admitted<'a> {
     touched: Touched<'a>,
-    /// Where another form goes on in its place.
+    /// The form that replaces the client's, if any.
     rewrite: Option<form::Rewrite>,
-    /// Memory for its body and its answer's.
+    /// Memory for the request and response bodies.
     memory: Reserved,
 }
 
-/// Reserves memory for a request's body, and reads of it what must be known before it is told on.
+/// Reserves memory for the bodies, and reads as much of the request body as must be known before it is relayed.
 async fn admit<'a>(
     shard: &Rc<Shard>,
     client: &mut Client,
@@ -122,7 +123,7 @@ async fn admit<'a>(
     upload: &mut Option<Upload>,
 ) -> Result<Admitted<'a>, UploadError> {
     if request.sender.is_form {
-        // Of a form nobody knows who sends it until it was read as far as its file.
+        // A form's sender is unknown until the fields before its file have been read.
         let unproved = buffers::reserve_unproved(shard, form::UNPROVED_BYTES).await?;
         let (touched, rewrite) = form::admit(shard, client, request, upload).await?;
         let memory = buffers::reserve(shard, body_bytes(request)).await?;
@@ -142,7 +143,7 @@ fn would_wait_in_vain(shard: &Shard, request: &Request<'_>) -> bool {
         && request.name().is_some_and(|it| shard.origin.of(it.bucket).is_heavily_throttled(it))
 }
 
-/// What the request's and its answer's bodies may hold on their way, one after the other.
+/// The memory for the request and response bodies, which use it one after the other.
 fn body_bytes(request: &Request<'_>) -> u64 {
     let up = match request.head.body() {
         BodyLength::None => 0,
@@ -158,13 +159,13 @@ fn body_bytes(request: &Request<'_>) -> u64 {
     (copies * up).max(down).min(copies * BODY_WINDOW_BYTES)
 }
 
-/// What an answer is counted with that lists a thousand keys.
+/// The memory reserved for a response that lists a thousand keys.
 const LISTING_BYTES: u64 = buffers::SMALL_BYTES_MAX;
-/// What an answer is counted with that tells of no object and lists nothing.
+/// The memory reserved for a response that contains neither an object nor a listing.
 const SMALL_ANSWER_BYTES: u64 = 16 << 10;
 
-/// A read that the origin refuses, or whose object it has no more, ends what was known of it: no
-/// other read may find it still.
+/// If the origin denied a read or no longer has the object, invalidates the cached state, so that later reads are not
+/// served from it.
 async fn forget_refused(shard: &Rc<Shard>, request: &Request<'_>, outcome: &Outcome) {
     let is_read =
         matches!(request.classified.operation, Operation::GetObject | Operation::HeadObject);
@@ -188,7 +189,7 @@ async fn forget_refused(shard: &Rc<Shard>, request: &Request<'_>, outcome: &Outc
     }
 }
 
-/// Has known what must be before a write is relayed.
+/// Invalidates the affected keys and journals the start of the write.
 async fn begin(shard: &Rc<Shard>, write: &Write<'_>) -> Result<Option<Moment>, NotDurable> {
     if Mutation::NoBumpBeforeRelay.is_planted() {
         return Ok(None);
@@ -200,14 +201,14 @@ async fn begin(shard: &Rc<Shard>, write: &Write<'_>) -> Result<Option<Moment>, N
     invalidate::begin(shard, write).await
 }
 
-/// What the origin tells of a part is known from then on, as far as it proves it.
+/// Caches a part's position and headers from the origin's response.
 fn learn_part(shard: &Shard, request: &Request<'_>, outcome: &Outcome) {
     let (Some(name), Some(asked), Outcome::Answered(Ok(answer))) =
         (request.name(), request.part(), outcome)
     else {
         return;
     };
-    // Neither a range of a part nor headers that the client chose say what the part itself is.
+    // A response to a range request, or with overridden headers, does not describe the part itself.
     let is_plain = request.head.header("range").is_none()
         && overrides(request.head.query_raw()).next().is_none();
     if let Some(part) = Part::told(answer.status, &answer.headers).filter(|_| is_plain) {
@@ -248,18 +249,18 @@ async fn refused(
 
 enum Outcome {
     Answered(OriginResult),
-    /// Answered before the client's body was read to its end.
-    /// Until the answer has been read, the body is not given up: its connection would go with it.
+    /// The origin responded before the client's body was read completely. The sender is held until the response has
+    /// been read, because aborting the body would close the origin connection.
     AnsweredEarly(OriginResult, Option<BodySender>),
-    /// The body broke off or failed a check; the origin was told to throw it away.
+    /// The body was interrupted or failed a check, so the origin request was aborted.
     Refused(UploadError),
 }
 
 /// How long a client that expects `100 Continue` waits for the origin's.
 const CONTINUE_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Where the origin alone knows whether it takes a request, and the client asks before it sends: has
-/// the origin asked too. What the node has proved is sent without that round trip.
+/// Forwards `Expect: 100-continue` if only the origin can authenticate the request. A request that the node has
+/// authenticated is sent without that round trip.
 fn await_origin(request: &Request<'_>, asked: &mut OriginRequest) -> Option<Arc<Notify>> {
     let is_left_to_origin = matches!(request.sender.grant.signer, Signer::Nobody | Signer::AsSent);
     let RequestBody::Stream(body) = &mut asked.body else { return None };
@@ -271,8 +272,7 @@ fn await_origin(request: &Request<'_>, asked: &mut OriginRequest) -> Option<Arc<
     Some(awaited)
 }
 
-/// A body on its way, of a form that is made anew what its file passes through, and what the cache is
-/// to have of it.
+/// An upload in progress, with the pipe for a rewritten form's file and the capture for the cache.
 struct Sending<'a, 'r> {
     upload: Upload,
     file: Option<form::FilePipe>,
@@ -292,7 +292,7 @@ impl Sending<'_, '_> {
     }
 }
 
-/// Sends the body and waits for the answer, whichever ends first.
+/// Sends the body while it waits for the response, which may arrive first.
 async fn exchange(
     shard: &Rc<Shard>,
     client: &mut Client,
@@ -307,7 +307,7 @@ async fn exchange(
     let mut ask = pin!(shard.origin.ask(asked));
     let mut send = pin!(async {
         if let Some(awaited) = awaited {
-            // Not every origin speaks up before it has a body.
+            // Not every origin sends `100 Continue`.
             let _ = shard.reactor.timeout(CONTINUE_WAIT_MAX, awaited.notified()).await;
         }
         sending.send(shard, client).await
@@ -327,7 +327,7 @@ async fn exchange(
         if answer.is_pending() {
             answer = ask.as_mut().poll(context);
         }
-        // Abandoning a `100 Continue` in flight would leave the socket unable to send the answer.
+        // Abandoning a `100 Continue` in flight would leave the socket unable to send the response.
         if link.is_sending() {
             return Poll::Pending;
         }

@@ -1,5 +1,4 @@
-//! One request on its way through a story: what it is, who sent it, when it began, and what becomes
-//! of its connection afterwards.
+//! An admitted request as the handlers see it, and what happens to its connection afterwards.
 
 use nilas_base::Monotonic;
 use nilas_net::head::{RequestHead, Version};
@@ -16,45 +15,43 @@ use crate::s3::audit::Notes;
 use crate::shard::Shard;
 use crate::telemetry::RequestId;
 
-/// A request that was admitted.
+/// A request that has passed authentication.
 pub struct Request<'a> {
-    /// Its head.
     pub head: &'a RequestHead<'a>,
-    /// Bucket and key.
     pub target: Target<'a>,
-    /// What it asks for.
+    /// The S3 operation and its options.
     pub classified: Classified,
-    /// Who sent it, and what was signed of its body.
+    /// The sender, and how the body is signed.
     pub sender: Sender,
-    /// Its id, for the answer and for whoever reports it.
+    /// The request ID, for the response and the logs.
     pub id: RequestId,
-    /// When its head was whole.
+    /// When the head was complete.
     pub started: Monotonic,
-    /// What an audit would tell of it.
+    /// Facts for the audit log and telemetry.
     pub notes: Notes,
 }
 
 impl Request<'_> {
-    /// What it asks of a part of an object, if that is all it asks for.
+    /// The requested part, if this is a plain read of one part of an object.
     pub fn part(&self) -> Option<PartAsked> {
         let Classified { kind, checksum_mode: checksums, part, .. } = self.classified;
         part.map(|number| PartAsked { number, body: kind == Kind::ServedGet, checksums })
     }
 }
 
-/// What becomes of the connection.
+/// What happens to the connection after a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// The next request may come.
+    /// Wait for the next request.
     KeepAlive,
-    /// It is closed: the answer was complete, and nothing more is to come.
+    /// Close the connection at once.
     Close,
-    /// It is closed once the client has had time to read the answer: more of its request may come.
+    /// Close it after the client has had time to read the response, because more of the request may still arrive.
     Linger,
 }
 
 impl<'a> Request<'a> {
-    /// The object it names; `None` for requests on buckets and the service.
+    /// The requested object; `None` for requests on buckets and the service.
     pub fn name(&self) -> Option<NameRef<'a>> {
         Some(NameRef { bucket: self.target.bucket?, key: self.target.key? })
     }
@@ -69,7 +66,7 @@ impl<'a> Request<'a> {
             .unwrap_or_else(|| signer.clone())
     }
 
-    /// What follows a complete answer to a request whose body was read.
+    /// What happens to the connection if the request was read and the response sent completely.
     pub fn next(&self, shard: &Shard) -> Next {
         match self.head.keep_alive() && !shard.s3.drain.closes_after(self.id) {
             true => Next::KeepAlive,
@@ -77,12 +74,12 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Whether the answer may come in HTTP chunks.
+    /// Whether the response may use chunked transfer encoding.
     pub fn takes_chunks(&self) -> bool {
         self.head.version() == Version::Http11
     }
 
-    /// Counts the answer.
+    /// Records the response in the metrics and in `notes`.
     pub fn count(&self, shard: &Shard, status: u16, tier: Tier) {
         let latency = shard.reactor.clock().now().since(self.started);
         self.notes.answered(status, tier, latency.as_nanos() as u64);

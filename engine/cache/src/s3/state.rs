@@ -32,15 +32,15 @@ pub struct S3State {
     pub(crate) requests_begun: Cell<u64>,
     /// The number of open connections.
     pub connections: Cell<usize>,
-    /// The connections themselves.
+    /// The open connections.
     pub(crate) links: RefCell<Links>,
-    /// What they share, if the listener uses TLS.
+    /// The shard's TLS state, if the listener uses TLS.
     pub(crate) tls: Option<Rc<ShardTls>>,
     /// The limits on connections; a reload replaces them.
     pub limits: Cell<ClientLimits>,
-    /// The stage of its shutdown.
+    /// The shard's shutdown state.
     pub(crate) drain: Drain,
-    /// What the origin has told this shard about parts of objects.
+    /// The parts of objects that the origin has reported to this shard.
     pub(crate) parts: RefCell<PartTable>,
 }
 

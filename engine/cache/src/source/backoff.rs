@@ -1,5 +1,5 @@
-//! How long to wait before a read is asked again: doubling, drawn from a range so that those who
-//! failed together do not return together, and no sooner than the origin itself asked for.
+//! The delay before a read is retried: exponential backoff with jitter, so that requests that failed together do not
+//! retry together. Also parses the origin's `Retry-After`.
 
 use std::time::Duration;
 
@@ -7,19 +7,17 @@ use http::HeaderMap;
 use http::header::RETRY_AFTER;
 use nilas_base::{Rng, doubled};
 
-/// The wait before the second try is drawn from below this.
+/// The upper bound of the delay before the second attempt.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
-/// The same where the origin asked for less.
+/// Replaces `BACKOFF_MIN` after a 429 or 503.
 const BACKOFF_SLOW_DOWN_MIN: Duration = Duration::from_millis(200);
-/// The longest.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
-/// The longest `Retry-After` that is waited for while a client waits; after a longer one the client
-/// is told.
+/// The longest `Retry-After` that the node waits for. After a longer one, the client gets the error.
 pub(super) const RETRY_AFTER_WAIT_MAX: Duration = Duration::from_secs(2);
-/// The longest that is believed at all.
+/// A larger `Retry-After` is reduced to this.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
-/// The wait after `tries` tries that failed, from half of the doubled least to all of it.
+/// The delay after `tries` failed attempts: a random time between half and all of a bound that doubles with each.
 pub(super) fn backoff(rng: &mut Rng, tries: u32, is_slow_down: bool) -> Duration {
     let least = if is_slow_down { BACKOFF_SLOW_DOWN_MIN } else { BACKOFF_MIN };
     let whole = doubled(least, tries.saturating_sub(1), BACKOFF_MAX);
@@ -27,7 +25,7 @@ pub(super) fn backoff(rng: &mut Rng, tries: u32, is_slow_down: bool) -> Duration
     Duration::from_nanos(half + rng.below(half + 1))
 }
 
-/// The wait that an answer asks for, in seconds as every S3 says it.
+/// Parses `Retry-After` as seconds, the form that S3 implementations use.
 pub(super) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let seconds = headers.get(RETRY_AFTER)?.to_str().ok()?.trim().parse().ok()?;
     Some(Duration::from_secs(seconds).min(RETRY_AFTER_MAX))

@@ -1,52 +1,50 @@
-//! The circuit breaker: once an origin has failed for a while and nothing else, it is left alone for a
-//! moment and then asked by one request at a time, until one succeeds. A state machine without a
-//! clock of its own.
+//! A circuit breaker. It opens after sustained failures, and rejects requests for a while. Then it admits one probe at
+//! a time, until one succeeds. It is a state machine without a clock of its own.
 
 use std::time::Duration;
 
 use nilas_base::{Monotonic, Rng, doubled};
 
-/// Failures without a success between them that open it ...
+/// Consecutive failures that open the breaker.
 const FAILURES_MIN: u32 = 8;
-/// ... if the first of them is so long ago: what broke all connections at once is no outage.
+/// How long failures other than timeouts must last, because a reset of all connections at once is not an outage.
 const FAILING_TIME_MIN: Duration = Duration::from_millis(500);
-/// A time-out has waited long already, and counts for so many.
+/// A timeout counts as this many failures, because it has already taken long.
 const TIMEOUT_WEIGHT: u32 = 4;
-/// Of the last outcomes, weighted by their age, so many in a hundred failed: it opens too.
+/// The breaker also opens if the moving average of the error rate exceeds this.
 const ERROR_PERCENT_MAX: u64 = 80;
 /// Outcomes over which the error rate is taken.
 const ERROR_RATE_OUTCOMES: u64 = 64;
-/// Units of the error rate that are one.
+/// An error rate of 100 % in fixed-point units.
 const ERROR_RATE_ONE: u64 = 1 << 20;
-/// How long it stays open the first time; doubled each time a probe fails.
+/// How long the breaker first stays open. Each failed probe doubles the time.
 const OPEN_TIME_MIN: Duration = Duration::from_secs(1);
-/// The longest.
 const OPEN_TIME_MAX: Duration = Duration::from_secs(8);
 
-/// What a request came to, as far as the breaker cares.
+/// A request's outcome, as the breaker counts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// The origin does its work, errors of the asker's making included.
+    /// The origin works. This includes responses to client errors.
     Well,
-    /// It does not.
+    /// The origin failed.
     Ill,
-    /// It is silent.
+    /// The request timed out.
     Silent,
-    /// This says nothing about it.
+    /// The outcome says nothing about the origin's health.
     Neutral,
 }
 
-/// What an outcome changed.
+/// A change of the breaker's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Opened,
     Closed,
 }
 
-/// A request that was let through.
+/// The permit of an admitted request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Pass {
-    /// The breaker's openings and closings when it was given: older passes change nothing.
+    /// The breaker's count of state changes when it issued the permit. Outcomes with an older count are ignored.
     turn: u64,
 }
 
@@ -56,18 +54,17 @@ enum State {
     Open { until: Monotonic, open_time: Duration, is_probed: bool },
 }
 
-/// What the origin has done while the breaker is closed.
+/// The recent outcomes while the breaker is closed.
 #[derive(Debug)]
 struct Record {
     failures: u32,
     failing_since: Monotonic,
     outcomes: u64,
     error_rate: u64,
-    /// Since when that is too high.
+    /// Since when the error rate has been too high.
     erring_since: Option<Monotonic>,
 }
 
-/// A circuit breaker.
 #[derive(Debug)]
 pub(crate) struct Breaker {
     state: State,
@@ -83,7 +80,7 @@ impl Record {
         erring_since: None,
     };
 
-    /// Notes an outcome; says whether it is one too many.
+    /// Records an outcome, and returns whether the breaker must open.
     fn note(&mut self, verdict: Verdict, now: Monotonic) -> bool {
         let weight = match verdict {
             Verdict::Neutral => return false,
@@ -113,12 +110,12 @@ impl Record {
 }
 
 impl Breaker {
-    /// A closed one.
+    /// Creates a closed breaker.
     pub(crate) fn new() -> Breaker {
         Breaker { state: State::Closed(Record::EMPTY), turn: 0 }
     }
 
-    /// Lets a request through, or says when to come back.
+    /// Admits a request, or returns the time until the next probe.
     pub(crate) fn admit(&mut self, now: Monotonic) -> Result<Pass, Duration> {
         let turn = self.turn;
         match &mut self.state {
@@ -136,12 +133,12 @@ impl Breaker {
         matches!(self.state, State::Closed(_))
     }
 
-    /// Whether a pass was given since the breaker last opened or closed.
+    /// Whether a pass was issued since the breaker last opened or closed.
     pub(crate) fn is_current(&self, pass: Pass) -> bool {
         pass.turn == self.turn
     }
 
-    /// A request that was let through has ended; every pass comes back here.
+    /// Records the outcome of an admitted request. Every pass must be returned here.
     pub(crate) fn settle(
         &mut self,
         pass: Pass,

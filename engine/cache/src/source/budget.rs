@@ -1,38 +1,36 @@
-//! How many requests may be asked again: a bucket of tokens that each request fills by a fraction and
-//! each repetition empties by one. However badly an origin does, it is asked only so much more.
+//! A retry budget: a token bucket to which each request adds a fraction of a token, and from which each retry takes
+//! one. It bounds the extra load on a failing origin.
 
-/// Repetitions for every so many requests.
+/// Requests that earn one retry.
 const REQUESTS_PER_REPETITION: u64 = 10;
-/// Repetitions that may be saved up, and that there are at the start: so that a node with little to
-/// do can still ask again.
+/// The bucket's capacity and initial content, which lets a node with little traffic retry.
 const SAVED_REPETITIONS_MAX: u64 = 32;
 
-/// A budget of repetitions.
 #[derive(Debug)]
 pub(super) struct RepetitionBudget {
-    /// In parts of a repetition, [`REQUESTS_PER_REPETITION`] to one.
+    /// In fractions of a token; [`REQUESTS_PER_REPETITION`] make one.
     saved_parts: u64,
     saved_parts_max: u64,
 }
 
 impl RepetitionBudget {
-    /// A full one.
+    /// Creates a full budget.
     pub(super) fn new() -> RepetitionBudget {
         RepetitionBudget::with_reserve(SAVED_REPETITIONS_MAX)
     }
 
-    /// A full one that saves up to this many repetitions.
+    /// Creates a full budget with this capacity.
     pub(super) fn with_reserve(repetitions: u64) -> RepetitionBudget {
         let saved_parts_max = repetitions * REQUESTS_PER_REPETITION;
         RepetitionBudget { saved_parts: saved_parts_max, saved_parts_max }
     }
 
-    /// A request was asked for the first time.
+    /// Credits the first attempt of a request.
     pub(super) fn deposit(&mut self) {
         self.saved_parts = (self.saved_parts + 1).min(self.saved_parts_max);
     }
 
-    /// Takes one repetition, if there is one.
+    /// Takes the token for one retry, if there is one.
     pub(super) fn withdraw(&mut self) -> bool {
         let rest = self.saved_parts.checked_sub(REQUESTS_PER_REPETITION);
         self.saved_parts = rest.unwrap_or(self.saved_parts);

@@ -18,7 +18,7 @@ const BUCKETS_MAX: usize = 256;
 /// Throttled folders that are tracked; one more replaces the one whose throttling ended first.
 const THROTTLED_FOLDERS_MAX: usize = 1024;
 
-/// The origin's health as one node sees it; clones see the same.
+/// A node's view of an origin's health. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub struct OriginHealth(Arc<Mutex<State>>);
 
@@ -98,16 +98,16 @@ fn make_room<T>(map: &mut BTreeMap<u64, T>, key: u64, len_max: usize, rank: impl
 
 impl OriginHealth {
     fn state(&self) -> MutexGuard<'_, State> {
-        // Every change of it is whole before anything can panic.
+        // No update can panic halfway, so a poisoned state is still consistent.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets a request through, or says how long its breaker stays open.
+    /// Admits a request, or returns how long its breaker stays open.
     pub(super) fn admit(&self, prefix: &Prefix, now: Monotonic) -> Result<Pass, Duration> {
         self.state().bucket(prefix).breaker(&prefix.folder).admit(now)
     }
 
-    /// A request that was let through has ended.
+    /// Records the outcome of an admitted request.
     pub(super) fn settle(
         &self,
         prefix: &Prefix,
@@ -150,7 +150,7 @@ impl OriginHealth {
         (verdict, state.apply(effect))
     }
 
-    /// A read is sent for the first time.
+    /// Credits the retry budgets for a read's first attempt.
     pub(super) fn deposit(&self, prefix: &Prefix) {
         let mut state = self.state();
         let bucket = state.bucket(prefix);
@@ -175,13 +175,14 @@ impl OriginHealth {
             && state.bucket(prefix).throttled_retries.withdraw()
     }
 
-    /// The time to a first byte.
+    /// Records the time to a response's first byte.
     pub(super) fn note_first_byte(&self, waited: Duration) {
         let waited_ns = u64::try_from(waited.as_nanos()).unwrap_or(u64::MAX);
         self.state().first_byte.note(waited_ns);
     }
 
-    /// A first byte that did not come in this time. Says something only where that is long.
+    /// Records the wait of a cancelled request. That is only a lower bound, so it counts only if it exceeds the
+    /// estimate.
     pub(super) fn note_first_byte_given_up(&self, waited: Duration) {
         let waited_ns = u64::try_from(waited.as_nanos()).unwrap_or(u64::MAX);
         let mut state = self.state();
@@ -190,12 +191,12 @@ impl OriginHealth {
         }
     }
 
-    /// How long the slowest percentile of first bytes takes; `None` while that is not known.
+    /// The estimated 95th percentile of the time to first byte; `None` until there are enough samples.
     pub(super) fn slow_first_byte(&self) -> Option<Duration> {
         self.state().first_byte.estimate_ns().map(Duration::from_nanos)
     }
 
-    /// The origin wants fewer requests for this folder until then.
+    /// Marks a folder as throttled until `until`.
     pub(super) fn slow_down(&self, prefix: &Prefix, until: Monotonic) {
         let (mut state, hash) = (self.state(), prefix.folder_hash());
         make_room(&mut state.throttled, hash, THROTTLED_FOLDERS_MAX, |folder| folder.until.0);
@@ -204,7 +205,7 @@ impl OriginHealth {
         folder.until = folder.until.max(until);
     }
 
-    /// How much longer the origin wants fewer requests for this folder.
+    /// How much longer a folder counts as throttled.
     pub(super) fn slow_down_time_left(&self, prefix: &Prefix, now: Monotonic) -> Duration {
         let state = self.state();
         state.throttled.get(&prefix.folder_hash()).map_or(Duration::ZERO, |it| it.until.since(now))

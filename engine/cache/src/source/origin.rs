@@ -1,6 +1,6 @@
-//! The origin as a source: asked through a circuit breaker, with a time-out on each phase; reads are
-//! asked again after a failure, within a budget, and a second time beside the first where its first
-//! byte is among the slowest. What is not a read is asked once.
+//! Sends requests to one origin, through its circuit breakers. A read has a timeout for each phase, and is retried
+//! within a budget. If its first byte is unusually late, it is *hedged*: a second request races the first. Other
+//! requests are sent only once.
 
 mod question;
 mod throttled;
@@ -27,34 +27,34 @@ use super::prefix::Prefix;
 use crate::metrics::{OriginEvent, ShardCounters};
 use crate::object::identity::{Geometry, NameRef};
 
-/// How often a read is asked before its failure is passed on.
+/// Attempts at a read before its failure is returned.
 const READ_TRIES_MAX: u32 = 3;
-/// The first byte of a listing, which is real work for an origin.
+/// Listings get at least this long for their first byte, because they are expensive for an origin.
 const LISTING_FIRST_BYTE_TIME_MAX: Duration = Duration::from_secs(60);
 /// Longer than any setting, because [`OriginSource::first_byte`] applies the limit.
 const PORT_FIRST_BYTE_TIME_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-/// A second question beside the first waits at least for this: below it, an origin is near, and its
-/// slowest answers are slow because it has much to do.
+/// The shortest delay before a hedged request. An origin that responds faster is nearby, and its slowest responses are
+/// caused by load.
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(25);
 /// How long a throttled folder gets no hedged requests and no scan prefetch, unless `Retry-After` says otherwise.
 const SLOW_DOWN_TIME: Duration = Duration::from_secs(1);
 /// How long the code of an error response may follow its headers. Without it, the status alone counts.
 const ERROR_CODE_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// How long the origin may be silent, and whether it is asked twice.
+/// The timeouts and the hedging setting of an origin.
 #[derive(Clone, Copy, Debug)]
 pub struct OriginPatience {
-    /// Before the head of the answer to a read, the wait for a place in the queue included.
+    /// The timeout for the head of a read's response, including the time in the queue.
     pub first_byte: Duration,
-    /// Between two pieces of an answer's body.
+    /// The timeout between two pieces of a response body.
     pub body_idle: Duration,
-    /// Whether reads whose first byte is among the slowest are asked a second time.
+    /// Whether slow reads are hedged.
     pub hedges: bool,
 }
 
-/// The origin, as one shard asks it.
+/// One shard's client for an origin.
 pub struct OriginSource {
-    /// Which group's it is, for the log; `None` for the default origin.
+    /// The origin's bucket group, for the log; `None` for the default origin.
     bucket_group: Option<usize>,
     port: ShardPort,
     reactor: Reactor,
@@ -67,7 +67,7 @@ pub struct OriginSource {
 }
 
 impl OriginSource {
-    /// The origin behind a port.
+    /// `number` is 0 for the default origin, and otherwise the bucket group's index plus one.
     pub fn new(
         (number, port): (usize, OriginPort),
         (reactor, geometry): (Reactor, Geometry),
@@ -93,17 +93,17 @@ impl OriginSource {
         }
     }
 
-    /// Memory reserved for answers' bodies on their way, over all shards.
+    /// Memory reserved for response bodies in flight, over all shards.
     pub fn reserved_bytes(&self) -> u64 {
         self.port.reserved_bytes().0
     }
 
-    /// Asks as the client did, and waits for the answer's head.
+    /// Sends a request for a client, and waits for the response head.
     pub async fn ask(&self, request: OriginRequest) -> OriginResult {
         self.ask_for(request, false).await
     }
 
-    /// The same, for a client or for the node itself: see [`super::Question::is_own`].
+    /// Like [`Self::ask`], for a client or for the node itself: see [`super::Question::is_own`].
     pub async fn ask_for(&self, request: OriginRequest, is_own: bool) -> OriginResult {
         match self.overlay.get().and_then(Weak::upgrade) {
             Some(overlay) if overlay.wants(&request) => overlay.ask(request, is_own).await,
@@ -111,7 +111,7 @@ impl OriginSource {
         }
     }
 
-    /// The same, past any [`Overlay`].
+    /// Like [`Self::ask_for`], but bypasses any [`Overlay`].
     pub async fn ask_directly(&self, request: OriginRequest, is_own: bool) -> OriginResult {
         let prefix = &Prefix::of_request(&request);
         if !request.is_read() {
@@ -137,7 +137,7 @@ impl OriginSource {
         }
     }
 
-    /// The next piece of a body, which an origin may not owe for longer than its patience.
+    /// Returns the next piece of a body, or an error after the idle timeout.
     pub async fn next(&self, body: &mut AnswerBody) -> Option<Result<Bytes, OriginError>> {
         let limit = self.patience.body_idle;
         for wait in two_waits(limit) {
@@ -148,7 +148,7 @@ impl OriginSource {
         Some(Err(silence("reading the response body", limit)))
     }
 
-    /// The same into `rooms`; see [`AnswerBody::receive_into`].
+    /// Like [`Self::next`], but receives into `rooms`; see [`AnswerBody::receive_into`].
     pub async fn receive_into(
         &self,
         body: &mut AnswerBody,
@@ -157,8 +157,8 @@ impl OriginSource {
         body.receive_into(rooms, self.patience.body_idle).await
     }
 
-    /// Waits before what a body still owes is asked for after `tries` tries that brought nothing;
-    /// false where it is not to be asked for any more.
+    /// Backs off before an interrupted body is resumed, after `tries` attempts without progress. Returns false if no
+    /// retry is allowed.
     pub async fn pause_before_resuming(&self, name: NameRef<'_>, tries: u32) -> bool {
         if tries == 0 {
             return true;
@@ -171,8 +171,8 @@ impl OriginSource {
         true
     }
 
-    /// Whether it takes requests for this object that nobody waits for yet. Light throttling does not stop them:
-    /// without read-ahead, a large read would take a round trip for each block.
+    /// Whether read-ahead may be sent for this object. Light throttling does not stop it: without read-ahead, a large
+    /// read would take a round trip for each block.
     pub fn is_at_ease(&self, name: NameRef<'_>) -> bool {
         let prefix = &Prefix::of_object(name);
         self.health.is_at_ease(prefix, self.reactor.clock().now())
@@ -191,8 +191,8 @@ impl OriginSource {
         self.port.has_queued_speculation()
     }
 
-    /// Asks, and a second time where the first byte is among the slowest; the first good answer
-    /// wins, the other request is given up.
+    /// Sends a read, and a second copy if the first byte is unusually late. The first good response wins, and the other
+    /// request is cancelled.
     async fn hedged(&self, request: &OriginRequest, prefix: &Prefix, is_own: bool) -> OriginResult {
         // While nobody waits for a request, its time in the queue counts for no timeout, hedge or circuit breaker.
         let place = self.port.defer(request).await?;
@@ -238,7 +238,7 @@ impl OriginSource {
         (delay < self.patience.first_byte).then_some(delay)
     }
 
-    /// Asks once, if the breaker lets it through.
+    /// Sends a request once, if the circuit breakers admit it.
     async fn once(
         &self,
         request: OriginRequest,
@@ -295,7 +295,7 @@ impl OriginSource {
         }
     }
 
-    /// How long to wait before a read is asked again; `None` where its outcome stands.
+    /// The delay before a read is retried; `None` if its outcome is final.
     fn pause_before_repeating(
         &self,
         method: &Method,
@@ -336,7 +336,7 @@ fn is_good(answer: &OriginResult) -> bool {
     answer.as_ref().is_ok_and(|answer| !is_failure(answer.status))
 }
 
-/// Whether a status says that the origin does not do its work now, because it fails or throttles.
+/// Whether a status shows that the origin is failing or throttling.
 pub fn is_failure(status: u16) -> bool {
     matches!(status, 429 | 500 | 502..=504)
 }

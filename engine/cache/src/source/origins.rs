@@ -1,5 +1,5 @@
-//! A node's origins, as one shard asks them. Each has its own port, circuit breaker, retry budget and
-//! latency estimate: one that fails does not affect the buckets of the others.
+//! One shard's clients for all origins. Each origin has its own port, circuit breakers, retry budgets and latency
+//! estimate, so one that fails does not affect the buckets of the others.
 
 use std::rc::Weak;
 

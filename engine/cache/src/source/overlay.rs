@@ -1,5 +1,5 @@
-//! The place for a layer between the cache and its origins, such as write-back. An overlay may hold newer data than the
-//! origin, so it sees every request first, and either answers as the origin would or passes the request on.
+//! The hook for a layer between the cache and its origins, such as write-back. An overlay may hold newer data than the
+//! origin, so it sees every request first, and either responds as the origin would or forwards the request.
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -17,7 +17,7 @@ pub trait Overlay {
         None
     }
 
-    /// Answers a request; `is_own` is as in [`super::Question`].
+    /// Handles a request; `is_own` is as in [`super::Question`].
     fn ask(
         self: Rc<Self>,
         request: OriginRequest,

@@ -1,15 +1,15 @@
-//! A running estimate of a high percentile, in one number: each sample above it moves it up by a
-//! large step, each below it down by a small one, in the ratio at which it stands still where it
-//! belongs (frugal streaming; Ma, Muthukrishnan, Sandler 2013).
+//! A running estimate of a high percentile, stored in one number. A sample above the estimate raises it by a large
+//! step, and one below lowers it by a small step. The steps balance at the percentile (frugal streaming; Ma,
+//! Muthukrishnan, Sandler 2013).
 
-/// Of a hundred samples, so many lie below.
+/// The percentile to estimate.
 const PERCENT: u64 = 95;
-/// A step is this part of the estimate.
+/// The base step is the estimate divided by this.
 const STEP_DIVISOR: u64 = 256;
 /// Samples before there is an estimate.
 const SAMPLES_MIN: u64 = 32;
 
-/// An estimate of the 95th percentile of some times.
+/// An estimate of the 95th percentile of a latency.
 #[derive(Debug, Default)]
 pub(super) struct SlowestPercentile {
     samples: u64,
@@ -17,11 +17,10 @@ pub(super) struct SlowestPercentile {
 }
 
 impl SlowestPercentile {
-    /// Another sample.
     pub(super) fn note(&mut self, sample_ns: u64) {
         self.samples += 1;
         if self.samples <= SAMPLES_MIN {
-            // The largest of the first few is above the percentile, and comes down.
+            // Start from the maximum of the first samples, which is usually too high and then decreases.
             self.estimate_ns = self.estimate_ns.max(sample_ns);
             return;
         }

@@ -5,10 +5,9 @@ use nilas_origin::{OriginRequest, Signer};
 
 use crate::object::identity::ObjectName;
 
-/// Asks for the origin's checksums.
+/// The header that requests the origin's checksums.
 pub const CHECKSUM_MODE: HeaderName = HeaderName::from_static("x-amz-checksum-mode");
 
-/// A request of the node's own for an object.
 pub fn object_request(
     method: Method,
     name: &ObjectName,

@@ -1,48 +1,42 @@
-//! The memory that the cache device's tables take: of the class's own budget, so that the sum of all budgets stays
-//! what it is. The index has what the area can need at worst, or what the budget can spare; where that is too little,
-//! less is kept on the device, and nothing grows.
+//! Sizes the in-memory tables of the cache device. They come out of their store class's budget, so a device adds
+//! nothing to the node's memory. The index gets its worst-case size or what the budget can spare, whichever is less. If
+//! that is too little, the device caches less; the index does not grow.
 
-/// Memory of the index for one record, at most, 96: one block with one record, or one record more of a block. What a
-/// policy remembers is an eighth of all.
+/// A record takes at most 96 bytes of the index, whether or not it is its block's first. The eviction policy's history
+/// takes an eighth of the total.
 const INDEX_BYTES_PER_RECORD: u64 = 110;
-/// What a record takes beside its data: a page.
+/// A record's size on the device beyond its data: one page.
 const RECORD_OVERHEAD_BYTES: u64 = 4 << 10;
-/// The index has one part in so many of the class's budget at most, and headers of records this.
+/// The index gets at most the class's budget divided by this. The next divisor sizes the cache of record headers.
 const INDEX_DIVISOR: u64 = 4;
 const HEADER_DIVISOR: u64 = 32;
-/// Buffers for what is written have one part in so many of the class's budget, within these. A shard with much to send
-/// looks after them once in some milliseconds: with 2 MiB half of what an origin brings as fast finds no buffer in time,
-/// with 8 MiB next to nothing.
+/// Write buffers get the class's budget divided by this, within the limits below. A busy shard services them only every
+/// few milliseconds. With 2 MiB, half of a fast origin's bytes then find no buffer in time; with 8 MiB, almost none.
 const BUFFER_DIVISOR: u64 = 16;
 const BUFFER_BYTES_MIN: u64 = 2 << 20;
 const BUFFER_BYTES_MAX: u64 = 8 << 20;
 /// Every area has at least one buffer of this size.
 const AREA_BUFFER_BYTES_MIN: u64 = 512 << 10;
-/// What an index and headers have at least, however small the budget is.
+/// The minimum for cached headers, and for the index if the budget allows it.
 const TABLE_BYTES_MIN: u64 = 64 << 10;
 
-/// Memory for the tables of the areas of one class, bytes.
+/// Memory for the tables of one class's areas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskBudget {
-    /// For the index.
     pub index_bytes: u64,
-    /// For headers of records.
     pub header_bytes: u64,
-    /// For buffers of what is written.
     pub buffer_bytes: u64,
 }
 
-/// A class's share of the memory: its store's, and its area's tables'.
+/// A class's memory, divided between its store and its device tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreBudget {
-    /// For the store.
     pub store_bytes: u64,
-    /// For the area on the device; nothing where there is none.
+    /// Zero if there is no device.
     pub disk: DiskBudget,
 }
 
 impl DiskBudget {
-    /// All together.
     pub fn total_bytes(&self) -> u64 {
         self.index_bytes + self.header_bytes + self.buffer_bytes
     }

@@ -41,8 +41,8 @@ pub async fn serve(shard: Rc<Shard>, mut delivered: Delivered<Call>) {
     delivered.reply();
 }
 
-/// The same without a call, for all of a small read of one of this shard's own blocks. If it returns false, `leases` is
-/// still empty, and the read is to be made by a call.
+/// Like [`serve`], but without a call, for a whole small read of one of this shard's own blocks. If it returns false,
+/// `leases` is still empty, and the caller must send a [`Call::Read`].
 pub(crate) async fn read_here(shard: &Shard, want: &BlockWant, leases: &mut Leases) -> bool {
     let Some(disk) = &shard.owner.disk else { return false };
     let is_here = shard.geometry.owner(want.mapping.home_hash, want.index) == shard.id;

@@ -9,7 +9,7 @@ use nilas_shards::disk::{AreaKind, AreaPlace};
 /// One shard's areas of one device. It has several of a kind if the device has grown.
 #[derive(Clone, Debug)]
 pub struct DeviceAreas {
-    /// What the log calls the device.
+    /// The device's name in the log.
     pub name: String,
     /// The device, which all shards share.
     pub file: File,
@@ -34,7 +34,7 @@ impl DeviceAreas {
         all.iter().find(|pools| pools.layout().superblock.device == self.mappings.device)
     }
 
-    /// All that a device that is not pooled has for a shard.
+    /// A shard's areas on a device that is not pooled.
     pub fn of(device: &OpenDevice, shard: ShardId) -> DeviceAreas {
         let layout = &device.superblock;
         let places = |kind| {

@@ -11,7 +11,7 @@ use nilas_shards::store::BlockId;
 const FETCHES_REMEMBERED: usize = 16_384;
 /// Replicas that are tracked. No more are written until one has been evicted.
 const REPLICAS_MAX: usize = 16_384;
-/// Replicas take one part in so many of the data area.
+/// Replicas take at most the data area divided by this.
 const AREA_DIVISOR: u64 = 5;
 /// Replicas that are checked for eviction each time that there is no room.
 const CHECKS_PER_ADMISSION: usize = 8;
@@ -70,7 +70,7 @@ impl Replicas {
         self.written.len() < REPLICAS_MAX && self.bytes + run.len() <= self.bytes_max
     }
 
-    /// Says whether the run was fetched before.
+    /// Records a fetch, and returns whether the run was fetched before.
     fn note_fetch(&mut self, block: BlockId, run: ByteRange) -> bool {
         self.fetched.resize(FETCHES_REMEMBERED, 0);
         let seed = u64::from(block.index) << 32 | run.start;

@@ -1,6 +1,6 @@
-//! Each cache device as an operator should hear of it, for all shards together: one line when it begins to fail, one
-//! when it works again, one when its file is removed or cut off, one when mappings are kept on it no more. Looks at
-//! what the shards count, now and then, and is in nobody's way.
+//! Monitors each cache device for all shards together. It logs one line when the device starts to fail, when it
+//! recovers, when its file is removed or truncated, and when its journal fails. It polls the shards' counters, so it
+//! adds no work to the data path.
 
 use std::fs::Metadata;
 use std::io;
@@ -12,39 +12,39 @@ use nilas_shards::device::OpenDevice;
 
 use crate::metrics::{DeviceStatus, DiskCount, Metrics};
 
-/// How often it is looked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Looks without a fault before it is said to work again: as long as it may be left alone after a write that failed.
+/// Fault-free checks before a device counts as recovered. They last as long as a device may be paused after a failed
+/// write.
 const QUIET_LOOKS: u32 = 60;
-/// What the kernel counts a file's place in.
+/// The unit of `st_blocks`.
 const PLACE_UNIT_BYTES: u64 = 512;
 
-/// What was counted so far.
+/// A snapshot of a device's counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Counts {
-    /// Records and segments that were not what they should be.
+    /// Records and segments that failed verification.
     damaged: u64,
     read_failures: u64,
     read_timeouts: u64,
     write_failures: u64,
-    /// What the journal did not take in time.
+    /// Journal writes that timed out.
     journal_timeouts: u64,
     journal_failures: u64,
-    /// What tells that it works.
+    /// Hits and written bytes show that the device works.
     hits: u64,
     written_bytes: u64,
 }
 
-/// A change that is told.
+/// A change of health that is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Turn {
-    /// It begins to fail, in this way.
+    /// The device has started to fail, with these faults.
     Fails(Counts),
-    /// It works again, after so much.
+    /// The device has recovered. The counts cover the time in which it was failing.
     Works(Counts),
 }
 
-/// Whether the device fails.
+/// Tracks whether a device is failing.
 #[derive(Debug, Default)]
 struct Health {
     last: Counts,
@@ -54,7 +54,7 @@ struct Health {
 #[derive(Debug)]
 struct Illness {
     before: Counts,
-    /// What must be seen to work before it is well.
+    /// The kinds of operation that must succeed again before the device counts as recovered.
     reads_fail: bool,
     writes_fail: bool,
     quiet_looks: u32,
@@ -111,7 +111,7 @@ impl Counts {
 }
 
 impl Health {
-    /// Takes in what is counted now; gives the change, if there is one.
+    /// Takes the current counters, and returns the change of health, if any.
     fn look(&mut self, now: Counts) -> Option<Turn> {
         let before = std::mem::replace(&mut self.last, now);
         let new = now.since(before);
@@ -136,7 +136,7 @@ impl Health {
     }
 }
 
-/// Logs what becomes of the open devices, as long as the node runs. `places` are theirs, in order.
+/// Logs the health of the open devices for as long as the node runs. `places` has one entry for each, in order.
 pub async fn watch(metrics: Metrics, mut places: Vec<DevicePlace>) {
     let devices = || metrics.devices().iter().filter(|device| device.number.is_ok());
     let is_mirrored = places.len() > 1;
@@ -220,20 +220,20 @@ fn tell_of_loss(place: &DevicePlace, loss: FileLoss) {
     }
 }
 
-/// What became of the device's file by somebody's hand.
+/// External damage to the device's file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FileLoss {
     Removed,
-    /// So many bytes of it are there now.
+    /// The file was truncated or has holes; this many bytes remain.
     Cut(u64),
 }
 
-/// Where the device's file is, if it is one.
+/// Tracks the file behind a device, if it is a regular file.
 pub struct DevicePlace {
     path: PathBuf,
-    /// Device and inode; nothing where it is no file, or has gone already.
+    /// Device and inode numbers; `None` if it is not a regular file, or was removed.
     file: Option<(u64, u64)>,
-    /// Whether all of it has its place on the disk: then what it lost is seen although it was made longer again.
+    /// If the file is preallocated, its block count reveals a truncation even after it was extended again.
     is_preallocated: bool,
     bytes: u64,
     /// The file has shrunk and not grown since. Freeing blocks takes time, so one truncation can span several checks.
@@ -241,7 +241,7 @@ pub struct DevicePlace {
 }
 
 impl DevicePlace {
-    /// That of a device that was just opened.
+    /// Starts to track a device that was just opened.
     pub fn of(device: &OpenDevice) -> DevicePlace {
         let facts = device.file.as_std().and_then(std::fs::File::metadata).ok();
         DevicePlace::new(device.path.clone(), facts.as_ref(), device.is_preallocated)
@@ -254,14 +254,14 @@ impl DevicePlace {
         DevicePlace { path, file, is_preallocated, bytes, is_shrinking: false }
     }
 
-    /// Looks whether the file is there, as long as it was; gives what is new.
+    /// Checks whether the file still exists and has its size. Each loss is returned once.
     fn look(&mut self) -> Option<FileLoss> {
         let file = self.file?;
         let facts = std::fs::metadata(&self.path);
         match facts {
             Ok(facts) if (facts.dev(), facts.ino()) == file => {
                 let bytes = bytes_there(&facts, self.is_preallocated);
-                // What is written where it was lost brings some of it back.
+                // Writes to the lost range make the file grow again.
                 let before = std::mem::replace(&mut self.bytes, bytes);
                 let is_new_loss = bytes < before && !self.is_shrinking;
                 if bytes != before {
@@ -311,7 +311,7 @@ mod tests {
         }
     }
 
-    /// A device of which each look finds something new.
+    /// A simulated device whose counters advance at each check.
     #[derive(Default)]
     struct World {
         health: Health,

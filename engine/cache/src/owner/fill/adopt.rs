@@ -1,6 +1,6 @@
-//! Bytes of a block that another question to the origin already brings: taken if the whole run is
-//! missing and there is memory for it, else left to the block's own readers to fetch. Where they
-//! break off, the rest is fetched as any fill's.
+//! Fills a block from a response that is already in flight. The owner adopts the bytes only if the whole run is missing
+//! and memory is available; otherwise the block's readers fetch them. If the body is interrupted, the rest is fetched
+//! as in any other fill.
 
 use std::rc::Rc;
 
@@ -17,7 +17,7 @@ use crate::owner::disk::FillSource;
 use crate::owner::protect::protect;
 use crate::shard::Shard;
 
-/// Answers [`Call::Adopt`]: with `turn` taken where the bytes are wanted.
+/// Handles [`Call::Adopt`]. Takes `turn` out of the call if this shard adopts the bytes.
 pub fn serve_adopt(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     let Call::Adopt(call) = &mut *delivered else { return };
     if call.next.is_none() {
@@ -32,7 +32,7 @@ pub fn serve_adopt(shard: &Rc<Shard>, mut delivered: Delivered<Call>) {
     delivered.reply();
 }
 
-/// Memory for all of what will come, if all of it is missing.
+/// Reserves memory for the wanted range, if all of it is missing.
 fn permit_for_all(shard: &Shard, want: &BlockWant) -> Option<FillPermit> {
     let block_bytes = shard.geometry.block_range(want.index, want.mapping.length).len();
     let missing = {
@@ -64,7 +64,7 @@ pub(super) async fn receive(
     let result = match (body, next) {
         (Some(BodyAt { mut body, offset }), Some(next)) => {
             let pumped = pump(shard, want, &mut permit, (&mut body, source), start - offset).await;
-            // After the last piece nobody receives it, and the body is dropped.
+            // After the last block there is no receiver, and the body is dropped.
             pumped.map(|()| drop(next.send(BodyAt { body, offset: start + want.range.len() })))
         }
         (Some(BodyAt { mut body, offset }), None) => {

@@ -1,5 +1,8 @@
-//! One fill's questions: these bytes, of this version or none, asked again from where the answer broke
-//! off or the origin ended the range. What an answer's head does not prove is not kept.
+//! Sends the requests of one fill: first to peers, then to the origin. Each requests a range of one version, at the
+//! origin with `If-Match`. If the body is interrupted or the origin shortens the range, the next request resumes there.
+//!
+//! Bytes are cached only if the response head confirms their version and position. A 206 for another range than
+//! requested is not cached, because its position cannot be trusted.
 
 use std::rc::Rc;
 
@@ -23,12 +26,12 @@ use crate::owner::disk::FillSource;
 use crate::shard::Shard;
 use crate::source::{Condition, Proven, Question, Reply};
 
-/// An answer that brought less before it broke off has brought nothing: one that always breaks off
-/// at once is not asked for for ever.
+/// An interrupted response with fewer bytes counts as no progress, so an origin that always fails early is not retried
+/// forever.
 const PROGRESS_BYTES_MIN: u64 = 4 * KIB;
 
-/// Fetches what the permit still lacks, however often its answers break off, as long as they bring
-/// something. `barren_tries` tries that brought nothing came before.
+/// Fetches the rest of the permit's run, and resumes interrupted responses as long as they make progress.
+/// `barren_tries` counts the preceding attempts without progress.
 pub(super) fn fetch(
     shard: &Rc<Shard>,
     want: &BlockWant,
@@ -38,7 +41,7 @@ pub(super) fn fetch(
     fetch_across(shard, want, permit, barren_tries, None)
 }
 
-/// The same with requests that also ask for the bytes of `next`.
+/// Like [`fetch`], but the requests also cover the bytes of `next`.
 pub(super) async fn fetch_across(
     shard: &Rc<Shard>,
     want: &BlockWant,
@@ -77,7 +80,7 @@ pub(super) async fn fetch_across(
     }
 }
 
-/// Takes what the owner node or the previous owners send. Whatever goes wrong, the origin is asked for the rest.
+/// Fetches from the owner node or the previous owners. After any failure, the caller requests the rest from the origin.
 async fn fetch_from_peers(
     shard: &Rc<Shard>,
     want: &BlockWant,
@@ -162,7 +165,8 @@ async fn fetch_once(
     Ok(())
 }
 
-/// The body and the bytes of the object that it holds, if the reply proves that they contain `range` or begin it.
+/// Returns the body and its range in the object, if the reply has the right version and contains `range` or a prefix of
+/// it.
 fn proven_body(
     want: &BlockWant,
     range: ByteRange,

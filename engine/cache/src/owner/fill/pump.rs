@@ -18,7 +18,7 @@ use crate::shard::Shard;
 const RECEIVE_BYTES: u64 = 256 * KIB;
 /// The last receive of a fill may be larger, so that a sector or two do not cost a receive of their own.
 const LAST_RECEIVE_EXTRA_BYTES: u64 = 128 * KIB;
-/// A shard on which so many transfers wait for a turn is short of CPU time.
+/// A shard on which this many transfers wait for a turn is short of CPU time.
 const BACKLOG_MIN: usize = 8;
 /// Bytes of one receive for a client on such a shard. A miss then costs a sixth less, but small reads wait for longer turns.
 const BACKLOG_RECEIVE_BYTES: u64 = 1024 * KIB;
@@ -42,7 +42,7 @@ pub(super) async fn pump(
             false => Vec::new(),
         };
         if !rooms.is_empty() {
-            // Without the rooms the fill cannot be resumed: the kernel may still write to them.
+            // Without its buffers the fill cannot be resumed: the kernel may still write to them.
             let received = shard.origin.receive_into(body, rooms).await;
             let (rooms, result) = received.ok_or(FillError::Origin(OriginError::Closed))?;
             shard.owner.stores.borrow_mut().of(want.class).accept_received(permit, rooms);

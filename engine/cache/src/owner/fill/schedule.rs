@@ -92,12 +92,12 @@ impl ScheduledFills {
     }
 }
 
-/// The class of a read that somebody waits for: the node itself, or a client.
+/// The scheduling class of a read that the node itself or a client waits for.
 pub(crate) fn class_of(is_own: bool) -> Class {
     if is_own { Class::Background } else { Class::Demand }
 }
 
-/// Tells the owners of a slice's blocks that the reader who had them read ahead has gone.
+/// Notifies the owners of a slice's blocks that the reader no longer needs its read-ahead.
 pub(crate) fn withdraw(
     shard: &Rc<Shard>,
     mapping: &Arc<Mapping>,

@@ -25,7 +25,7 @@ use crate::shard::Shard;
 
 /// The fill at the start of the next block, which waits for the rest of a response. Dropping this cancels that fill.
 pub(super) struct NextFill {
-    /// Its bytes of the object.
+    /// The fill's range in the object.
     pub(super) range: ByteRange,
     body: oneshot::Sender<BodyAt>,
 }

@@ -1,6 +1,6 @@
-//! Reads that wait for memory: one line for each lack, in the order of arrival. A connection has one
-//! read in line at most and stands at the end again for its next, so connections take turns. The
-//! lines move when memory comes back, which rings the shard's doorbell; nothing here polls.
+//! Reads that wait for memory, in one FIFO queue for each store and resource. A connection has at most one queued read,
+//! and its next read joins at the back, so connections take turns. Released memory wakes the shard, which then serves
+//! the queues; nothing here polls.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -16,29 +16,29 @@ use crate::object::mapping::StoreClass;
 use crate::owner::stall;
 use crate::shard::Shard;
 
-/// The largest answer that is a small one: its reads may use the leases' reserved share.
+/// The size limit of a small response, whose reads may use the reserved share of the leases.
 pub const SMALL_ANSWER_BYTES_MAX: u64 = 64 << 10;
 
-/// What a read lacks.
+/// The resource that a read waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lack {
-    /// Leases of its kind.
+    /// Leases for this kind of read.
     Leases(ReadKind),
-    /// Memory for the fill that it needs.
+    /// Memory for a fill.
     Fill,
 }
 
-/// In the order in which they are served.
+/// The queues of a store, in the order in which they are served.
 const LACKS: [Lack; 3] = [Lack::Leases(ReadKind::Small), Lack::Leases(ReadKind::Large), Lack::Fill];
 const CLASSES: [StoreClass; 2] = [StoreClass::Metadata, StoreClass::Data];
 
-/// A read in line.
+/// A queued read.
 pub struct Waiting {
     since: Monotonic,
     delivered: Delivered<Call>,
 }
 
-/// The lines of one shard.
+/// The queues of one shard.
 #[derive(Default)]
 pub struct WaitQueues {
     lines: [[VecDeque<Waiting>; LACKS.len()]; CLASSES.len()],
@@ -46,17 +46,17 @@ pub struct WaitQueues {
 }
 
 impl WaitQueues {
-    /// Reads in all lines.
+    /// The number of reads in all queues.
     pub fn waiting(&self) -> usize {
         self.waiting
     }
 
-    /// Whether anybody waits for this.
+    /// Whether any read waits for this resource.
     pub fn has(&self, class: StoreClass, lack: Lack) -> bool {
         self.waiting > 0 && !self.lines[index_of_class(class)][index_of(lack)].is_empty()
     }
 
-    /// Whether anybody waits for leases on this store.
+    /// Whether any read waits for leases on this store.
     pub fn wants_leases(&self, class: StoreClass) -> bool {
         let kinds = [ReadKind::Small, ReadKind::Large];
         kinds.into_iter().any(|kind| self.has(class, Lack::Leases(kind)))
@@ -88,7 +88,7 @@ fn index_of_class(class: StoreClass) -> usize {
     }
 }
 
-/// Puts a read at the end of a line.
+/// Appends a read to a queue, and starts the check for stalled sends.
 pub fn join(shard: &Rc<Shard>, class: StoreClass, lack: Lack, delivered: Delivered<Call>) {
     let since = shard.reactor.clock().now();
     let mut lines = shard.owner.lines.borrow_mut();
@@ -98,7 +98,7 @@ pub fn join(shard: &Rc<Shard>, class: StoreClass, lack: Lack, delivered: Deliver
     stall::begin(shard);
 }
 
-/// Serves the lines as far as memory has come back; whether anybody was served.
+/// Serves queued reads with the memory that has been released. Returns whether any read left the queues.
 pub fn serve_lines(shard: &Rc<Shard>) -> bool {
     if shard.owner.lines.borrow().waiting == 0 {
         return false;
@@ -144,8 +144,8 @@ fn serve_line(shard: &Rc<Shard>, class: StoreClass, lack: Lack) -> bool {
     served
 }
 
-/// Whether a read of this kind could lease anything. Before that nothing is fetched for it: bytes that
-/// come too early are evicted again, and two reads could fetch in turn what neither may have.
+/// Whether a read of this kind could get a lease. Until then, nothing is fetched for it: bytes that arrive too early
+/// are evicted again, and two reads could keep evicting each other's bytes.
 fn may_lease(shard: &Shard, class: StoreClass, kind: ReadKind) -> bool {
     let usage = shard.owner.stores.borrow_mut().of(class).usage();
     let most = match kind {
@@ -155,7 +155,7 @@ fn may_lease(shard: &Shard, class: StoreClass, kind: ReadKind) -> bool {
     usage.leased_bytes < most
 }
 
-/// Refuses those that have waited for `longest`.
+/// Replies `Busy` to the reads that have waited for `longest` or more.
 pub fn refuse_overdue(shard: &Rc<Shard>, longest: Duration) {
     let now = shard.reactor.clock().now();
     for (class, lack) in CLASSES.into_iter().flat_map(|class| LACKS.map(|lack| (class, lack))) {

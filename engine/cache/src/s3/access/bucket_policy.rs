@@ -1,4 +1,4 @@
-//! What holds for a bucket whoever asks: `buckets.allow`, `buckets.read_only` and `buckets.public`.
+//! The bucket settings that apply to every sender: `buckets.allow`, `buckets.read_only` and `buckets.public`.
 
 use nilas_base::Glob;
 use nilas_net::copy_source::parse_copy_source;
@@ -8,7 +8,7 @@ use nilas_net::target::Target;
 
 use crate::settings::NodeSettings;
 
-/// All that an unsigned request may have in its query: no old versions, sub-resources or response overrides.
+/// The query parameters that an unsigned request may have: no old versions, sub-resources or response overrides.
 const PUBLIC_PARAMETERS: [&str; 11] = [
     "continuation-token",
     "delimiter",
@@ -27,7 +27,7 @@ const PUBLIC_PARAMETERS: [&str; 11] = [
 pub(super) fn is_served(settings: &NodeSettings, head: &RequestHead<'_>, bucket: &str) -> bool {
     let allows_source = |source| match parse_copy_source(source) {
         Ok(source) if !climbs(&source.key) => settings.allows_bucket(&source.bucket),
-        // It may mean any bucket, and only a pattern that allows all matches this.
+        // The source could be in any bucket. Only a pattern that allows all buckets matches the empty name.
         _ => settings.allows_bucket(""),
     };
     settings.allows_bucket(bucket)
@@ -55,7 +55,7 @@ pub(super) fn is_public_read(
     target: &Target<'_>,
 ) -> bool {
     let Some(bucket) = target.bucket else { return false };
-    // Some origins answer a control character with 500, which would count against their breaker.
+    // Some origins respond to a control character with 500, which would count against their circuit breaker.
     let is_plain = |text: &str| !text.contains(char::is_control);
     settings.public_globs.iter().any(|glob| glob.matches(bucket))
         && is_read(head)

@@ -1,4 +1,4 @@
-//! Presigned URLs with Signature Version 2. The node verifies them, and serves the request that they stand for.
+//! Presigned URLs (*links*) with Signature Version 2. The node verifies them, and serves the equivalent request.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use nilas_service::access::{Roster, Unproven, is_issued_token};
 use super::{Admitted, Sender};
 use crate::shard::Shard;
 
-/// Verifies a link. The head of the request that it stands for is written to `memory`.
+/// Verifies a presigned URL, and writes the head of the equivalent request to `memory`.
 #[cold]
 pub(super) fn verify<'a>(
     shard: &Shard,
@@ -34,7 +34,8 @@ pub(super) fn verify<'a>(
     Ok(Admitted { sender, translated: Some(Box::new(head)) })
 }
 
-/// Whether the origin may see a link's signature: `auth.sigv2` allows that, and the key is not the node's alone.
+/// Whether the URL may be relayed with its signature: `auth.sigv2` allows that, and its credentials are not private to
+/// the node.
 pub(super) fn may_be_relayed(roster: &Roster, head: &RequestHead<'_>) -> bool {
     let credential = claimed_access_key(head).and_then(|key| roster.find(&key).map(|it| it.index));
     let token = query::find(head.query_raw(), SESSION_TOKEN).and_then(|pair| pair.decoded().ok());

@@ -1,5 +1,5 @@
-//! A request's body as it was framed by HTTP: so many bytes, or chunks. Received in bounded pieces,
-//! only as fast as whoever reads it goes on, so that an upload's memory does not grow with its size.
+//! Reads a request body that is framed by `Content-Length` or by HTTP chunks. It is received in bounded pieces, and
+//! only on demand, so an upload's memory does not grow with its size.
 
 use std::collections::VecDeque;
 
@@ -11,10 +11,9 @@ use nilas_shards::Buffer;
 
 use super::Client;
 
-/// The most that one receive brings.
+/// The size limit of one receive.
 pub const PIECE_BYTES_MAX: usize = 128 << 10;
 
-/// A body being read.
 #[derive(Debug)]
 pub struct Body {
     framing: Framing,
@@ -30,25 +29,24 @@ enum Framing {
     Chunked(Box<ChunkedDecoder>),
 }
 
-/// Why a body is not whole.
+/// Why a body is incomplete.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
     /// The connection broke.
     #[error("the client disconnected while sending the request body")]
     Gone,
-    /// The client said that nothing more will come; it may still read an answer.
+    /// The client closed its sending side; it may still read a response.
     #[error("the client closed the connection before the end of the request body")]
     Ended,
     /// The client sent nothing for too long.
     #[error("timed out waiting for the request body")]
     Slow,
-    /// The chunks are not HTTP's.
+    /// The chunked encoding is invalid.
     #[error(transparent)]
     Chunks(#[from] ChunkedError),
 }
 
 impl Body {
-    /// The body that follows a head.
     pub fn of(head: &RequestHead<'_>) -> Body {
         let framing = match head.body() {
             BodyLength::None => Framing::Length { remaining_bytes: 0 },
@@ -63,7 +61,7 @@ impl Body {
         }
     }
 
-    /// Whether all of it has been read.
+    /// Whether the whole body has been read.
     pub fn is_ended(&self) -> bool {
         match &self.framing {
             Framing::Length { remaining_bytes } => *remaining_bytes == 0,
@@ -71,7 +69,7 @@ impl Body {
         }
     }
 
-    /// The next bytes, never none of them; `None` at the end.
+    /// Returns the next piece, which is never empty, or `None` at the end.
     pub async fn next(&mut self, client: &mut Client) -> Result<Option<Bytes>, BodyError> {
         loop {
             if self.is_ended() {
@@ -93,7 +91,7 @@ impl Body {
         client.send_continue().await.map_err(|_| BodyError::Gone)
     }
 
-    /// Bytes as they came: what is at hand first, else one sized receive.
+    /// Returns bytes that are still framed: buffered ones if there are any, or else those of one sized receive.
     async fn receive(&mut self, client: &mut Client) -> Result<Bytes, BodyError> {
         if !client.ahead.is_empty() {
             return Ok(Bytes::from(std::mem::take(&mut client.ahead)));
@@ -130,7 +128,7 @@ impl Body {
         }
     }
 
-    /// Takes the framing off a piece. What belongs to the next request is put back.
+    /// Removes the framing from a piece. Bytes of the next request go back to the receive buffer.
     fn decode(&mut self, client: &mut Client, mut piece: Bytes) -> Result<Bytes, BodyError> {
         match &mut self.framing {
             Framing::Length { remaining_bytes } => {

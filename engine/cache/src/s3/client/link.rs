@@ -1,5 +1,5 @@
-//! A connection as its shard knows it: whether it is idle, what a send under way keeps from others,
-//! and since when its client has taken nothing. Who closes the longest-stalled one is `relief`.
+//! The state of a connection that its shard can inspect: whether it is idle, which scarce memory its send holds, and
+//! how long that send has been stalled. `owner::stall` uses this to close the longest-stalled connection.
 
 use std::cell::{Cell, OnceCell};
 use std::future::poll_fn;
@@ -19,25 +19,25 @@ use crate::call::Scarce;
 use crate::metrics::Failure;
 use crate::s3::balance::Balancer;
 
-/// What a client must take of a send to be one that goes on: fewer bytes are none.
+/// The fewest bytes that a client must accept to count as making progress.
 const PROGRESS_BYTES_MIN: u64 = 4 << 10;
 
-/// Looks at a slow send within each limit on it; a limit is kept to one part in so many.
+/// Progress checks of a slow send per time limit, which sets the precision of that limit.
 const LOOKS_A_LIMIT: u32 = 4;
 
-/// A connection as its shard knows it.
+/// The state of a connection that is shared between its task and its shard.
 pub struct Link {
     pub(super) socket: Socket,
     /// Set when a TLS handshake begins. Boxed, so that a plain connection stays small.
     pub(super) tls: OnceCell<Box<TlsLayer>>,
     pub(super) is_idle: Cell<bool>,
-    /// Whether it is to end with a reset.
+    /// Whether the connection will end with a reset.
     pub(super) is_reset: Cell<bool>,
-    /// What the send under way keeps.
+    /// The scarce memory that the current send holds.
     sending: Cell<Option<Scarce>>,
-    /// What was taken for the next one.
+    /// The scarce memory that is already held for the next send.
     ahead: Cell<Option<Scarce>>,
-    /// The last progress that was seen of the send under way.
+    /// The last observed progress of the current send.
     progress: Cell<Option<Progress>>,
     is_cut: Cell<bool>,
     send_alarm: Alarm,
@@ -47,23 +47,23 @@ pub struct Link {
 #[derive(Clone, Copy)]
 struct Progress {
     at: Monotonic,
-    /// As of then; `None` before the first look.
+    /// The bytes accepted by that time; `None` before the first check.
     taken_bytes: Option<u64>,
 }
 
-/// Why a send did not end well.
+/// Why a send failed.
 #[derive(Debug)]
 pub enum SendError {
     /// The connection is lost.
     Gone,
-    /// The client took nothing for too long, which has been counted.
+    /// The client accepted nothing for too long. The failure is already counted.
     TimedOut,
-    /// It was closed for the sake of others, which has been counted.
+    /// The connection was closed to free memory for others. The failure is already counted.
     Cut,
 }
 
 impl SendError {
-    /// What is still to be counted of it.
+    /// The failure to count, unless it is already counted.
     pub fn failure(&self) -> Option<Failure> {
         match self {
             SendError::Gone => Some(Failure::ClientGone),
@@ -88,7 +88,6 @@ impl Link {
         }
     }
 
-    /// Whether a send is under way.
     pub fn is_sending(&self) -> bool {
         self.progress.get().is_some()
     }
@@ -96,17 +95,17 @@ impl Link {
     /// Ends the connection if it is between two requests.
     pub fn close_if_idle(&self) {
         if self.is_idle.get() {
-            // One that the client has closed already is as good as closed.
+            // This fails only if the connection is already closed.
             let _ = self.socket.shutdown(Shutdown::Both);
         }
     }
 
-    /// Notes what the next send will keep.
+    /// Records which scarce memory the next send will hold.
     pub fn keep_ahead(&self, scarce: Scarce) {
         self.ahead.set(Some(scarce));
     }
 
-    /// Sends parts as long as the client takes some of them.
+    /// Sends `parts`, and times out only if the client stops making progress.
     pub(super) async fn send(
         &self,
         reactor: &Reactor,
@@ -136,10 +135,10 @@ impl Link {
         }
     }
 
-    /// For how long the client has taken nothing of the send under way; zero without one.
+    /// How long the current send has made no progress; zero if there is none.
     fn stalled_for(&self, now: Monotonic) -> Duration {
         let Some(seen) = self.progress.get() else { return Duration::ZERO };
-        // A body that cannot tell shows no progress: the whole send is within the limit then.
+        // If the socket cannot report progress, the time limit applies to the whole send.
         let taken_bytes = self.socket.taken_bytes().ok();
         let goes_on = match (seen.taken_bytes, taken_bytes) {
             (Some(seen), Some(taken)) => taken >= seen + PROGRESS_BYTES_MIN,
@@ -160,15 +159,15 @@ impl Link {
             || self.progress.get().is_some() && self.ahead.get() == Some(scarce)
     }
 
-    /// Closes the connection under its send, whose memory comes back with its completion.
+    /// Aborts the connection during a send. The send's memory is released when it completes.
     fn cut(&self) {
         self.is_cut.set(true);
-        // One that the client has closed already is as good as closed.
+        // This fails only if the connection is already closed.
         let _: io::Result<()> = self.socket.abort();
     }
 }
 
-/// What `future` gives before `deadline`.
+/// Returns the output of `future`, or `None` if `deadline` passes first.
 pub(super) fn until<F: Future>(
     alarm: &Alarm,
     deadline: Monotonic,
@@ -180,7 +179,7 @@ pub(super) fn until<F: Future>(
     })
 }
 
-/// A send under way.
+/// Marks the link as sending until it is dropped.
 struct Sending<'a>(&'a Link);
 
 impl Sending<'_> {
@@ -217,18 +216,18 @@ impl Links {
         self.links.push(Rc::downgrade(link));
     }
 
-    /// Those that are between two requests.
+    /// The connections that are between two requests.
     pub fn idle(&self) -> Vec<Weak<Link>> {
         let is_idle = |link: &&Weak<Link>| link.upgrade().is_some_and(|link| link.is_idle.get());
         self.links.iter().filter(is_idle).cloned().collect()
     }
 
-    /// For how long the longest-stalled of those that keep `scarce` has stalled.
+    /// The longest stall among the connections that hold `scarce`.
     pub fn longest_stall(&self, scarce: Scarce, now: Monotonic) -> Duration {
         self.longest_stalled(scarce, now).map_or(Duration::ZERO, |(stall, _)| stall)
     }
 
-    /// Closes the longest-stalled of those that keep `scarce`, if that is for `stall_min` or more.
+    /// Closes the longest-stalled connection that holds `scarce`, if it has stalled for at least `stall_min`.
     pub fn cut_longest_stalled(&self, scarce: Scarce, now: Monotonic, stall_min: Duration) -> bool {
         match self.longest_stalled(scarce, now) {
             Some((stall, link)) if stall >= stall_min => {
@@ -243,7 +242,7 @@ impl Links {
         let links = self.links.iter().filter_map(Weak::upgrade);
         let keepers = links.filter(|link| link.keeps(scarce) && !link.is_cut.get());
         let stalls = keepers.map(|link| (link.stalled_for(now), link));
-        // The first of equals: the one that has been here longest.
+        // On a tie, choose the oldest connection.
         stalls.reduce(|longest, other| if other.0 > longest.0 { other } else { longest })
     }
 }

@@ -1,5 +1,5 @@
-//! The PROXY header that a balancer writes before its client's first byte. A connection that owes one and does not
-//! begin with it, whole and in time, is closed without an answer: whatever it sends is no request of anybody.
+//! Reads the PROXY header that a load balancer sends before its client's first byte. If the header is required and is
+//! invalid or late, the connection is closed without a response.
 
 use nilas_net::proxy::{ProxyParsed, parse_proxy};
 use nilas_service::settings::ProxyTrust;
@@ -8,19 +8,19 @@ use nilas_shards::{Peer, Socket, Transport};
 use super::Client;
 use crate::metrics::Failure;
 
-/// Whether a connection may come from where it comes from.
+/// Whether the connection's source address is allowed to connect.
 pub fn is_trusted(trust: Option<&ProxyTrust>, socket: &Socket) -> bool {
     let Some(trust) = trust.filter(|trust| !trust.networks.is_empty()) else { return true };
     if socket.transport() == Transport::Unix {
         return true;
     }
-    // Of a connection that was reset already nobody can tell, nor needs to.
+    // A connection that was already reset has no address, and needs no service.
     let Ok(Peer::Address(peer)) = socket.peer() else { return false };
     trust.networks.iter().any(|network| network.contains(peer.ip()))
 }
 
 impl Client {
-    /// Receives the header, where this connection owes one; false where it did not come.
+    /// Receives the header if this connection requires one. Returns false if the connection must be closed.
     pub async fn receive_proxy_header(&mut self) -> bool {
         let is_tcp = self.link.socket.transport() == Transport::Tcp;
         if self.shard.settings.proxy.is_none() || !is_tcp {
@@ -37,8 +37,8 @@ impl Client {
         }
     }
 
-    /// The error is what is to be counted; a connection that is closed before its header is whole, as a health
-    /// check's may be, is no failure.
+    /// The error holds the failure to count. A connection that closes before its header is complete, as a health check
+    /// may, is not a failure.
     async fn proxy_header(&mut self) -> Result<(), Option<Failure>> {
         let mut bytes = Vec::new();
         loop {
@@ -52,7 +52,7 @@ impl Client {
                 Ok(ProxyParsed::Partial) => {}
                 Err(_) => return Err(Some(Failure::ProxyHeader)),
             }
-            // From the accept on: a balancer has the header at hand when it connects.
+            // The time limit starts at once, because a load balancer has the header ready when it connects.
             let limit = self.time_for_head();
             match self.receive(limit, &mut bytes).await {
                 Some(true) => {}

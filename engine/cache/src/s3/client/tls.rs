@@ -1,5 +1,5 @@
-//! TLS on one client connection: the handshake, then records in both directions. It uses the same
-//! socket operations as a plain connection, so it runs on every ring body.
+//! TLS on one client connection: the handshake, then records in both directions. It uses the same socket operations as
+//! a plain connection, so it runs on every I/O backend.
 
 use std::cell::RefCell;
 use std::io;
@@ -19,7 +19,7 @@ use crate::s3::tls::{ShardTls, Slab};
 pub enum HandshakeError {
     /// The client went away or took too long.
     Gone,
-    /// It sent plain HTTP, and can be told so.
+    /// The client sent plain HTTP, so it can read a plain error response.
     PlainHttp,
     /// TLS failed; closing the connection sends the alert.
     Refused,
@@ -78,7 +78,7 @@ impl TlsLayer {
         }
     }
 
-    /// Sends what TLS itself has to say: handshake messages and alerts.
+    /// Sends pending handshake messages and alerts.
     async fn flush(&self, socket: &Socket) -> io::Result<()> {
         let mut slab = Slab::of_one_record();
         while self.session.borrow().has_output() {
@@ -156,7 +156,7 @@ impl Client {
         }
     }
 
-    /// Receives until some plaintext has been appended; false where none will come.
+    /// Receives until some plaintext has been appended. Returns false if the connection ends first.
     pub(super) async fn receive_plaintext(&self, tls: &TlsLayer, bytes: &mut Vec<u8>) -> bool {
         let before = bytes.len();
         while bytes.len() == before && !tls.peer_has_closed() {

@@ -1,5 +1,5 @@
-//! Small responses whose bytes are all at hand: leased with the mapping, or on this shard's device. They take one send,
-//! and none of the state with which `stream` reads ahead and follows its client.
+//! The fast path for small responses whose bytes were leased with the mapping, or are on this shard's cache device.
+//! They take one send, and need none of the state with which `stream` reads ahead and tracks its client.
 
 use std::rc::Rc;
 
@@ -19,7 +19,7 @@ use crate::s3::request::Request;
 use crate::shard::Shard;
 use crate::telemetry::sizing;
 
-/// Sends the whole response. `None` if that is left to a stream, which continues with the leases in `found`.
+/// Sends the whole response. Returns `None` if it needs a stream, which continues with the leases in `found`.
 pub(super) async fn send(
     shard: &Rc<Shard>,
     client: &Client,

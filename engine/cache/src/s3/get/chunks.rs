@@ -28,9 +28,9 @@ const FOOTER_BYTES_MAX: u64 = 512 * KIB;
 /// The chunks from a read's start on.
 pub(super) struct Chunks {
     column: ColumnKey,
-    /// By offset; never empty.
+    /// Sorted by offset; never empty.
     ranges: Vec<ByteRange>,
-    /// What earlier readers took.
+    /// How many chunks earlier readers consumed.
     run: Option<Run>,
 }
 
@@ -80,7 +80,7 @@ impl Chunks {
         has_outstayed: bool,
     ) -> u64 {
         let count = self.ranges.partition_point(|chunk| chunk.start + chunk.len() / 2 < taken_end);
-        // It has read a dictionary or a few pages.
+        // The client read only a dictionary or a few pages.
         if count == 0 {
             return taken_end;
         }

@@ -1,14 +1,14 @@
-//! Slows a response's fetching down once the cache has evicted bytes that were fetched for it but not yet sent.
+//! Limits a response's read-ahead once the cache has evicted bytes that were fetched for it but not yet sent.
 //!
-//! That happens if slow readers together have more under way than the memory holds. Each would fetch the rest of its
+//! That happens if slow readers together have more in flight than fits in memory. Each would fetch the rest of its
 //! block again for every piece that it sends, and so evict the others' bytes. Like TCP after a loss, such a response
-//! starts again with a small window, which grows for as long as nothing is lost.
+//! restarts with a small window, which grows for as long as nothing is lost.
 
 use nilas_base::ByteRange;
 
 use super::window::stepped_end;
 
-/// The smallest window is one part in so many of a block. That much is sent at once, so it cannot be evicted.
+/// The smallest window is a block divided by this. That much is sent at once, so it cannot be evicted.
 const WINDOW_MIN_DIVISOR: u64 = 16;
 
 /// Watches one response. All positions are offsets in the object.
@@ -16,7 +16,7 @@ const WINDOW_MIN_DIVISOR: u64 = 16;
 pub(super) struct EvictionWatch {
     /// The end of the last read for which the response had to wait.
     awaited_end: u64,
-    /// Where the response stood when it last found such bytes evicted.
+    /// The response's position when it last found its fetched bytes evicted.
     lost_at: Option<u64>,
 }
 

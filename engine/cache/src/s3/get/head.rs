@@ -1,4 +1,4 @@
-//! The heads of served answers: what the mapping holds, and what depends on the request.
+//! Builds the heads of responses that are served from the cache, from the mapping's headers and the request.
 
 use std::rc::Rc;
 
@@ -15,14 +15,14 @@ use crate::s3::client::Client;
 use crate::s3::request::{Next, Request};
 use crate::shard::Shard;
 
-/// What of an object an answer is about.
+/// The portion of an object that a response covers.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Shape<'a> {
-    /// All of it: 200.
+    /// The whole object: 200.
     Whole,
-    /// A range that was asked for: 206.
+    /// A requested range: 206.
     Slice(ByteRange),
-    /// A part of an object that was uploaded in parts: 206.
+    /// One part of a multipart object: 206.
     Part(&'a Part),
 }
 
@@ -34,7 +34,7 @@ impl Shape<'_> {
         }
     }
 
-    /// The bytes of an object of this length.
+    /// The byte range that the response covers in an object of `length` bytes.
     pub(super) fn bytes(self, length: u64) -> ByteRange {
         match self {
             Shape::Whole => ByteRange::new(0, length),
@@ -68,7 +68,7 @@ pub(super) fn write(
     sink
 }
 
-/// The mapping's lines, but for those that the query overrides.
+/// Writes the mapping's header lines, and applies the query's `response-*` overrides.
 fn put_lines<'s>(
     mut head: ResponseHead<'s, HeadSink>,
     lines: &[u8],
@@ -87,13 +87,13 @@ fn put_lines<'s>(
     overrides(query).fold(head, |head, (name, pair)| head.header_of(name, pair))
 }
 
-/// Whether a header's line is of this name.
+/// Whether a header line has this name, ignoring case.
 fn is_named(line: &[u8], name: &str) -> bool {
     line.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name.as_bytes()))
         && line.get(name.len()) == Some(&b':')
 }
 
-/// Answers a HEAD.
+/// Responds to a HEAD request.
 pub(super) async fn alone(
     shard: &Rc<Shard>,
     client: &Client,
@@ -104,11 +104,11 @@ pub(super) async fn alone(
     send(shard, client, request, write(shard, request, read, shape), shape.status()).await
 }
 
-/// What a 304 tells of an object (RFC 9110 §15.4.5), and which version it is of.
+/// The object's headers that a 304 response includes (RFC 9110 §15.4.5).
 const TOLD_UNMODIFIED: [&str; 6] =
     ["etag", "last-modified", "accept-ranges", "cache-control", "expires", "vary"];
 
-/// Answers 304.
+/// Responds with 304.
 pub(super) async fn not_modified(
     shard: &Rc<Shard>,
     client: &Client,

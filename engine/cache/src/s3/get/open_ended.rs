@@ -1,9 +1,13 @@
-//! Decides how far a response that reaches the end of its object is read. Such a response promises nothing: Java's
-//! readers ask for the rest of a file, take one column chunk, and hang up or pause.
+//! Limits the read-ahead of an *open-ended* response: one that reaches the end of its object. Its client may not want
+//! all of it. Java's readers request the rest of a file, read one column chunk, and disconnect or pause.
 //!
 //! While the next bytes are cached, they are sent, and nothing is requested from the origin. So a repeated query
-//! fetches nothing. From the first miss on, the `window` says how far to fetch. A response that has reached the
-//! window's limit waits here until its client has taken enough to move the limit, or has gone.
+//! fetches nothing. Read-ahead starts only at the first miss, because the amount that a client's socket accepts varies:
+//! a rule based on that alone would fetch a little more at each repetition of a query.
+//!
+//! From the first miss on, `window` decides how far to fetch. A response that has reached the window's limit waits here
+//! until its client has consumed enough to move the limit, or has disconnected. The kernel has no event for the
+//! client's progress, so the response polls.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -22,12 +26,13 @@ use crate::prefetch::{self, history::ReaderHistory};
 use crate::s3::client::{Client, SendError};
 use crate::shard::Shard;
 
-/// How long a client that has received everything up to a boundary gets to hang up. It is less than a request to S3.
+/// How long a client that has received everything up to a boundary gets to disconnect. It is shorter than a request to
+/// S3.
 const SHORT_HOLD: Duration = Duration::from_millis(20);
-/// The same if no reader of the column has gone further, or if the client has bytes left to read. It outlasts the
-/// pause in which an engine processes a small row group.
+/// Replaces `SHORT_HOLD` if no reader of the column has gone further, or if the client has bytes left to read. It
+/// outlasts the pause in which an engine processes a small row group.
 const LONG_HOLD: Duration = Duration::from_millis(250);
-/// No event tells of acknowledgements, so they are polled for, after one part in so many of the time already waited.
+/// Acknowledgements are polled at an interval of the time already waited, divided by this.
 const POLL_DIVISOR: u32 = 4;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
@@ -37,7 +42,7 @@ pub(super) fn applies(shard: &Shard, mapping: &Mapping, bytes: ByteRange) -> boo
     bytes.end == mapping.length && bytes.len() > shard.geometry.block_bytes / 2
 }
 
-/// A response as it stands.
+/// A snapshot of a response in progress.
 #[derive(Clone, Copy)]
 pub(super) struct Response<'a> {
     pub(super) shard: &'a Rc<Shard>,
@@ -47,14 +52,14 @@ pub(super) struct Response<'a> {
     pub(super) meter: &'a ProgressMeter,
     /// The bytes that have been looked up. The next one is at its end.
     pub(super) sent: ByteRange,
-    /// The slowest source that it has waited for.
+    /// The slowest tier that the response has waited for.
     pub(super) tier: Tier,
 }
 
 /// The state of one open-ended response.
 pub(super) struct OpenEnded {
     window: Window,
-    /// The bytes before it may be read: they are cached, or within the window.
+    /// The bytes before this offset may be read: they are cached, or within the window.
     limit: u64,
     /// Whether the byte at `limit` is known not to be cached.
     is_at_gap: bool,
@@ -63,11 +68,11 @@ pub(super) struct OpenEnded {
 }
 
 struct Cold {
-    /// Where the response stood at its first miss.
+    /// The response's position at its first miss.
     start: u64,
     chunks: Option<Chunks>,
     head_start_blocks: u64,
-    /// Whether the client has stayed beyond its boundary.
+    /// Whether the client stayed connected at its boundary for the whole hold time.
     has_outstayed: bool,
 }
 
@@ -87,7 +92,7 @@ impl OpenEnded {
         if self.cold.is_none() && matches!(tier, Tier::Origin | Tier::Peer) {
             Box::pin(self.begin_fetching(response)).await;
         }
-        // A download from memory is spared the system call. A reader that starts further in is likely to hang up.
+        // A download from memory skips the system call. A reader that starts further in is likely to disconnect.
         if self.cold.is_some() || tier == Tier::Disk || sent.start > 0 {
             let progress = meter.measure(client, sent);
             if progress.is_reset {
@@ -109,8 +114,8 @@ impl OpenEnded {
         Ok(self.limit)
     }
 
-    /// Updates the history for a response that has ended. Returns the end of what its client wanted, as far as that can
-    /// be told.
+    /// Updates the history for a response that has ended. Returns the estimated end of the bytes that its client
+    /// wanted.
     pub(super) fn finish(&mut self, history: Option<&ReaderHistory>, taken_end: u64) -> u64 {
         let (Some(cold), Some(history)) = (self.cold.take(), history) else { return taken_end };
         let block_bytes = self.window.block_bytes;
@@ -124,13 +129,14 @@ impl OpenEnded {
         }
     }
 
-    /// A client's buffer may have shrunk for good. So at most half a window counts as unread, and a full window always moves.
+    /// A client's buffer may have shrunk permanently. So at most half a window counts as unread, and a full window
+    /// always moves.
     fn window_limit(&self, progress: Progress) -> u64 {
         let taken_end_min = progress.acknowledged_end.saturating_sub(self.window.size_max() / 2);
         self.window.limit(progress.taken_end.max(taken_end_min))
     }
 
-    /// Moves the limit over the bytes that are cached or on their way, up to the end of the block before `end`.
+    /// Advances the limit over bytes that are cached or in flight, up to `end` rounded up to a block.
     async fn extend_over_cached(&mut self, response: Response<'_>, end: u64) {
         let Response { shard, mapping, sent, .. } = response;
         let end = end.next_multiple_of(shard.geometry.block_bytes).min(mapping.length);
@@ -180,7 +186,7 @@ impl OpenEnded {
         if self.cold.is_none() {
             self.begin_fetching(response).await;
         }
-        // When the client last acknowledged something, and how far that took it.
+        // The time of the client's last acknowledgement, and the offset that it reached.
         let mut moved: Option<(Monotonic, u64)> = None;
         loop {
             let (progress, now) = (meter.measure(client, sent), shard.reactor.clock().now());
@@ -205,7 +211,7 @@ impl OpenEnded {
         }
     }
 
-    /// A client that has paused looks like one that waits, so the node can only go on after a while.
+    /// How long to wait before fetching more. A paused client cannot be distinguished from one that waits for data.
     fn hold(&self, progress: Progress, next: u64) -> Duration {
         let chunks = self.cold.as_ref().and_then(|cold| cold.chunks.as_ref());
         let is_surprise = next >= self.window.expected_end()

@@ -1,8 +1,9 @@
-//! How much of a response the client has taken. Sent bytes say little: the sockets at both ends hold megabytes.
+//! Estimates how much of a response the client has consumed (*taken*). The bytes sent are a poor measure: the two
+//! sockets and the client's own buffer can hold several MiB that the engine will never read.
 //!
-//! The client's kernel acknowledges bytes that its program may never read, but it also announces the room that is left
-//! in its buffer. A window that has shrunk from its largest size shows unread bytes. The kernel announces a new window
-//! by itself only once that has doubled, so the true room may be up to twice the announced one.
+//! The client's kernel acknowledges bytes that its program may never read, but it also advertises the free space in its
+//! buffer. A receive window that has shrunk from its largest size shows unread bytes. The kernel advertises a new
+//! window by itself only once that has doubled, so the free space may be up to twice the advertised amount.
 
 use std::cell::Cell;
 
@@ -14,7 +15,7 @@ use crate::s3::client::Client;
 /// More than the sockets at both ends usually hold.
 const UNCOUNTED_BYTES_MAX: u64 = 16 * MIB;
 
-/// Follows one response.
+/// Measures the client's progress through one response.
 pub(super) struct ProgressMeter {
     /// What the connection had sent before the response.
     sent_before_bytes: u64,
@@ -24,7 +25,7 @@ pub(super) struct ProgressMeter {
 /// Offsets in the object.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Progress {
-    /// The bytes before it have reached the client's kernel.
+    /// The bytes before this offset have reached the client's kernel.
     pub(super) acknowledged_end: u64,
     /// The client's program has probably read no further.
     pub(super) taken_end: u64,
@@ -36,8 +37,8 @@ impl ProgressMeter {
         ProgressMeter { sent_before_bytes: client.sent_bytes(), window_bytes_max: Cell::new(0) }
     }
 
-    /// Asks the kernel. `sent` is what has been given to the connection of the body. The response's head and the framing
-    /// of TLS count as body, which adds less than one percent.
+    /// Queries the socket's TCP state. `sent` is the range of the body that was passed to the connection. The response
+    /// head and TLS framing count as body, which adds less than one percent.
     pub(super) fn measure(&self, client: &Client, sent: ByteRange) -> Progress {
         let delivery = client.delivery();
         self.window_bytes_max.update(|max| max.max(delivery.window_bytes));

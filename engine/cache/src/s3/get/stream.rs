@@ -1,7 +1,15 @@
-//! The bytes of a served answer: slice by slice from the blocks' owners, the next slice looked up
-//! while this one is on the wire, the blocks beyond it fetched ahead. A version that goes in
-//! mid-stream cuts the connection: the client sees a short body, never a mixed one.
-//! A range that ends before its object does is wanted whole. For the others, `open_ended` limits how far is read.
+//! Streams a response body from the shards that own its blocks.
+//!
+//! The body is sent in pieces. Each piece is a set of leases, which keep cached bytes in memory until the send
+//! completes. While one piece is sent, the next is read from its owner, and the fills of up to [`BLOCKS_AHEAD_MAX`]
+//! further blocks run in parallel, because a single connection to S3 is slow. That window of reads is limited further
+//! in two cases:
+//!
+//! - The range reaches the end of the object, so the client may not want all of it (`open_ended`).
+//! - Bytes that were fetched for this response were evicted before they could be sent (`eviction`).
+//!
+//! The head is sent with the first piece, so a failure until then can still become a restart, a relay or an error
+//! response. A later failure ends the connection: the client sees a short body, never a mix of two versions.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -27,19 +35,19 @@ use crate::shard::Shard;
 use crate::telemetry::heat_sample::OriginUse;
 use crate::telemetry::sizing;
 
-/// Blocks beyond the one being read whose fills are begun ahead. At 30 ms and 100 MB/s a connection,
-/// sixteen of 2 MiB bring some 600 MB/s.
+/// How many blocks are fetched ahead of the one being read. At 30 ms of latency and 100 MB/s per connection, sixteen
+/// blocks of 2 MiB give about 600 MB/s.
 pub const BLOCKS_AHEAD_MAX: u32 = 16;
 
-/// One answer's bytes on their way.
+/// The state of one response body.
 pub(super) struct Stream<'a> {
     shard: &'a Rc<Shard>,
     mapping: Arc<Mapping>,
-    /// As whom the origin is asked.
+    /// Signs the origin requests.
     signer: &'a Signer,
     /// The response's first byte.
     start: u64,
-    /// What is still to be looked up.
+    /// The bytes that have not been looked up yet.
     rest: ByteRange,
     open_ended: Option<OpenEnded>,
     evictions: EvictionWatch,
@@ -47,15 +55,15 @@ pub(super) struct Stream<'a> {
     served: ServedBytes,
     /// The start of `rest`, if it is leased already: from the home with the mapping, or as the remainder of a batch.
     leased: Leases,
-    /// Whether the answer is a small one, for whom a share of the leases is kept.
+    /// Small responses may use a reserved share of the leases.
     kind: ReadKind,
-    /// The end of the bytes whose fills have been begun.
+    /// The end of the bytes whose fills have been started.
     ahead_end: u64,
-    /// The slowest source that it has waited for. What follows was read ahead from there, and counts as its.
+    /// The slowest tier that the response has waited for. Later bytes were read ahead from that tier, and count for it.
     tier: Tier,
-    /// The bytes before it were looked up before `tier` became the origin.
+    /// The bytes before this offset were looked up before `tier` became the origin.
     hits_end: u64,
-    /// Whether this shard has all of the bytes, whoever owns them.
+    /// Whether this shard has a replica of all the bytes, whichever shards own them.
     is_replica: bool,
     /// Whether the last piece was waited for. Its receive was paced, and it is still in the processor's cache.
     is_just_received: bool,
@@ -73,7 +81,7 @@ enum Piece {
     Throttled,
     Unavailable(OriginError),
     Busy,
-    /// The client has gone or timed out while the response waited for it.
+    /// The client disconnected or timed out while the response waited for it.
     ClientLost(SendError),
 }
 
@@ -183,7 +191,7 @@ impl<'a> Stream<'a> {
         self.finish(request, self.meter.measure(client, self.sent()).taken_end);
     }
 
-    /// Reports what the client has taken, to the counters and to all who learn from reads.
+    /// Reports the bytes that the client consumed to the counters, the prefetcher and the samplers.
     fn finish(&mut self, request: &Request<'_>, taken_end: u64) {
         let shard = self.shard;
         request.notes.took(self.served.settle(&shard.counters, self.rest.start - taken_end));
@@ -204,7 +212,7 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// The first bytes; before them nothing was sent, so everything can still be answered.
+    /// Reads the first piece. Nothing has been sent yet, so the caller can still recover from a failure.
     async fn first_piece(&mut self, client: &Client, given: Leases) -> Result<Leases, Served> {
         if self.rest.is_empty() {
             return Ok(given);
@@ -225,7 +233,7 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// The next bytes of a response that has begun. Its client can no longer be told to slow down and retry.
+    /// Reads a later piece. Throttled reads are retried here, because the client can no longer be sent `SlowDown`.
     async fn later_piece(&mut self, client: &Client) -> Piece {
         let mut rereads = 0;
         loop {
@@ -312,14 +320,14 @@ impl<'a> Stream<'a> {
         Piece::Bytes(leases)
     }
 
-    /// Has the home forget the version, also when it goes in mid-stream: else every later reader
-    /// would find its first bytes here and be cut where they end.
+    /// Makes the home shard drop the mapping, also in mid-stream. Otherwise every later reader would get the cached
+    /// first bytes, and be disconnected where they end.
     async fn forget(&self) {
         let home = self.shard.geometry.home(self.mapping.home_hash);
         self.shard.call(home, Box::new(Call::Forget(Arc::clone(&self.mapping)))).await;
     }
 
-    /// Counts bytes that were looked up, which the next send keeps from others.
+    /// Advances past the leased bytes, counts them, and records that the next send holds these leases.
     fn take(&mut self, client: &Client, owner: ShardId, leases: &Leases) {
         let (class, _) = self.mapping.first_of_a_class(self.rest);
         client.keep_ahead(Scarce::Leases { owner, class });
@@ -343,8 +351,8 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Has the owners begin the fills of `wanted` that the read of `want`, its first part, does not begin. Returns the
-    /// overhang instead if that read is to fetch it too; see [`span`].
+    /// Starts the fills for the rest of `wanted`, whose first part is `want`. If the read of `want` should fetch that
+    /// rest too, returns its length (the overhang) instead; see [`span`].
     fn begin_ahead(&mut self, want: &BlockWant, wanted: ByteRange) -> u64 {
         if self.ahead_end >= wanted.end {
             return 0;
@@ -381,7 +389,7 @@ impl<'a> Stream<'a> {
     }
 }
 
-/// Tells the trace and the followers of scans which bytes a client wants.
+/// Reports the bytes that a client wants to the tracer and the scan prefetcher.
 pub(super) fn note_request(
     shard: &Shard,
     mapping: &Arc<Mapping>,

@@ -1,15 +1,20 @@
-//! How far the node may fetch for an open-ended response. It does no I/O; `open_ended` applies it.
+//! The read-ahead window of an open-ended response: how far the node may fetch. It does no I/O; `open_ended` applies
+//! it.
 //!
-//! The node stays ahead of the client by no more than the client has taken, so a client that hangs up has caused at
-//! most twice its bytes. Two predictions change that rule. A *head start* lets a likely download begin at full speed.
-//! A *boundary* is where the client probably hangs up: nothing beyond it is fetched until the client has outstayed it.
+//! The window starts at one block, and grows with the bytes that the client has consumed, up to 20 blocks. Beyond the
+//! first block, the node is therefore ahead of the client by no more than the client has consumed, and a client that
+//! disconnects has caused at most twice its bytes to be fetched. Two predictions change that rule:
+//!
+//! - A *head start* lets a likely download begin at full speed.
+//! - A *boundary* is where the client will probably disconnect. Nothing beyond it is fetched until the client has
+//!   reached it and stayed connected for a while.
 
 use nilas_base::ByteRange;
 
 use super::BLOCKS_AHEAD_MAX;
 use crate::mutation::ReadAheadMutation;
 
-/// Beyond a column chunk's end, the window starts again at one part in so many of a block.
+/// Beyond a column chunk's end, the window restarts at a block divided by this.
 const PROBE_DIVISOR: u64 = 16;
 /// The window also covers what is sent but not yet taken. Otherwise a download would have fewer requests in flight.
 const BLOCKS_IN_SOCKETS: u64 = 4;
@@ -20,7 +25,7 @@ pub(super) struct Window {
     pub(super) block_bytes: u64,
     /// The response's bytes.
     bytes: ByteRange,
-    /// The window grows with what the client has taken from here on.
+    /// The window grows with the bytes that the client has consumed beyond this offset.
     grows_from: u64,
     size_min: u64,
     head_start_end: u64,

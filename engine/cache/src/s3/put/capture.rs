@@ -28,7 +28,7 @@ const BUFFERED_BLOCKS_MAX: u64 = 4;
 /// The longest request or response of a completion that is read. It lists at least a thousand parts.
 const DOCUMENT_BYTES_MAX: usize = 256 << 10;
 
-/// What is collected of one request. Most have nothing.
+/// The data collected from one request. It is empty for most requests.
 #[derive(Default)]
 pub(crate) struct Capture<'a> {
     pub(crate) buffer: Option<WriteAllocateBuffer>,

@@ -1,5 +1,5 @@
-//! What is checked of one body as it passes: S3's own chunks and their signatures, the digest that
-//! was signed, checksums of header and trailer, Content-MD5. Says at the end whether all held.
+//! Verifies a request body as it streams: `aws-chunked` framing and chunk signatures, the signed payload hash,
+//! checksums in headers and trailers, and `Content-MD5`.
 
 use bytes::Bytes;
 use nilas_net::S3Error;
@@ -8,14 +8,13 @@ use nilas_net::checksum::BodyChecks;
 
 use crate::s3::request::Request;
 
-/// The checks of one body.
 pub(super) struct Check {
     chunks: Option<AwsChunkedDecoder>,
     checks: BodyChecks,
 }
 
 impl Check {
-    /// What a request asks for.
+    /// Sets up the checks that the request's headers call for.
     pub(super) fn new(request: &Request<'_>) -> Result<Check, S3Error> {
         let payload = request.sender.payload;
         let checks = BodyChecks::of(request.head, payload, request.classified.operation)?;
@@ -29,12 +28,12 @@ impl Check {
         Ok(Check { chunks, checks })
     }
 
-    /// The length without S3's chunks, where they say one.
+    /// The length without the `aws-chunked` framing, if the body has that framing.
     pub(super) fn decoded_length(&self) -> Option<u64> {
         self.chunks.as_ref().map(AwsChunkedDecoder::decoded_length)
     }
 
-    /// Takes a piece as HTTP brought it, gives the object's bytes in it.
+    /// Adds a piece of the HTTP body to the checks, and returns the object's bytes in it.
     pub(super) fn pass(&mut self, piece: Bytes) -> Result<Vec<Bytes>, S3Error> {
         let Some(chunks) = &mut self.chunks else {
             self.checks.update(&piece);
@@ -49,7 +48,7 @@ impl Check {
         Ok(decoded)
     }
 
-    /// Says whether everything held; gives the trailer.
+    /// Finishes all checks, and returns the trailer.
     pub(super) fn end(self) -> Result<Vec<(String, String)>, S3Error> {
         let Check { chunks, mut checks } = self;
         let mut trailer = Vec::new();

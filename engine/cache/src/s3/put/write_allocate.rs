@@ -1,6 +1,6 @@
-//! Bytes of an upload that are kept aside as they pass, for the cache to have once the origin has
-//! told what it made of them. Nothing ever waits for this: an upload that finds no room, is too long
-//! or is none to be kept passes all the same. What becomes of them at the key's home is `written`.
+//! Buffers the bytes of an upload, so that they can be cached once the origin has accepted them. An upload never waits
+//! for this: if it finds no memory, is too long or is not cacheable, it is relayed without a buffer. `home::written`
+//! inserts the bytes at the key's home.
 
 use std::rc::Rc;
 
@@ -26,7 +26,7 @@ pub struct WriteAllocateBuffer {
     room: OfShare,
 }
 
-/// Bytes in the room that was set aside for them.
+/// Bytes together with their memory reservation.
 struct InRoom(Vec<u8>, #[expect(dead_code, reason = "held until it is dropped")] OfShare);
 
 impl AsRef<[u8]> for InRoom {
@@ -62,10 +62,10 @@ pub(crate) fn allocate_completed(shard: &Rc<Shard>, request: &Request<'_>) {
 }
 
 impl WriteAllocateBuffer {
-    /// The longest upload that is buffered: what the answer to one question may bring along at most.
+    /// The longest upload that is buffered. It equals the limit on the body of an object's first origin response.
     pub(super) const BYTES_MAX: u64 = FIRST_BODY_BYTES_MAX;
 
-    /// A buffer of so many bytes, if there is room at once.
+    /// Allocates a buffer of `length` bytes, if memory is available without waiting.
     pub(super) fn new(shard: &Shard, length: u64) -> Option<WriteAllocateBuffer> {
         if length > Self::BYTES_MAX {
             return None;
@@ -75,14 +75,13 @@ impl WriteAllocateBuffer {
         Some(WriteAllocateBuffer { bytes: Vec::with_capacity(length), length, room })
     }
 
-    /// Keeps the next bytes. More than were announced are not kept: they make the upload fail.
+    /// Appends bytes. Any beyond the declared length are dropped, since they make the upload fail.
     pub(super) fn keep(&mut self, piece: &[u8]) {
         let room = self.length - self.bytes.len();
         self.bytes.extend_from_slice(&piece[..piece.len().min(room)]);
     }
 
-    /// What the write has brought, if the origin's answer says that it has them all and what it calls
-    /// them.
+    /// Returns the bytes and their ETag, if the buffer is complete and the origin has accepted the upload.
     pub fn brought(self, answer: &OriginAnswer) -> Option<Brought> {
         let etag = accepted_etag(answer)?.into();
         let is_whole = self.bytes.len() == self.length;
@@ -90,12 +89,12 @@ impl WriteAllocateBuffer {
     }
 }
 
-/// The ETag of a body that the origin has stored. A response with a body may take a success back.
+/// The ETag of a body that the origin has stored. A 200 response with a body may still report an error in it.
 pub(super) fn accepted_etag(answer: &OriginAnswer) -> Option<&str> {
     strong_etag(&answer.headers).filter(|_| answer.status == 200 && answer.length == Some(0))
 }
 
-/// Whether the origin keeps the body as it came, and shows it to whoever asks in plain words.
+/// Whether the origin stores the body unchanged, and returns it to a read without special headers.
 pub(super) fn is_plain(request: &Request<'_>) -> bool {
     !request.sender.is_form
         && request.sender.grant.signer.identity().is_some()

@@ -1,5 +1,5 @@
-//! The list of buckets, without those that the node or the client's credential does not cover. Else
-//! it is passed on as it came; one that cannot be read is not.
+//! Filters a ListBuckets response down to the buckets that both the node and the client's credential allow. The rest of
+//! the document is unchanged. A list that cannot be parsed is not forwarded.
 
 use std::rc::Rc;
 
@@ -14,17 +14,17 @@ use crate::s3::buffers::{self, Reserved};
 use crate::s3::request::Request;
 use crate::shard::Shard;
 
-/// Bytes of a list: a thousand buckets take some 200 KiB.
+/// The size limit of a list. A thousand buckets take about 200 KiB.
 const LIST_BYTES_MAX: usize = 4 << 20;
 
-/// Bytes of a list for which memory is reserved at a time.
+/// The step in which the reservation for a list grows.
 const STEP_BYTES: usize = 256 << 10;
-/// A list takes itself, and what is shown of it.
+/// The original list and the filtered one are in memory together.
 const COPIES: u64 = 2;
 
 /// The memory of a request, which grows with its list.
 pub(super) struct ListRoom {
-    /// `None` only while it waits.
+    /// `None` only during the wait for memory.
     reserved: Option<Reserved>,
     steps: Vec<Reserved>,
     /// The longest list that fits.
@@ -59,8 +59,7 @@ impl ListRoom {
     }
 }
 
-/// Leaves out what is not to be seen, where this is a list of buckets. The room that it takes is to
-/// be held until it has been sent.
+/// Filters the response if it is a list of buckets. The caller must hold `room` until the response has been sent.
 pub(super) async fn shorten(
     shard: &Rc<Shard>,
     request: &Request<'_>,
@@ -117,7 +116,7 @@ async fn read(
     Ok(Some(list))
 }
 
-/// The list, byte for byte, without the `Bucket` elements whose `Name` is not to be shown.
+/// Copies the list byte for byte, without the `Bucket` elements whose `Name` fails `is_shown`.
 fn without(list: &[u8], is_shown: impl Fn(&str) -> bool) -> Option<Vec<u8>> {
     let mut reader = Reader::from_reader(list);
     let mut walk = Walk::default();
@@ -152,9 +151,9 @@ fn without(list: &[u8], is_shown: impl Fn(&str) -> bool) -> Option<Vec<u8>> {
 #[derive(Default)]
 struct Walk {
     shown: Vec<u8>,
-    /// What comes before is in `shown`, or left out.
+    /// The input before this offset has been copied to `shown` or skipped.
     copied: usize,
-    /// Where the element begins that is being read, and its name so far.
+    /// The offset of the current `Bucket` element, and its name so far.
     bucket: Option<(usize, String)>,
     is_in_name: bool,
 }

@@ -1,7 +1,9 @@
-//! A POST form: whose it is stands in its body, before its file. It is read as far as that and held
-//! against the roster. Where the origin shares its key it goes on as it came, and the origin holds the
-//! policy against it once more; else the policy is judged here, and a form of the node's own goes on
-//! in its place, with the file as it comes (`file`).
+//! POST form uploads, whose credentials are in the body, before the file. The node reads up to the file, and
+//! authenticates the form.
+//!
+//! If the origin knows the access key and the key's scope is unrestricted, the form is relayed unchanged, and the
+//! origin enforces its policy. Otherwise the node enforces the policy, and sends a form of its own, into which `file`
+//! streams the client's file.
 
 mod file;
 mod prove;
@@ -28,21 +30,21 @@ use crate::s3::request::Request;
 use crate::shard::Shard;
 use prove::Proved;
 
-/// What of a form is on its way through a shard at once: itself, and its file as it goes on.
+/// A form's bytes are in memory twice: in the client's form, and in the file that is forwarded.
 pub(super) const COPIES: u64 = 2;
-/// What of a form is held until it has been read as far as its file: all that may come before that,
-/// the piece in which it ends, and one that is being received.
+/// The memory that a form holds until it is authenticated: the fields before the file, the piece in which they end, and
+/// one that is being received.
 pub(super) const UNPROVED_BYTES: u64 = FORM_HEAD_BYTES_MAX as u64 + 2 * PIECE_BYTES_MAX as u64;
 
 /// The form that goes to the origin in place of the client's.
 pub(super) struct Rewrite {
-    /// As whom the origin is asked.
+    /// Signs the new form.
     signer: Signer,
     around: OriginForm,
     file: FormFile,
 }
 
-/// Admits a form, or says why not; gives what it writes, and what goes on in its place.
+/// Authenticates and authorises a form. Returns the keys that it may write, and the form that replaces it, if any.
 pub(super) async fn admit<'a>(
     shard: &Rc<Shard>,
     client: &mut Client,
@@ -54,7 +56,7 @@ pub(super) async fn admit<'a>(
     let boundary = boundary(content_type).map_err(|error| refused(error.into()))?;
     let upload =
         upload.as_mut().ok_or_else(|| refused(S3Error::new(Code::MalformedPOSTRequest)))?;
-    // Nobody may keep memory for long who has not said who they are.
+    // An unauthenticated client must not hold memory for long.
     let patience = shard.s3.limits.get().header_timeout;
     let reading = read(shard, client, boundary, upload);
     let read = shard.reactor.timeout(patience, reading).await;
@@ -78,8 +80,8 @@ pub(super) async fn admit<'a>(
         return Err(refused(refusal));
     }
     match &proved {
-        // Which key it writes is for the origin to say, which may read other fields than were seen here:
-        // of those that are there twice another one, or what follows the file.
+        // The written key is unknown, because the origin may read the fields differently: it may pick another of two
+        // duplicates, or read fields after the file.
         Proved::LeftToOrigin(_) => Ok((Touched::Bucket(bucket), None)),
         Proved::JudgedHere(grant) => {
             let length = upload.length();
@@ -89,7 +91,7 @@ pub(super) async fn admit<'a>(
     }
 }
 
-/// Holds a form against its policy; gives what goes on in its place.
+/// Checks a form against its policy, and returns the form that replaces it.
 fn judge(
     (form, bucket, boundary): (&FormHead, &str, &str),
     grant: &Grant,
@@ -113,8 +115,7 @@ fn refused(error: S3Error) -> UploadError {
     UploadError::Check(error)
 }
 
-/// Reads the form as far as its file, and says how many bytes were read; all of them are still to be
-/// sent.
+/// Reads the form up to its file. Also returns the number of bytes read, which all stay queued for sending.
 async fn read(
     shard: &Rc<Shard>,
     client: &mut Client,
@@ -139,7 +140,7 @@ async fn read(
 }
 
 impl Rewrite {
-    /// Puts itself in the place of the client's form; gives what its file passes through.
+    /// Replaces the client's form in the origin request, and returns the pipe for its file.
     pub(super) fn take_place(self, asked: &mut OriginRequest) -> Option<FilePipe> {
         let Rewrite { signer, around, file } = self;
         let framing = BodyFraming::Form(Box::new(around));
@@ -152,7 +153,7 @@ impl Rewrite {
     }
 }
 
-/// The fields say all that was proved; what else stands in the head is nobody's word.
+/// Removes the `x-amz-*` headers, because a form's signature covers only its fields.
 fn remove_unproved(headers: &mut HeaderMap) {
     let names: Vec<_> =
         headers.keys().filter(|name| name.as_str().starts_with("x-amz-")).cloned().collect();

@@ -1,5 +1,5 @@
-//! What the origin is asked: the client's request as it came, without its proof of identity and what
-//! ends at this hop.
+//! Builds the origin request from the client's. Hop-by-hop headers are removed, and so is the client's signature unless
+//! the origin is to verify it.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use nilas_net::hop::{connection_names, is_body_framing, is_client_auth, is_hop_by_hop};
@@ -7,7 +7,7 @@ use nilas_origin::{OriginRequest, RequestBody};
 
 use crate::s3::request::Request;
 
-/// All that the node signs for somebody who has proved nothing.
+/// The only headers that the node signs and forwards for an anonymous reader of a public bucket.
 const PUBLIC_HEADERS: [&str; 8] = [
     "if-match",
     "if-modified-since",
@@ -19,7 +19,6 @@ const PUBLIC_HEADERS: [&str; 8] = [
     "x-amz-checksum-mode",
 ];
 
-/// The request to the origin.
 pub(super) fn origin_request(request: &Request<'_>, body: RequestBody) -> OriginRequest {
     let mut path = Vec::new();
     request.target.path_style(&mut path);
@@ -36,7 +35,7 @@ pub(super) fn origin_request(request: &Request<'_>, body: RequestBody) -> Origin
         bucket: request.target.bucket.unwrap_or_default().to_owned(),
         key: request.target.key.map(str::to_owned),
         path_raw: text(path),
-        // Some origins take `;` for `&`, and would find parameters that nobody here has admitted.
+        // Some origins treat `;` as `&`, and would find parameters that the node has not authorised.
         query_raw: if keeps_proof { text(query) } else { text(query).replace(';', "%3B") },
         signer: request.sender.grant.signer.clone(),
         headers: end_to_end_headers(request, keeps_proof),
@@ -44,7 +43,6 @@ pub(super) fn origin_request(request: &Request<'_>, body: RequestBody) -> Origin
     }
 }
 
-/// The headers that travel on.
 fn end_to_end_headers(request: &Request<'_>, keeps_proof: bool) -> HeaderMap {
     let connection = request.head.header("connection").unwrap_or_default();
     let mut headers = HeaderMap::new();

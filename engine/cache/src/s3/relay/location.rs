@@ -1,5 +1,5 @@
-//! Where an answer tells a client where an object is: the origin's own address is told as the node's,
-//! in the `Location` header and in the element of that name, however the body's pieces part it.
+//! Replaces the origin's address with the node's in a response's `Location` header and `<Location>` element. The
+//! element may be split across any pieces of the body.
 
 use bytes::Bytes;
 use memchr::memmem;
@@ -11,7 +11,7 @@ use crate::shard::Shard;
 
 const OPENING: &[u8] = b"<Location>";
 const CLOSING: &[u8] = b"</Location>";
-/// Bytes of an address that are held back until its end is seen: a key of 1,024 bytes, escaped.
+/// The most bytes of an address that are buffered while its end is awaited: enough for an escaped key of 1,024 bytes.
 const ADDRESS_BYTES_MAX: usize = 4096;
 
 /// How the client reached the node, and how the node reaches the origin.
@@ -29,7 +29,7 @@ pub(super) struct Addresses<'a> {
 }
 
 impl<'a> Addresses<'a> {
-    /// Those of a request; `None` where the origin has no address that could be told.
+    /// Returns `None` if the request names no bucket, or its origin has no network address.
     pub(super) fn of(
         shard: &'a Shard,
         request: &'a Request<'_>,
@@ -44,7 +44,7 @@ impl<'a> Addresses<'a> {
         })
     }
 
-    /// The node's address for one of the origin's; `None` of any other.
+    /// Translates a URL of the origin into one of the node. Returns `None` for any other URL.
     pub(super) fn retold(&self, address: &str) -> Option<String> {
         let (_, rest) = address.split_once("://")?;
         let (authority, path) = rest.split_once('/')?;
@@ -69,16 +69,16 @@ impl<'a> Addresses<'a> {
     }
 }
 
-/// Whether an operation's answer tells an address in its body.
+/// Whether an operation's response body contains a `<Location>` element.
 pub(super) fn is_told_in_body(operation: Operation) -> bool {
     matches!(operation, Operation::CompleteMultipartUpload | Operation::PostObject)
 }
 
-/// A body on its way whose first address is told anew.
+/// Rewrites the first `<Location>` element of a streamed body.
 #[derive(Debug)]
 pub(super) struct Retelling<'a> {
     addresses: Addresses<'a>,
-    /// Seen, and held back: it may be part of the element.
+    /// Bytes that are held back because they may be part of the element.
     held: Vec<u8>,
     is_done: bool,
 }
@@ -88,7 +88,7 @@ impl<'a> Retelling<'a> {
         Retelling { addresses, held: Vec::new(), is_done: false }
     }
 
-    /// What can be passed on now that these bytes have come.
+    /// Takes the next piece, and returns the bytes that can be forwarded now.
     pub(super) fn pass(&mut self, piece: Bytes) -> Bytes {
         if self.is_done {
             return piece;
@@ -115,7 +115,7 @@ impl<'a> Retelling<'a> {
         }
     }
 
-    /// What was still held back, at the end.
+    /// Returns the bytes that are still held back at the end of the body.
     pub(super) fn end(&mut self) -> Bytes {
         self.release(self.held.len())
     }

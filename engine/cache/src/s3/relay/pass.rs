@@ -1,5 +1,5 @@
-//! An origin's answer on its way to the client, piece by piece, framed anew.
-//! It keeps nothing: a body that comes out longer or shorter than announced cuts the connection.
+//! Streams an origin response to the client, with new framing and without caching it. If the body is longer or shorter
+//! than its declared length, the connection is reset.
 
 use std::rc::Rc;
 
@@ -19,7 +19,7 @@ use crate::s3::put;
 use crate::s3::request::{Next, Request};
 use crate::shard::Shard;
 
-/// Passes the origin's answer to a read on as it came.
+/// Forwards the origin's response to a read.
 pub async fn pass_on(
     shard: &Rc<Shard>,
     client: &mut Client,
@@ -30,7 +30,7 @@ pub async fn pass_on(
     pass_on_then(shard, client, request, answer, request.next(shard)).await
 }
 
-/// Passes an answer on, whose end settles the write to what it touched.
+/// Forwards a response, and settles `write` when the body ends.
 pub(super) async fn pass_on_then(
     shard: &Rc<Shard>,
     client: &mut Client,
@@ -51,29 +51,27 @@ pub(super) async fn pass_on_then(
     next
 }
 
-/// Headers by which the origin's operators find this very answer; its body may name them too.
+/// Headers that identify the response to the origin's operators. The body may contain the same IDs.
 const REQUEST_IDS: [&str; 2] = ["x-amz-request-id", "x-amz-id-2"];
 
-/// How the end of a passed-on body is told.
+/// How the client detects the end of the body.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Framing {
     /// There is no body.
     None,
-    /// By its length.
     Length(u64),
-    /// By HTTP chunks.
     Chunks,
-    /// By the end of the connection.
+    /// The connection closes.
     Close,
 }
 
 impl Framing {
-    /// Whether so many bytes are more than the head has announced.
+    /// Whether `bytes` exceeds the declared length.
     fn is_exceeded_by(self, bytes: u64) -> bool {
         matches!(self, Framing::Length(length) if bytes > length)
     }
 
-    /// Whether a body may end after so many bytes.
+    /// Whether the body may end after `bytes` bytes.
     fn is_ended_by(self, bytes: u64) -> bool {
         !matches!(self, Framing::Length(length) if bytes != length)
     }
@@ -116,7 +114,7 @@ async fn passed_on(
             Some(Ok(piece)) if !framing.is_exceeded_by(passed_bytes) => Some(piece),
             None if framing.is_ended_by(passed_bytes) => None,
             _ => {
-                // The client must see that the body is short: the connection is cut.
+                // Reset the connection, so that the client sees that the body is incomplete.
                 shard.counters.failure(Failure::OriginBroken);
                 let _ = client.send(parts).await;
                 client.reset();
@@ -179,7 +177,7 @@ fn put_head(
     head.finish();
 }
 
-/// Appends a piece of the body, or its end, with the origin's address told anew.
+/// Like [`put_piece`], but replaces the origin's address with the node's.
 fn put_retold(
     parts: &mut nilas_shards::Parts,
     framing: Framing,

@@ -1,6 +1,7 @@
-//! Whether a write has happened, as far as the origin's answer says. An answer may begin before the
-//! write is done (a completed upload, a copy, a list of deletes): only its end settles it, so its
-//! last piece waits here until the homes have been told.
+//! Determines a write's outcome from the origin's response, and reports it to the keys' homes.
+//!
+//! A response may begin before the write is done, as for CompleteMultipartUpload, CopyObject and DeleteObjects. Only
+//! the end of the body then settles the write, so the last piece is held back until the homes have been notified.
 
 use std::rc::Rc;
 
@@ -20,7 +21,7 @@ use crate::s3::put::{NewObject, WriteAllocateBuffer};
 use crate::shard::Shard;
 
 impl Outcome {
-    /// The same, with another answer where there is one.
+    /// Applies `map` to the origin's response, if it followed the whole request.
     pub(super) async fn map_answer<F: Future<Output = OriginResult>>(
         self,
         map: impl FnOnce(OriginAnswer) -> F,
@@ -39,7 +40,7 @@ impl Outcome {
         }
     }
 
-    /// What is known of the write.
+    /// The write's stage, as far as the response head shows it.
     pub(super) fn stage(&self, write: &Write<'_>) -> Stage {
         match self {
             Outcome::Answered(Ok(answer)) | Outcome::AnsweredEarly(Ok(answer), _)
@@ -50,7 +51,7 @@ impl Outcome {
             Outcome::Answered(result) | Outcome::AnsweredEarly(result, _) => {
                 stage_of(is_ambiguous(result))
             }
-            // Its last bytes were never sent.
+            // The body's last bytes were never sent, so the write cannot have happened.
             Outcome::Refused(_) => Stage::Settled,
         }
     }
@@ -60,12 +61,12 @@ fn stage_of(is_ambiguous: bool) -> Stage {
     if is_ambiguous { Stage::Unknown } else { Stage::Settled }
 }
 
-/// Whether only the end of an answer tells what became of the write.
+/// Whether the write's outcome is known only at the end of the response body.
 fn is_settled_at_its_end(answer: &OriginAnswer, write: &Write<'_>) -> bool {
     !write.is_none() && matches!(answer.status, 200..=299) && answer.length != Some(0)
 }
 
-/// Tells the homes what has become of a write.
+/// Reports a write's stage to the homes of its keys.
 pub(super) async fn announce(shard: &Rc<Shard>, write: &Write<'_>, stage: Stage) {
     if stage == Stage::Unknown && !write.is_none() {
         shard.counters.failure(Failure::WriteUnknown);
@@ -76,8 +77,8 @@ pub(super) async fn announce(shard: &Rc<Shard>, write: &Write<'_>, stage: Stage)
     invalidate::end(shard, write, stage).await;
 }
 
-/// Tells what has become of a write, and hands what it has brought to its key's home, where that is
-/// still to be believed: `aside` was kept since the home's moment that comes with it.
+/// Reports a write's stage, and passes its buffered bytes to the key's home. The `Moment` is the home's state when the
+/// write began, from which the home decides whether the bytes are still current.
 pub(super) async fn settle(
     shard: &Rc<Shard>,
     write: &Write<'_>,
@@ -100,7 +101,7 @@ pub(super) async fn settle(
     }
 }
 
-/// An answer's body on its way to the client.
+/// A response body that is being forwarded to the client.
 pub(super) struct Passing<'a> {
     shard: &'a Rc<Shard>,
     body: AnswerBody,
@@ -113,7 +114,7 @@ pub(super) struct Passing<'a> {
 }
 
 impl<'a> Passing<'a> {
-    /// The body of `answer`, whose end settles what became of the write.
+    /// Takes the body out of the response.
     pub(super) fn new(
         shard: &'a Rc<Shard>,
         answer: &mut OriginAnswer,
@@ -125,7 +126,7 @@ impl<'a> Passing<'a> {
         Passing { shard, body, unsettled, object, held: None, codes: AmbiguityScan::default() }
     }
 
-    /// The next piece; the last one when the write is settled.
+    /// Returns the next piece. The last piece is returned only after the write is settled.
     pub(super) async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
         while let Some(write) = self.unsettled {
             match self.body.next().await {
@@ -156,7 +157,7 @@ impl<'a> Passing<'a> {
         self.shard.origin.next(&mut self.body).await
     }
 
-    /// Reads on without a client, so that the homes hear the end.
+    /// Reads the rest of the body, even if the client has disconnected, so that the write is settled.
     pub(super) async fn settle(mut self) {
         while self.unsettled.is_some() {
             self.next().await;

@@ -1,5 +1,5 @@
-//! What a relayed request may change: the object that its path names, those that its body lists,
-//! or, where neither can be told, anything in its bucket.
+//! Determines which keys a relayed request may change: the one in its path, those listed in its body, or, if they are
+//! unknown, every key in its bucket.
 
 use std::rc::Rc;
 
@@ -13,7 +13,7 @@ use crate::s3::put::{Upload, UploadError};
 use crate::s3::request::Request;
 use crate::shard::Shard;
 
-/// What a body that is read for its keys takes: itself, and the keys.
+/// A body that lists keys is in memory twice: as bytes, and as parsed keys.
 const COPIES: u64 = 2;
 
 /// The memory that [`touched`] needs, which must stay reserved until the body is sent.
@@ -30,7 +30,7 @@ fn list_bytes_max(upload: &Upload) -> Option<u64> {
     (bytes <= BODY_BYTES_MAX as u64).then_some(bytes)
 }
 
-/// What a request may change. A body that lists keys is read for it, and kept to be sent on.
+/// Returns the keys that a request may change. A body that lists keys is read, and stays queued for sending.
 pub(super) async fn touched<'a>(
     shard: &Rc<Shard>,
     client: &mut Client,
@@ -40,7 +40,7 @@ pub(super) async fn touched<'a>(
     let Some(bucket) = request.target.bucket else { return Ok(Touched::Nothing) };
     let touched = match (request.classified.operation.effect(), request.name()) {
         (Effect::Reads, _) => Touched::Nothing,
-        // The object of another name goes with it.
+        // A rename also removes its source object.
         _ if request.head.header("x-amz-rename-source").is_some() => Touched::Bucket(bucket),
         (Effect::WritesObject | Effect::ChangesAccess, Some(name)) => Touched::Key(name),
         (Effect::WritesListed, _) => return listed(shard, client, bucket, upload).await,

@@ -1,5 +1,5 @@
-//! The origin as a [`Source`]: builds the request for a question, and checks what the response proves.
-//! How the request is sent and retried is in the parent module.
+//! Implements [`Source`] for the origin: builds the HTTP request, and verifies the response's version and range. The
+//! parent module sends and retries the request.
 
 use http::header::{CONTENT_LENGTH, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, RANGE};
 use http::{HeaderMap, Method};
@@ -27,7 +27,7 @@ impl Source for OriginSource {
 
 impl OriginSource {
     fn read(&self, question: &Question<'_>, mut answer: OriginAnswer) -> Reply {
-        // A part that is sent in chunks has the length of its range.
+        // A chunked 206 response has the length of its `Content-Range`.
         if answer.status == 206
             && let Some((range, _)) = content_range(&answer.headers)
         {
@@ -47,9 +47,9 @@ impl OriginSource {
     }
 }
 
-/// Whether a part is the one that was asked for. One that is another says so without a mistake, or
-/// names its own place wrongly; nobody can tell. Only a fill accepts a part that ends early: it knows the object's length, and
-/// so can tell that from a response that misstates the length.
+/// Whether a 206 response has the requested range. If it names another, the node cannot tell whether the bytes or the
+/// header are wrong. Only a fill accepts a range that ends early: it knows the object's length, and so can distinguish
+/// that from a response that misstates the length.
 fn is_as_asked(question: &Question<'_>, answer: &OriginAnswer, learned: &Learned) -> bool {
     let Some(range) = question.range else { return true };
     if answer.status != 206 {
@@ -64,8 +64,8 @@ fn is_as_asked(question: &Question<'_>, answer: &OriginAnswer, learned: &Learned
     }
 }
 
-/// The request that puts a question. The checksum mode is always asked for, so that the answer's
-/// mapping can serve every later reader.
+/// Builds the HTTP request. It always enables checksum mode, so that the resulting mapping can serve every later
+/// reader.
 fn request_for(question: &Question<'_>) -> OriginRequest {
     let mut headers = HeaderMap::new();
     headers.insert(CHECKSUM_MODE, HeaderValue::from_static("ENABLED"));

@@ -14,7 +14,7 @@ use crate::source::bucket::Ending;
 use crate::source::health::Transition;
 use crate::source::prefix::Prefix;
 
-/// A request that was let through; its end is told, also where it is given up.
+/// An admitted request. Its outcome is reported to the breakers even if it is cancelled.
 pub(super) struct UnderWay<'a> {
     source: &'a OriginSource,
     prefix: &'a Prefix,
@@ -29,7 +29,7 @@ pub(super) struct UnderWay<'a> {
     pub(super) was_queued: bool,
 }
 
-/// How far a request came.
+/// How far a request got.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reach {
     Nothing,

@@ -1,6 +1,5 @@
-//! A form's file on its way from the client's form into the one that goes on: cut out as it passes,
-//! its last bytes held back until its length is known to be allowed, so that a refused one leaves
-//! the origin's object as it was.
+//! Streams the file from the client's form into the form that replaces it. The last piece is held back until the file's
+//! length is known to be allowed, so a refused upload leaves the origin's object unchanged.
 
 use bytes::Bytes;
 use nilas_net::form::FormFile;
@@ -9,7 +8,7 @@ use nilas_origin::{BodyPart, BodySender, BodyStream};
 use crate::join::both_unless_failed;
 use crate::s3::put::UploadError;
 
-/// Cuts the file out of a form.
+/// Extracts the file from a form.
 pub(in crate::s3::relay) struct FilePipe {
     from: BodyStream,
     file: FormFile,
@@ -17,17 +16,16 @@ pub(in crate::s3::relay) struct FilePipe {
 }
 
 impl FilePipe {
-    /// The file in `from`, sent on to `to`.
     pub(super) fn new(from: BodyStream, file: FormFile, to: BodySender) -> FilePipe {
         FilePipe { from, file, to }
     }
 
-    /// As long as this is kept, a file that is not sent whole is not known to be given up.
+    /// Returns a handle that keeps the origin request from being aborted if the pipe is dropped before its end.
     pub(in crate::s3::relay) fn keep_open(&self) -> BodySender {
         self.to.clone()
     }
 
-    /// Cuts while the client's form is being sent, to the end of both.
+    /// Runs the pipe together with `sending`, which feeds it the client's form.
     pub(in crate::s3::relay) async fn cut(
         self,
         sending: impl Future<Output = Result<(), UploadError>>,
@@ -51,7 +49,7 @@ impl FilePipe {
                 }
                 Some(BodyPart::Trailer(_)) => {}
                 Some(BodyPart::End) => break,
-                // Whoever sends it knows why.
+                // The sending side has stopped, and reports the error itself.
                 None => return Ok(()),
             }
         }

@@ -1,5 +1,4 @@
-//! Whose a form is, and who judges its policy: the origin, where it shares the key that signed it, or
-//! the node.
+//! Authenticates a POST form, and decides whether the origin or the node enforces its policy.
 
 use std::sync::Arc;
 
@@ -8,16 +7,16 @@ use nilas_net::sigv4::Credentials;
 use nilas_net::{Code, S3Error};
 use nilas_service::access::{Grant, Roster, Unproven};
 
-/// A form that is somebody's, or is left to the origin as nobody's.
+/// Who enforces the policy of an accepted form.
 pub(super) enum Proved {
-    /// It goes on as it came: the origin judges. A key of this node that it claims bounds it.
+    /// The form is relayed unchanged. If it claims an access key of this node, that key's scope still applies.
     LeftToOrigin(Option<Arc<Grant>>),
-    /// Its policy is the node's to judge.
+    /// The node enforces the policy.
     JudgedHere(Arc<Grant>),
 }
 
 impl Proved {
-    /// What its key may do, if this node knows it.
+    /// The permissions of the form's access key, if this node knows the key.
     pub(super) fn grant(&self) -> Option<&Arc<Grant>> {
         match self {
             Proved::LeftToOrigin(grant) => grant.as_ref(),
@@ -26,7 +25,7 @@ impl Proved {
     }
 }
 
-/// Proves a form, or says what is wrong with its proof.
+/// Authenticates a form against the node's credentials.
 pub(super) fn prove(
     roster: &Roster,
     proof: FormProof<'_>,
@@ -46,8 +45,8 @@ pub(super) fn prove(
         };
     };
     let grant = Arc::clone(roster.grant(found.index));
-    // What an origin makes of a form it may make of other fields than were seen here, after the file
-    // say: a key that may not write everywhere is not left to it.
+    // The origin may act on fields that the node has not seen, such as those after the file. So the form of a key with
+    // a restricted scope is never relayed unchanged.
     let is_origins = grant.is_known_to_origin && grant.scope.covers_every_key();
     let is_origins_to_refuse = proof.is_unsigned() && is_origins;
     if !is_origins && !is_version_2 {
