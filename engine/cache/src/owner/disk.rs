@@ -60,7 +60,7 @@ const READERS_MAX: usize = 64;
 const UNWRITTEN_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The interval for polling whether an area is recovered, or the backlog is written.
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One shard's part of the cache devices.
 pub struct DiskTier {
@@ -197,7 +197,7 @@ pub fn serve_recovered(shard: &Rc<Shard>, delivered: Delivered<Call>) {
         if let (Some(persist), Some(disk)) = (&waiting.home.persist, &waiting.owner.disk) {
             persist.taken_back().await;
             while !disk.of(class).is_recovered() {
-                waiting.reactor.sleep(LOOK_INTERVAL).await;
+                waiting.reactor.sleep(POLL_INTERVAL).await;
             }
         }
         delivered.reply();
@@ -211,7 +211,7 @@ pub async fn close(shard: &Shard) {
     let deadline = shard.reactor.clock().now().after(UNWRITTEN_TIME_MAX);
     // Do not wait for the backlog while an area is still being recovered.
     while !disk.backlog.borrow().is_empty() && is_known() {
-        shard.reactor.sleep(LOOK_INTERVAL).await;
+        shard.reactor.sleep(POLL_INTERVAL).await;
     }
     for class in [StoreClass::Metadata, StoreClass::Data] {
         write_unwritten(shard, disk, class, deadline).await;
@@ -349,7 +349,7 @@ pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
     areas.deal(number, run.len());
     let mut backlog = disk.backlog.borrow_mut();
     let rest = match backlog.is_empty() {
-        true => keep_now(shard, areas.get(number), want, run),
+        true => write_now(shard, areas.get(number), want, run),
         false => run,
     };
     if rest.is_empty() {
@@ -361,7 +361,7 @@ pub fn keep(shard: &Rc<Shard>, want: &BlockWant, run: ByteRange) {
     }
     backlog.push_back((want.clone(), rest, number));
     if backlog.len() == 1 {
-        shard.spawn(keep_backlog(Rc::clone(shard)));
+        shard.spawn(write_backlog(Rc::clone(shard)));
     }
 }
 
@@ -381,7 +381,7 @@ pub(crate) async fn wait_for_backlog(shard: &Shard) {
     let deadline = shard.reactor.clock().now().after(BACKLOG_WAIT_MAX);
     let is_behind = || disk.backlog.borrow().iter().any(|(want, ..)| want.uses > 0);
     while is_behind() && shard.reactor.clock().now() < deadline {
-        shard.reactor.sleep(LOOK_INTERVAL).await;
+        shard.reactor.sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -404,14 +404,14 @@ fn admits_replica(shard: &Shard, disk: &DiskTier, want: &BlockWant, run: ByteRan
 }
 
 /// Writes the backlog in order, as the device accepts it.
-async fn keep_backlog(shard: Rc<Shard>) {
+async fn write_backlog(shard: Rc<Shard>) {
     let Some(disk) = &shard.owner.disk else { return };
     loop {
         let next = disk.backlog.borrow().front().cloned();
         let Some((want, run, number)) = next else { return };
         let areas = disk.of(want.class);
         let number = if areas.is_avoided(number) { areas.choose(want.id()) } else { number };
-        let rest = keep_now(&shard, areas.get(number), &want, run);
+        let rest = write_now(&shard, areas.get(number), &want, run);
         if rest.is_empty() {
             disk.backlog.borrow_mut().pop_front();
         } else {
@@ -422,7 +422,7 @@ async fn keep_backlog(shard: Rc<Shard>) {
 }
 
 /// Writes as much of a run as the area accepts now, and returns the rest. Bytes that the store has evicted are skipped.
-fn keep_now(shard: &Shard, area: &AreaStore, want: &BlockWant, run: ByteRange) -> ByteRange {
+fn write_now(shard: &Shard, area: &AreaStore, want: &BlockWant, run: ByteRange) -> ByteRange {
     let identity = want.mapping.full_identity(&shard.geometry);
     let block = (want.id(), share_of(shard, &want.mapping));
     offer(shard, area, (want.class, block, &identity), run)

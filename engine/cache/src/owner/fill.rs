@@ -74,7 +74,7 @@ pub enum FillError {
 }
 
 impl FillError {
-    fn is_silence(&self) -> bool {
+    fn is_timeout(&self) -> bool {
         matches!(
             self,
             FillError::Origin(OriginError::TimedOut { .. })
@@ -429,9 +429,9 @@ pub fn append(
 /// Ends a fill from the origin.
 fn end(shard: &Rc<Shard>, want: &BlockWant, permit: FillPermit, result: Result<(), FillError>) {
     let how = if result.is_ok() { FillEnd::Complete } else { FillEnd::Failed };
-    let (run, came_to) = settle(shard, want, permit, how);
-    note_fetch(shard, want, ByteRange::new(run.start, came_to));
-    disk::keep(shard, want, ByteRange::new(run.start, kept_to(shard, want, (run, came_to))));
+    let (run, reached) = settle(shard, want, permit, how);
+    note_fetch(shard, want, ByteRange::new(run.start, reached));
+    disk::keep(shard, want, ByteRange::new(run.start, kept_to(shard, want, (run, reached))));
     match result {
         Ok(()) => wake(shard, want.id(), FillSource::Origin),
         Err(error) => fail(shard, want, &error),
@@ -453,19 +453,19 @@ fn note_fetch(shard: &Shard, want: &BlockWant, run: ByteRange) {
 
 /// Ends a fill in its store, and counts it. Returns its run and the offset that it reached.
 fn settle(shard: &Shard, want: &BlockWant, permit: FillPermit, how: FillEnd) -> (ByteRange, u64) {
-    let (run, came_to) = (permit.run(), permit.remaining().start);
+    let (run, reached) = (permit.run(), permit.remaining().start);
     shard.owner.stores.borrow_mut().of(want.class).end_fill(permit);
     shard.sources.fills.remove(want, run);
-    shard.counters.fill_ended(how, came_to - run.start);
+    shard.counters.fill_ended(how, reached - run.start);
     shard.report_use();
-    (run, came_to)
+    (run, reached)
 }
 
 /// The end of the bytes that the store retains from a fill. An incomplete fill loses its last partial sector.
-fn kept_to(shard: &Shard, want: &BlockWant, (run, came_to): (ByteRange, u64)) -> u64 {
+fn kept_to(shard: &Shard, want: &BlockWant, (run, reached): (ByteRange, u64)) -> u64 {
     let sector_bytes = shard.settings.sector_bytes(want.class);
-    let whole_sectors = came_to / sector_bytes * sector_bytes;
-    if came_to == run.end { came_to } else { whole_sectors.max(run.start) }
+    let whole_sectors = reached / sector_bytes * sector_bytes;
+    if reached == run.end { reached } else { whole_sectors.max(run.start) }
 }
 
 fn wake(shard: &Rc<Shard>, id: BlockId, source: FillSource) {
@@ -488,12 +488,12 @@ fn fail(shard: &Rc<Shard>, want: &BlockWant, error: &FillError) {
         let is_gone = matches!(error, FillError::VersionGone);
         // A read that joined another's fill retries once. Otherwise reads that join each other's fills would fail one
         // after another. It does not retry after a timeout, which would double the wait.
-        let may_try = std::mem::take(&mut call.joined) && !error.is_silence();
+        let may_try = std::mem::take(&mut call.joined) && !error.is_timeout();
         if !is_gone && may_try {
             serve_read(shard, delivered);
             continue;
         }
-        if !is_gone && is_at_hand_or_coming(shard, &call.want) {
+        if !is_gone && is_cached_or_in_flight(shard, &call.want) {
             wait_on(shard, delivered);
             continue;
         }
@@ -525,7 +525,7 @@ fn wait_on(shard: &Rc<Shard>, delivered: Delivered<Call>) {
 }
 
 /// Whether the first wanted byte is cached or in flight.
-fn is_at_hand_or_coming(shard: &Shard, want: &BlockWant) -> bool {
+fn is_cached_or_in_flight(shard: &Shard, want: &BlockWant) -> bool {
     let first = ByteRange::new(want.range.start, want.range.start + 1);
     let mut stores = shard.owner.stores.borrow_mut();
     stores.of(want.class).missing(want.id(), first, first.end).is_none()

@@ -15,10 +15,10 @@ use crate::owner::fill::wait_queue;
 use crate::shard::Shard;
 
 /// The shortest pause between checks, in which a closed connection can release its memory.
-const LOOK_PAUSE_MIN: Duration = Duration::from_millis(20);
+const CHECK_PAUSE_MIN: Duration = Duration::from_millis(20);
 
 /// Progress checks per `send_stall_max`.
-const LOOKS_A_STALL: u32 = 4;
+const CHECKS_PER_STALL: u32 = 4;
 
 /// How long a read waits for memory before it gets `SlowDown`: several times as long as it takes to close stalled
 /// connections.
@@ -33,7 +33,7 @@ pub fn begin(shard: &Rc<Shard>) {
 
 async fn seek(shard: Rc<Shard>) {
     let stall_max = shard.s3.limits.get().send_stall_max;
-    let mut pause = LOOK_PAUSE_MIN;
+    let mut pause = CHECK_PAUSE_MIN;
     loop {
         shard.reactor.sleep(pause).await;
         wait_queue::refuse_overdue(&shard, MEMORY_WAIT_MAX);
@@ -46,7 +46,7 @@ async fn seek(shard: Rc<Shard>) {
         }
         // Wake when the longest stall reaches the limit, but often enough to observe progress.
         let due = stall_max.saturating_sub(longest);
-        pause = due.min(stall_max / LOOKS_A_STALL).max(LOOK_PAUSE_MIN);
+        pause = due.min(stall_max / CHECKS_PER_STALL).max(CHECK_PAUSE_MIN);
     }
     shard.owner.seeks_relief.set(false);
 }

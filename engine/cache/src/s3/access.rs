@@ -56,7 +56,7 @@ pub fn admit(
     head: &RequestHead<'_>,
     target: &Target<'_>,
 ) -> Result<Sender, S3Error> {
-    let sender = prove(shard, &shard.access.current(), (head, target))?;
+    let sender = authenticate(shard, &shard.access.current(), (head, target))?;
     let sender = sender.ok_or_else(|| S3Error::because(Code::InvalidRequest, SIGV2_REFUSED))?;
     check_bucket(shard, head, target)?;
     Ok(sender)
@@ -70,7 +70,7 @@ pub(crate) fn admit_or_translate<'a>(
     memory: &'a mut Vec<u8>,
 ) -> Result<Admitted<'a>, S3Error> {
     let roster = shard.access.current();
-    let admitted = match prove(shard, &roster, (head, target))? {
+    let admitted = match authenticate(shard, &roster, (head, target))? {
         Some(sender) => Admitted { sender, translated: None },
         None => match link::verify(shard, &roster, (head, target), memory) {
             Err(_) if link::may_be_relayed(&roster, head) => {
@@ -103,7 +103,7 @@ fn check_bucket(shard: &Shard, head: &RequestHead<'_>, target: &Target<'_>) -> R
 }
 
 /// Returns `None` for a presigned URL with Signature Version 2, which `link` verifies.
-fn prove(
+fn authenticate(
     shard: &Shard,
     roster: &Roster,
     (head, target): (&RequestHead<'_>, &Target<'_>),
@@ -127,7 +127,7 @@ fn prove(
         let signer = if is_as_sent { Signer::AsSent } else { Signer::Nobody };
         return left_to_origin(head, roster, signer).map(Some);
     }
-    let session_refusal = match prove_session(shard, head, now) {
+    let session_refusal = match authenticate_session(shard, head, now) {
         Some(Ok(sender)) if sender.grant.has_table() => return Ok(Some(in_table(sender, target))),
         Some(Ok(sender)) => return Ok(Some(sender)),
         other => other.and_then(Result::err),
@@ -174,12 +174,12 @@ fn prove(
 }
 
 /// Authenticates a request with a session token of this node. Returns `None` if it has no such token.
-fn prove_session(
+fn authenticate_session(
     shard: &Shard,
     head: &RequestHead<'_>,
     now: UnixMillis,
 ) -> Option<Result<Sender, S3Error>> {
-    let prove = |grant: Arc<Grant>| match shard
+    let verify = |grant: Arc<Grant>| match shard
         .s3
         .verifier
         .borrow_mut()
@@ -190,7 +190,7 @@ fn prove_session(
         }
         Presented::Anonymous | Presented::SigV2 => Err(S3Error::new(Code::AccessDenied)),
     };
-    Some(shard.access.session(head, now)?.and_then(prove))
+    Some(shard.access.session(head, now)?.and_then(verify))
 }
 
 /// Within the table that its key was vended for, a session uses the identity whose access is checked per table.

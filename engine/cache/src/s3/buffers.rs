@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_set_aside_is_a_part_and_counts_as_reserved_until_it_is_dropped() {
+    fn write_allocate_memory_is_limited_and_counts_as_reserved() {
         let buffers = Buffers::new(400 * KIB);
         let first = buffers.try_set_aside(60 * KIB).expect("there is room");
         let second = buffers.try_set_aside(40 * KIB - 1).expect("there is room");
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_set_aside_of_what_is_reserved_or_waited_for() {
+    fn write_allocate_gets_no_memory_that_is_reserved_or_awaited() {
         let buffers = Buffers::new(400 * KIB);
         let reserved = buffers.try_reserve(350 * KIB);
         assert!(buffers.try_set_aside(60 * KIB).is_none());

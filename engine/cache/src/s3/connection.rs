@@ -39,7 +39,7 @@ pub async fn accept(shard: Rc<Shard>, listener: Listener) {
                 let Err(one_too_many) = assign(&shard, socket) else { continue };
                 shard.counters.failure(Failure::Overloaded);
                 if Rc::strong_count(&turned_away) <= TURNED_AWAY_MAX {
-                    let turning = turn_away(Rc::clone(&shard), one_too_many);
+                    let turning = reject_over_limit(Rc::clone(&shard), one_too_many);
                     let place = Rc::clone(&turned_away);
                     shard.spawn(async move {
                         turning.await;
@@ -95,7 +95,7 @@ pub fn join_balancer(shard: &Rc<Shard>, seat: BalancerSeat) {
 }
 
 /// Sends `SlowDown` without waiting for the request, and gives the client time to read it.
-async fn turn_away(shard: Rc<Shard>, socket: Socket) {
+async fn reject_over_limit(shard: Rc<Shard>, socket: Socket) {
     let mut client = Client::new(Rc::clone(&shard), socket);
     if client.is_tls()
         && let Err(next) = establish(&shard, &mut client).await
@@ -183,7 +183,7 @@ async fn one_request(shard: &Rc<Shard>, client: &mut Client, decoded_path: &mut 
         match if bytes.is_empty() { Ok(Parsed::Partial) } else { parse_head(&bytes) } {
             Ok(Parsed::Whole(ref head, consumed)) => {
                 client.put_back(&bytes, consumed);
-                break answer_head(shard, client, head, decoded_path).await;
+                break handle_request(shard, client, head, decoded_path).await;
             }
             Ok(Parsed::Partial) => {}
             Err(error) => {
@@ -206,7 +206,7 @@ async fn one_request(shard: &Rc<Shard>, client: &mut Client, decoded_path: &mut 
 }
 
 /// Authenticates, authorises and routes a request whose head is complete.
-async fn answer_head(
+async fn handle_request(
     shard: &Rc<Shard>,
     client: &mut Client,
     head: &RequestHead<'_>,

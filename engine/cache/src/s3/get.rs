@@ -96,13 +96,13 @@ pub async fn serve(
         let served = match opened {
             // By reference, because it is large to move.
             OpenAnswer::Found(ref mut found) => {
-                answer_found(shard, client, request, (want, part, signer), found).await
+                serve_found(shard, client, request, (want, part, signer), found).await
             }
             // The origin responded to a range request, but the client requested a part.
             OpenAnswer::PassOn(_) if part.is_some() => Served::Relay,
             // The node's request omitted the client's conditions, which some origins evaluate before they look for the
             // object.
-            OpenAnswer::PassOn(answer) if leaves_conditions(&answer, request) => Served::Relay,
+            OpenAnswer::PassOn(answer) if depends_on_conditions(&answer, request) => Served::Relay,
             OpenAnswer::PassOn(answer) => {
                 Served::Done(relay::pass_on(shard, client, request, answer).await)
             }
@@ -156,11 +156,11 @@ fn want_of(
 }
 
 /// Whether the origin might have responded differently if the node's request had included the client's conditions.
-fn leaves_conditions(answer: &OriginAnswer, request: &Request<'_>) -> bool {
+fn depends_on_conditions(answer: &OriginAnswer, request: &Request<'_>) -> bool {
     answer.status < 500 && !answer.is_throttled() && !Conditions::of(request.head).is_empty()
 }
 
-async fn answer_found(
+async fn serve_found(
     shard: &Rc<Shard>,
     client: &mut Client,
     request: &Request<'_>,

@@ -32,7 +32,7 @@ use check::Check;
 pub type Prepared = (RequestBody, Option<Upload>);
 
 /// `peek` examines its buffer again once that has grown by its length divided by this.
-const LOOK_DIVISOR: usize = 8;
+const RECHECK_DIVISOR: usize = 8;
 
 /// A request body that is relayed to the origin.
 pub struct Upload {
@@ -176,7 +176,7 @@ impl Upload {
         mut is_enough: impl FnMut(&[u8]) -> Result<bool, S3Error>,
     ) -> Result<Bytes, UploadError> {
         let mut seen = Vec::new();
-        let mut look_at = 1;
+        let mut recheck_at = 1;
         loop {
             let pieces = match seen.len() <= bytes_max {
                 true => self.next(shard, client).await?,
@@ -184,8 +184,8 @@ impl Upload {
             };
             let is_all = pieces.is_none();
             pieces.into_iter().flatten().for_each(|piece| seen.extend_from_slice(&piece));
-            if seen.len() >= look_at || is_all {
-                look_at = seen.len() + seen.len() / LOOK_DIVISOR + 1;
+            if seen.len() >= recheck_at || is_all {
+                recheck_at = seen.len() + seen.len() / RECHECK_DIVISOR + 1;
                 if is_enough(&seen).map_err(UploadError::Check)? || is_all {
                     break;
                 }
@@ -222,7 +222,7 @@ impl Upload {
             while let Some(piece) = self.ahead.pop_front() {
                 capture.keep(&piece);
                 if let Some(earlier) = held.replace(piece) {
-                    tell(&self.origin, BodyPart::Data(earlier)).await?;
+                    send_part(&self.origin, BodyPart::Data(earlier)).await?;
                 }
             }
             match self.next(shard, client).await? {
@@ -233,15 +233,15 @@ impl Upload {
         let Upload { check, origin, .. } = self;
         let trailer = check.end().map_err(UploadError::Check)?;
         if let Some(last) = held {
-            tell(&origin, BodyPart::Data(last)).await?;
+            send_part(&origin, BodyPart::Data(last)).await?;
         }
         if !trailer.is_empty() {
-            tell(&origin, BodyPart::Trailer(trailer)).await?;
+            send_part(&origin, BodyPart::Trailer(trailer)).await?;
         }
-        tell(&origin, BodyPart::End).await
+        send_part(&origin, BodyPart::End).await
     }
 }
 
-async fn tell(origin: &BodySender, part: BodyPart) -> Result<(), UploadError> {
+async fn send_part(origin: &BodySender, part: BodyPart) -> Result<(), UploadError> {
     origin.send(part).await.map_err(|_| UploadError::OriginStopped)
 }

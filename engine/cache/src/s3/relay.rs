@@ -97,10 +97,10 @@ pub async fn relay(shard: &Rc<Shard>, client: &mut Client, request: &Request<'_>
             pass_on_then(shard, client, request, (answer, &write, None), Next::Linger).await
         }
         Outcome::Answered(Err(error)) => {
-            unanswered(shard, client, request, &error, request.next(shard)).await
+            send_origin_error(shard, client, request, &error, request.next(shard)).await
         }
         Outcome::AnsweredEarly(Err(error), _) => {
-            unanswered(shard, client, request, &error, Next::Linger).await
+            send_origin_error(shard, client, request, &error, Next::Linger).await
         }
         Outcome::Refused(error) => refused(shard, client, request, error).await,
     }
@@ -153,7 +153,7 @@ fn body_bytes(request: &Request<'_>) -> u64 {
     let down = match (request.head.method(), request.target.key) {
         (Method::Get, Some(_)) => BODY_WINDOW_BYTES,
         (Method::Get | Method::Post, _) => LISTING_BYTES,
-        _ => SMALL_ANSWER_BYTES,
+        _ => SMALL_RESPONSE_BYTES,
     };
     let copies = if request.sender.is_form { form::COPIES } else { 1 };
     (copies * up).max(down).min(copies * BODY_WINDOW_BYTES)
@@ -162,7 +162,7 @@ fn body_bytes(request: &Request<'_>) -> u64 {
 /// The memory reserved for a response that lists a thousand keys.
 const LISTING_BYTES: u64 = buffers::SMALL_BYTES_MAX;
 /// The memory reserved for a response that contains neither an object nor a listing.
-const SMALL_ANSWER_BYTES: u64 = 16 << 10;
+const SMALL_RESPONSE_BYTES: u64 = 16 << 10;
 
 /// If the origin denied a read or no longer has the object, invalidates the cached state, so that later reads are not
 /// served from it.
@@ -222,7 +222,7 @@ fn names_a_part(query_raw: &str) -> bool {
     ["versionId", "partNumber"].iter().any(|name| nilas_net::query::find(query_raw, name).is_some())
 }
 
-async fn unanswered(
+async fn send_origin_error(
     shard: &Rc<Shard>,
     client: &Client,
     request: &Request<'_>,

@@ -45,7 +45,7 @@ pub(crate) enum Change {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Pass {
     /// The breaker's count of state changes when it issued the permit. Outcomes with an older count are ignored.
-    turn: u64,
+    generation: u64,
 }
 
 #[derive(Debug)]
@@ -68,7 +68,7 @@ struct Record {
 #[derive(Debug)]
 pub(crate) struct Breaker {
     state: State,
-    turn: u64,
+    generation: u64,
 }
 
 impl Record {
@@ -112,17 +112,17 @@ impl Record {
 impl Breaker {
     /// Creates a closed breaker.
     pub(crate) fn new() -> Breaker {
-        Breaker { state: State::Closed(Record::EMPTY), turn: 0 }
+        Breaker { state: State::Closed(Record::EMPTY), generation: 0 }
     }
 
     /// Admits a request, or returns the time until the next probe.
     pub(crate) fn admit(&mut self, now: Monotonic) -> Result<Pass, Duration> {
-        let turn = self.turn;
+        let generation = self.generation;
         match &mut self.state {
-            State::Closed(_) => Ok(Pass { turn }),
+            State::Closed(_) => Ok(Pass { generation }),
             State::Open { until, is_probed, .. } if *until <= now && !*is_probed => {
                 *is_probed = true;
-                Ok(Pass { turn })
+                Ok(Pass { generation })
             }
             State::Open { until, .. } => Err(until.since(now)),
         }
@@ -135,7 +135,7 @@ impl Breaker {
 
     /// Whether a pass was issued since the breaker last opened or closed.
     pub(crate) fn is_current(&self, pass: Pass) -> bool {
-        pass.turn == self.turn
+        pass.generation == self.generation
     }
 
     /// Records the outcome of an admitted request. Every pass must be returned here.
@@ -153,14 +153,14 @@ impl Breaker {
             State::Closed(record) => {
                 let is_too_many = record.note(verdict, now);
                 is_too_many.then(|| {
-                    self.turn += 1;
+                    self.generation += 1;
                     self.state = opened(now, OPEN_TIME_MIN, rng);
                     Change::Opened
                 })
             }
             State::Open { open_time, is_probed, .. } => match verdict {
                 Verdict::Well => {
-                    self.turn += 1;
+                    self.generation += 1;
                     self.state = State::Closed(Record::EMPTY);
                     Some(Change::Closed)
                 }
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_let_through_before_it_opened_says_nothing_after() {
+    fn outcomes_of_requests_admitted_before_it_opened_are_ignored() {
         let mut world = World::new();
         let old = world.breaker.admit(world.now).expect("it is closed");
         world.open();

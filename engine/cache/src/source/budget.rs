@@ -2,13 +2,13 @@
 //! one. It bounds the extra load on a failing origin.
 
 /// Requests that earn one retry.
-const REQUESTS_PER_REPETITION: u64 = 10;
+const REQUESTS_PER_RETRY: u64 = 10;
 /// The bucket's capacity and initial content, which lets a node with little traffic retry.
-const SAVED_REPETITIONS_MAX: u64 = 32;
+const SAVED_RETRIES_MAX: u64 = 32;
 
 #[derive(Debug)]
 pub(super) struct RepetitionBudget {
-    /// In fractions of a token; [`REQUESTS_PER_REPETITION`] make one.
+    /// In fractions of a token; [`REQUESTS_PER_RETRY`] make one.
     saved_parts: u64,
     saved_parts_max: u64,
 }
@@ -16,12 +16,12 @@ pub(super) struct RepetitionBudget {
 impl RepetitionBudget {
     /// Creates a full budget.
     pub(super) fn new() -> RepetitionBudget {
-        RepetitionBudget::with_reserve(SAVED_REPETITIONS_MAX)
+        RepetitionBudget::with_reserve(SAVED_RETRIES_MAX)
     }
 
     /// Creates a full budget with this capacity.
     pub(super) fn with_reserve(repetitions: u64) -> RepetitionBudget {
-        let saved_parts_max = repetitions * REQUESTS_PER_REPETITION;
+        let saved_parts_max = repetitions * REQUESTS_PER_RETRY;
         RepetitionBudget { saved_parts: saved_parts_max, saved_parts_max }
     }
 
@@ -32,7 +32,7 @@ impl RepetitionBudget {
 
     /// Takes the token for one retry, if there is one.
     pub(super) fn withdraw(&mut self) -> bool {
-        let rest = self.saved_parts.checked_sub(REQUESTS_PER_REPETITION);
+        let rest = self.saved_parts.checked_sub(REQUESTS_PER_RETRY);
         self.saved_parts = rest.unwrap_or(self.saved_parts);
         rest.is_some()
     }
@@ -50,15 +50,15 @@ mod tests {
             budget.deposit();
             repetitions += u64::from(budget.withdraw());
         }
-        let earned = 10_000 / REQUESTS_PER_REPETITION;
-        assert!((earned..=earned + SAVED_REPETITIONS_MAX).contains(&repetitions), "{repetitions}");
+        let earned = 10_000 / REQUESTS_PER_RETRY;
+        assert!((earned..=earned + SAVED_RETRIES_MAX).contains(&repetitions), "{repetitions}");
     }
 
     #[test]
-    fn no_more_is_saved_than_may_be() {
+    fn saved_retries_are_capped() {
         let mut budget = RepetitionBudget::new();
         (0..10_000).for_each(|_| budget.deposit());
         let repetitions = (0..).take_while(|_| budget.withdraw()).count() as u64;
-        assert_eq!(repetitions, SAVED_REPETITIONS_MAX);
+        assert_eq!(repetitions, SAVED_RETRIES_MAX);
     }
 }

@@ -145,7 +145,7 @@ impl OriginSource {
                 return piece;
             }
         }
-        Some(Err(silence("reading the response body", limit)))
+        Some(Err(timeout_error("reading the response body", limit)))
     }
 
     /// Like [`Self::next`], but receives into `rooms`; see [`AnswerBody::receive_into`].
@@ -285,7 +285,7 @@ impl OriginSource {
         }
         *was_queued = !dequeued.get();
         let response = self.reactor.timeout(rest, response).await;
-        response.unwrap_or_else(|_| Err(silence("waiting for the response", limit)))
+        response.unwrap_or_else(|_| Err(timeout_error("waiting for the response", limit)))
     }
 
     fn first_byte_limit(&self, request: &OriginRequest) -> Duration {
@@ -352,6 +352,6 @@ fn two_waits(limit: Duration) -> [Duration; 2] {
     [limit / 4, limit - limit / 4]
 }
 
-fn silence(step: &'static str, waited: Duration) -> OriginError {
+fn timeout_error(step: &'static str, waited: Duration) -> OriginError {
     OriginError::TimedOut { origin: "of this node".to_owned(), step, waited }
 }

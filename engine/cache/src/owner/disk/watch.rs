@@ -12,12 +12,12 @@ use nilas_shards::device::OpenDevice;
 
 use crate::metrics::{DeviceStatus, DiskCount, Metrics};
 
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Fault-free checks before a device counts as recovered. They last as long as a device may be paused after a failed
 /// write.
-const QUIET_LOOKS: u32 = 60;
+const QUIET_CHECKS: u32 = 60;
 /// The unit of `st_blocks`.
-const PLACE_UNIT_BYTES: u64 = 512;
+const STAT_BLOCK_BYTES: u64 = 512;
 
 /// A snapshot of a device's counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,7 +37,7 @@ struct Counts {
 
 /// A change of health that is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Turn {
+enum Transition {
     /// The device has started to fail, with these faults.
     Fails(Counts),
     /// The device has recovered. The counts cover the time in which it was failing.
@@ -48,16 +48,16 @@ enum Turn {
 #[derive(Debug, Default)]
 struct Health {
     last: Counts,
-    illness: Option<Illness>,
+    outage: Option<Outage>,
 }
 
 #[derive(Debug)]
-struct Illness {
+struct Outage {
     before: Counts,
     /// The kinds of operation that must succeed again before the device counts as recovered.
     reads_fail: bool,
     writes_fail: bool,
-    quiet_looks: u32,
+    quiet_checks: u32,
 }
 
 impl Counts {
@@ -112,27 +112,27 @@ impl Counts {
 
 impl Health {
     /// Takes the current counters, and returns the change of health, if any.
-    fn look(&mut self, now: Counts) -> Option<Turn> {
+    fn check(&mut self, now: Counts) -> Option<Transition> {
         let before = std::mem::replace(&mut self.last, now);
         let new = now.since(before);
         let (reads_fail, writes_fail) = (new.read_faults() > 0, new.write_faults() > 0);
-        let Some(illness) = &mut self.illness else {
+        let Some(outage) = &mut self.outage else {
             if !reads_fail && !writes_fail {
                 return None;
             }
-            self.illness = Some(Illness { before, reads_fail, writes_fail, quiet_looks: 0 });
-            return Some(Turn::Fails(new));
+            self.outage = Some(Outage { before, reads_fail, writes_fail, quiet_checks: 0 });
+            return Some(Transition::Fails(new));
         };
-        illness.reads_fail = reads_fail || illness.reads_fail && new.hits == 0;
-        illness.writes_fail = writes_fail || illness.writes_fail && new.written_bytes == 0;
+        outage.reads_fail = reads_fail || outage.reads_fail && new.hits == 0;
+        outage.writes_fail = writes_fail || outage.writes_fail && new.written_bytes == 0;
         let is_quiet = !reads_fail && !writes_fail;
-        illness.quiet_looks = if is_quiet { illness.quiet_looks + 1 } else { 0 };
-        if illness.reads_fail || illness.writes_fail || illness.quiet_looks < QUIET_LOOKS {
+        outage.quiet_checks = if is_quiet { outage.quiet_checks + 1 } else { 0 };
+        if outage.reads_fail || outage.writes_fail || outage.quiet_checks < QUIET_CHECKS {
             return None;
         }
-        let meanwhile = now.since(illness.before);
-        self.illness = None;
-        Some(Turn::Works(meanwhile))
+        let meanwhile = now.since(outage.before);
+        self.outage = None;
+        Some(Transition::Works(meanwhile))
     }
 }
 
@@ -142,42 +142,42 @@ pub async fn watch(metrics: Metrics, mut places: Vec<DevicePlace>) {
     let is_mirrored = places.len() > 1;
     let mut states: Vec<_> = places.iter().map(|_| (Health::default(), true)).collect();
     loop {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         for ((device, place), (health, has_journal)) in devices().zip(&places).zip(&mut states) {
             let now = Counts::of(&metrics, device);
             let cause = device.error(&metrics).map_or_else(String::new, |it| format!(" ({it})"));
-            if let Some(turn) = health.look(now) {
-                tell(place, turn, &cause);
+            if let Some(transition) = health.check(now) {
+                log_transition(place, transition, &cause);
             }
             if *has_journal && now.journal_failures > 0 {
                 *has_journal = false;
-                tell_of_mappings(place, &cause, is_mirrored);
+                log_journal_failure(place, &cause, is_mirrored);
             }
-            device.health.set_failing(health.illness.is_some() || is_mirrored && !*has_journal);
+            device.health.set_failing(health.outage.is_some() || is_mirrored && !*has_journal);
         }
         metrics.cache_device().set_failing(metrics.devices().iter().any(DeviceStatus::is_failing));
-        let look = move || (places.iter_mut().map(DevicePlace::look).collect::<Vec<_>>(), places);
-        let Ok((losses, same)) = tokio::task::spawn_blocking(look).await else { return };
+        let check = move || (places.iter_mut().map(DevicePlace::check).collect::<Vec<_>>(), places);
+        let Ok((losses, same)) = tokio::task::spawn_blocking(check).await else { return };
         places = same;
         for ((device, place), loss) in devices().zip(&places).zip(losses) {
             let Some(loss) = loss else { continue };
             device.health.note_file_lost();
             metrics.cache_device().note_file_lost();
-            tell_of_loss(place, loss);
+            log_file_loss(place, loss);
         }
     }
 }
 
-fn tell(place: &DevicePlace, turn: Turn, cause: &str) {
+fn log_transition(place: &DevicePlace, transition: Transition, cause: &str) {
     let path = place.path.display();
-    match turn {
-        Turn::Fails(counts) => tracing::warn!(
+    match transition {
+        Transition::Fails(counts) => tracing::warn!(
             "the cache device {path} is failing{cause}: {}. Failed reads go to the origin, data \
              that cannot be written is not cached on disk, and the device is retried \
              automatically; check its free space, the kernel log and nilas_disk_faults_total",
             counts.text()
         ),
-        Turn::Works(counts) => {
+        Transition::Works(counts) => {
             tracing::warn!(
                 "the cache device {path} has recovered. Faults while it was failing: {}",
                 counts.text()
@@ -186,7 +186,7 @@ fn tell(place: &DevicePlace, turn: Turn, cause: &str) {
     }
 }
 
-fn tell_of_mappings(place: &DevicePlace, cause: &str, is_mirrored: bool) {
+fn log_journal_failure(place: &DevicePlace, cause: &str, is_mirrored: bool) {
     if is_mirrored {
         return tracing::error!(
             "the journal on the cache device {} failed or stalled{cause}; the node continues with \
@@ -204,7 +204,7 @@ fn tell_of_mappings(place: &DevicePlace, cause: &str, is_mirrored: bool) {
     );
 }
 
-fn tell_of_loss(place: &DevicePlace, loss: FileLoss) {
+fn log_file_loss(place: &DevicePlace, loss: FileLoss) {
     let path = place.path.display();
     match loss {
         FileLoss::Removed => tracing::warn!(
@@ -255,7 +255,7 @@ impl DevicePlace {
     }
 
     /// Checks whether the file still exists and has its size. Each loss is returned once.
-    fn look(&mut self) -> Option<FileLoss> {
+    fn check(&mut self) -> Option<FileLoss> {
         let file = self.file?;
         let facts = std::fs::metadata(&self.path);
         match facts {
@@ -279,7 +279,7 @@ impl DevicePlace {
 }
 
 fn bytes_there(facts: &Metadata, is_preallocated: bool) -> u64 {
-    let placed = if is_preallocated { facts.blocks() * PLACE_UNIT_BYTES } else { u64::MAX };
+    let placed = if is_preallocated { facts.blocks() * STAT_BLOCK_BYTES } else { u64::MAX };
     facts.len().min(placed)
 }
 
@@ -319,13 +319,13 @@ mod tests {
     }
 
     impl World {
-        fn look(&mut self, new: Counts) -> Option<Turn> {
+        fn check(&mut self, new: Counts) -> Option<Transition> {
             self.now = sum(self.now, new);
-            self.health.look(self.now)
+            self.health.check(self.now)
         }
 
-        fn looks(&mut self, count: u32, new: Counts) -> Vec<Turn> {
-            (0..count).filter_map(|_| self.look(new)).collect()
+        fn checks(&mut self, count: u32, new: Counts) -> Vec<Transition> {
+            (0..count).filter_map(|_| self.check(new)).collect()
         }
     }
 
@@ -336,51 +336,59 @@ mod tests {
     }
 
     #[test]
-    fn a_device_that_goes_on_failing_is_told_of_once() {
+    fn a_device_that_keeps_failing_is_reported_once() {
         let mut world = World::default();
         let works = Counts { hits: 3, written_bytes: 4096, ..Counts::default() };
-        assert_eq!(world.looks(100, works), []);
-        assert_eq!(world.look(READ), Some(Turn::Fails(READ)));
-        assert_eq!(world.looks(1000, sum(READ, works)), []);
+        assert_eq!(world.checks(100, works), []);
+        assert_eq!(world.check(READ), Some(Transition::Fails(READ)));
+        assert_eq!(world.checks(1000, sum(READ, works)), []);
         // Writes are tried once in a minute, and some reads hit.
         for _ in 0..10 {
             let write = Counts { write_failures: 1, ..Counts::default() };
-            assert_eq!(world.look(write), None);
-            assert_eq!(world.looks(QUIET_LOOKS + 5, Counts { hits: 1, ..Counts::default() }), []);
+            assert_eq!(world.check(write), None);
+            assert_eq!(world.checks(QUIET_CHECKS + 5, Counts { hits: 1, ..Counts::default() }), []);
         }
     }
 
     #[test]
-    fn it_works_again_when_it_has_done_what_it_had_failed_at_for_a_while() {
+    fn recovery_needs_a_quiet_period_and_a_success_of_each_failed_kind() {
         let mut world = World::default();
         let late = Counts { journal_timeouts: 1, ..Counts::default() };
-        assert_eq!(World::default().look(late), Some(Turn::Fails(late)));
+        assert_eq!(World::default().check(late), Some(Transition::Fails(late)));
         let both = Counts { write_failures: 2, ..READ };
-        assert_eq!(world.look(both), Some(Turn::Fails(both)));
-        assert_eq!(world.looks(2 * QUIET_LOOKS, Counts::default()), [], "nothing was asked of it");
+        assert_eq!(world.check(both), Some(Transition::Fails(both)));
+        assert_eq!(
+            world.checks(2 * QUIET_CHECKS, Counts::default()),
+            [],
+            "nothing was asked of it"
+        );
         let hit = Counts { hits: 1, ..Counts::default() };
-        assert_eq!(world.looks(2 * QUIET_LOOKS, hit), [], "nothing was written");
+        assert_eq!(world.checks(2 * QUIET_CHECKS, hit), [], "nothing was written");
         let written = Counts { written_bytes: 4096, ..Counts::default() };
-        let told = world.look(written);
+        let told = world.check(written);
         assert!(
-            matches!(told, Some(Turn::Works(counts)) if counts.write_failures == 2),
+            matches!(told, Some(Transition::Works(counts)) if counts.write_failures == 2),
             "{told:?}"
         );
-        assert_eq!(world.look(both), Some(Turn::Fails(both)), "it is well, and fails once more");
+        assert_eq!(
+            world.check(both),
+            Some(Transition::Fails(both)),
+            "it is well, and fails once more"
+        );
     }
 
     #[test]
-    fn a_fault_among_many_hits_does_not_end_and_begin_it_each_time() {
+    fn occasional_faults_among_hits_count_as_one_outage() {
         let mut world = World::default();
         let hits = Counts { hits: 100, ..Counts::default() };
-        assert_eq!(world.looks(500, sum(READ, hits)).len(), 1);
-        assert_eq!(world.looks(QUIET_LOOKS - 1, hits), []);
-        assert_eq!(world.look(READ), None);
-        assert_eq!(world.looks(QUIET_LOOKS, hits).len(), 1);
+        assert_eq!(world.checks(500, sum(READ, hits)).len(), 1);
+        assert_eq!(world.checks(QUIET_CHECKS - 1, hits), []);
+        assert_eq!(world.check(READ), None);
+        assert_eq!(world.checks(QUIET_CHECKS, hits).len(), 1);
     }
 
     #[test]
-    fn a_file_that_is_cut_or_removed_is_told_of_once() {
+    fn a_truncated_or_removed_file_is_reported_once() {
         let folder = tempfile::tempdir().expect("a temporary directory can be made");
         let path = folder.path().join("file");
         std::fs::write(&path, [0; 100]).expect("it can be written");
@@ -390,16 +398,16 @@ mod tests {
             let file = std::fs::File::options().write(true).open(&path).expect("it is there");
             file.set_len(bytes).expect("it can be cut");
         };
-        assert_eq!(place.look(), None);
+        assert_eq!(place.check(), None);
         cut(10);
-        assert_eq!((place.look(), place.look()), (Some(FileLoss::Cut(10)), None));
+        assert_eq!((place.check(), place.check()), (Some(FileLoss::Cut(10)), None));
         cut(50);
-        assert_eq!(place.look(), None, "it was written behind the cut");
+        assert_eq!(place.check(), None, "it was written behind the cut");
         cut(20);
-        assert_eq!((place.look(), place.look()), (Some(FileLoss::Cut(20)), None));
+        assert_eq!((place.check(), place.check()), (Some(FileLoss::Cut(20)), None));
         std::fs::rename(&path, folder.path().join("other")).expect("it can be renamed");
         std::fs::write(&path, [0; 100]).expect("it can be written");
-        assert_eq!((place.look(), place.look()), (Some(FileLoss::Removed), None));
+        assert_eq!((place.check(), place.check()), (Some(FileLoss::Removed), None));
     }
 
     #[test]
@@ -411,13 +419,13 @@ mod tests {
         let mut place = DevicePlace::new(file.path().to_owned(), Some(&metadata), false);
         let reports = [60, 30, 30, 10, 10].map(|bytes| {
             resize(bytes);
-            place.look()
+            place.check()
         });
         assert_eq!(reports, [Some(FileLoss::Cut(60)), None, None, None, None]);
     }
 
     #[test]
-    fn a_file_that_was_cut_and_made_longer_again_has_lost_its_place() {
+    fn a_truncation_is_detected_after_the_file_is_extended_again() {
         let folder = tempfile::tempdir().expect("a temporary directory can be made");
         let path = folder.path().join("file");
         std::fs::write(&path, vec![7; 1 << 20]).expect("it can be written");
@@ -425,10 +433,10 @@ mod tests {
         file.sync_all().expect("it has its place then");
         let facts = file.metadata().expect("it is open");
         let mut place = DevicePlace::new(path, Some(&facts), true);
-        assert_eq!(place.look(), None);
+        assert_eq!(place.check(), None);
         file.set_len(4096).and_then(|()| file.set_len(1 << 20)).expect("it can be cut");
         file.sync_all().expect("it can be synced");
-        let loss = place.look();
+        let loss = place.check();
         assert!(matches!(loss, Some(FileLoss::Cut(bytes)) if bytes < 1 << 19), "{loss:?}");
     }
 }

@@ -78,8 +78,8 @@ pub(super) async fn receive(
     let result = match result {
         Err(FillError::BrokeOff(_)) if source == FillSource::Origin => {
             shard.counters.origin_event(OriginEvent::Resume);
-            let is_barren = permit.remaining() == permit.run();
-            fetch::fetch(shard, want, &mut permit, u32::from(is_barren)).await
+            let made_no_progress = permit.remaining() == permit.run();
+            fetch::fetch(shard, want, &mut permit, u32::from(made_no_progress)).await
         }
         Err(FillError::BrokeOff(_)) => fetch::fetch(shard, want, &mut permit, 0).await,
         ended => ended,

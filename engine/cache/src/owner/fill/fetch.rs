@@ -31,14 +31,14 @@ use crate::source::{Condition, Proven, Question, Reply};
 const PROGRESS_BYTES_MIN: u64 = 4 * KIB;
 
 /// Fetches the rest of the permit's run, and resumes interrupted responses as long as they make progress.
-/// `barren_tries` counts the preceding attempts without progress.
+/// `tries_without_progress` counts the preceding attempts without progress.
 pub(super) fn fetch(
     shard: &Rc<Shard>,
     want: &BlockWant,
     permit: &mut FillPermit,
-    barren_tries: u32,
+    tries_without_progress: u32,
 ) -> impl Future<Output = Result<(), FillError>> {
-    fetch_across(shard, want, permit, barren_tries, None)
+    fetch_across(shard, want, permit, tries_without_progress, None)
 }
 
 /// Like [`fetch`], but the requests also cover the bytes of `next`.
@@ -46,7 +46,7 @@ pub(super) async fn fetch_across(
     shard: &Rc<Shard>,
     want: &BlockWant,
     permit: &mut FillPermit,
-    mut barren_tries: u32,
+    mut tries_without_progress: u32,
     mut next: Option<NextFill>,
 ) -> Result<(), FillError> {
     if shard.cluster.is_some() {
@@ -64,16 +64,16 @@ pub(super) async fn fetch_across(
             Err(FillError::BrokeOff(error)) => error,
             // The origin limits the length of a range, and has sent at least a byte.
             Ok(()) if !permit.remaining().is_empty() => {
-                barren_tries = 0;
+                tries_without_progress = 0;
                 continue;
             }
             ended => return ended,
         };
         let has_progressed = permit.remaining().start - before >= PROGRESS_BYTES_MIN;
-        barren_tries = if has_progressed { 0 } else { barren_tries + 1 };
+        tries_without_progress = if has_progressed { 0 } else { tries_without_progress + 1 };
         tracing::debug!(%error, "an origin response was interrupted before the end of its body");
         let name = want.mapping.name.as_ref().as_ref();
-        if !shard.origin.of(name.bucket).pause_before_resuming(name, barren_tries).await {
+        if !shard.origin.of(name.bucket).pause_before_resuming(name, tries_without_progress).await {
             return Err(FillError::BrokeOff(error));
         }
         shard.counters.origin_event(OriginEvent::Resume);
@@ -151,7 +151,7 @@ async fn fetch_once(
         condition: Condition::IfSame(&mapping.etag),
     };
     let reply = shard.sources.ask(&question).await.map_err(FillError::Origin)?;
-    let (mut body, brought) = proven_body(want, range, reply)?;
+    let (mut body, brought) = verified_body(want, range, reply)?;
     if brought.contains(range) {
         let skipped_bytes = range.start - brought.start;
         pump(shard, want, permit, (&mut body, FillSource::Origin), skipped_bytes).await?;
@@ -167,7 +167,7 @@ async fn fetch_once(
 
 /// Returns the body and its range in the object, if the reply has the right version and contains `range` or a prefix of
 /// it.
-fn proven_body(
+fn verified_body(
     want: &BlockWant,
     range: ByteRange,
     reply: Reply,

@@ -108,14 +108,14 @@ pub fn serve_lines(shard: &Rc<Shard>) -> bool {
         let gained = shard.owner.stores.borrow_mut().of(class).reclaim();
         if gained {
             for lack in LACKS {
-                served |= serve_line(shard, class, lack);
+                served |= serve_queue(shard, class, lack);
             }
         }
     }
     served
 }
 
-fn serve_line(shard: &Rc<Shard>, class: StoreClass, lack: Lack) -> bool {
+fn serve_queue(shard: &Rc<Shard>, class: StoreClass, lack: Lack) -> bool {
     let mut served = false;
     let count = shard.owner.lines.borrow_mut().line(class, lack).len();
     for _ in 0..count {

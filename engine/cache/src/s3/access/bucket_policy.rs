@@ -26,7 +26,7 @@ const PUBLIC_PARAMETERS: [&str; 11] = [
 /// Whether `buckets.allow` covers a request's bucket, and those that it copies from.
 pub(super) fn is_served(settings: &NodeSettings, head: &RequestHead<'_>, bucket: &str) -> bool {
     let allows_source = |source| match parse_copy_source(source) {
-        Ok(source) if !climbs(&source.key) => settings.allows_bucket(&source.bucket),
+        Ok(source) if !has_parent_segment(&source.key) => settings.allows_bucket(&source.bucket),
         // The source could be in any bucket. Only a pattern that allows all buckets matches the empty name.
         _ => settings.allows_bucket(""),
     };
@@ -41,7 +41,8 @@ pub(super) fn is_refused_write(
     target: &Target<'_>,
 ) -> bool {
     let reaches = |glob: &Glob| {
-        target.bucket.is_some_and(|it| glob.matches(it)) || target.key.is_some_and(climbs)
+        target.bucket.is_some_and(|it| glob.matches(it))
+            || target.key.is_some_and(has_parent_segment)
     };
     !is_read(head)
         && head.method() != Method::Options
@@ -64,7 +65,7 @@ pub(super) fn is_public_read(
         && query::pairs(head.query_raw()).all(|pair| {
             PUBLIC_PARAMETERS.contains(&pair.name) && pair.decoded().is_ok_and(|it| is_plain(&it))
         })
-        && target.key.is_none_or(|key| is_plain(key) && !climbs(key))
+        && target.key.is_none_or(|key| is_plain(key) && !has_parent_segment(key))
 }
 
 fn is_read(head: &RequestHead<'_>) -> bool {
@@ -72,6 +73,6 @@ fn is_read(head: &RequestHead<'_>) -> bool {
 }
 
 /// Whether an origin that normalises paths could leave the bucket by this key.
-fn climbs(key: &str) -> bool {
+fn has_parent_segment(key: &str) -> bool {
     key.split(['/', '\\']).any(|segment| segment == "..")
 }

@@ -23,7 +23,7 @@ use crate::s3::balance::Balancer;
 const PROGRESS_BYTES_MIN: u64 = 4 << 10;
 
 /// Progress checks of a slow send per time limit, which sets the precision of that limit.
-const LOOKS_A_LIMIT: u32 = 4;
+const CHECKS_PER_LIMIT: u32 = 4;
 
 /// The state of a connection that is shared between its task and its shard.
 pub struct Link {
@@ -113,7 +113,7 @@ impl Link {
         parts: Parts,
     ) -> Result<(), SendError> {
         let ClientLimits { send_idle_timeout, send_stall_max, .. } = limits.get();
-        let look_interval = send_idle_timeout.min(send_stall_max) / LOOKS_A_LIMIT;
+        let check_interval = send_idle_timeout.min(send_stall_max) / CHECKS_PER_LIMIT;
         let _sending = Sending::begin(self, reactor.turn_time());
         let mut sent = pin!(async {
             match self.tls.get() {
@@ -122,8 +122,8 @@ impl Link {
             }
         });
         loop {
-            let next_look = reactor.turn_time().after(look_interval);
-            match until(&self.send_alarm, next_look, sent.as_mut()).await {
+            let next_check = reactor.turn_time().after(check_interval);
+            match until(&self.send_alarm, next_check, sent.as_mut()).await {
                 Some(Ok(())) => return Ok(()),
                 Some(Err(_)) if self.is_cut.get() => return Err(SendError::Cut),
                 Some(Err(_)) => return Err(SendError::Gone),
@@ -140,11 +140,11 @@ impl Link {
         let Some(seen) = self.progress.get() else { return Duration::ZERO };
         // If the socket cannot report progress, the time limit applies to the whole send.
         let taken_bytes = self.socket.taken_bytes().ok();
-        let goes_on = match (seen.taken_bytes, taken_bytes) {
+        let has_progressed = match (seen.taken_bytes, taken_bytes) {
             (Some(seen), Some(taken)) => taken >= seen + PROGRESS_BYTES_MIN,
             _ => false,
         };
-        if goes_on {
+        if has_progressed {
             self.progress.set(Some(Progress { at: now, taken_bytes }));
             return Duration::ZERO;
         }

@@ -105,7 +105,7 @@ pub(super) async fn alone(
 }
 
 /// The object's headers that a 304 response includes (RFC 9110 §15.4.5).
-const TOLD_UNMODIFIED: [&str; 6] =
+const NOT_MODIFIED_HEADERS: [&str; 6] =
     ["etag", "last-modified", "accept-ranges", "cache-control", "expires", "vary"];
 
 /// Responds with 304.
@@ -118,7 +118,7 @@ pub(super) async fn not_modified(
     let mut sink = HeadSink::new(shard);
     let mut head = answer::begin(&mut sink, shard, request.id, 304, request.next(shard));
     for line in mapping.headers.split_inclusive(|&byte| byte == b'\n') {
-        if TOLD_UNMODIFIED.iter().any(|name| is_named(line, name)) {
+        if NOT_MODIFIED_HEADERS.iter().any(|name| is_named(line, name)) {
             head = head.lines(line);
         }
     }

@@ -27,9 +27,9 @@ pub struct WriteAllocateBuffer {
 }
 
 /// Bytes together with their memory reservation.
-struct InRoom(Vec<u8>, #[expect(dead_code, reason = "held until it is dropped")] OfShare);
+struct ReservedBytes(Vec<u8>, #[expect(dead_code, reason = "held until it is dropped")] OfShare);
 
-impl AsRef<[u8]> for InRoom {
+impl AsRef<[u8]> for ReservedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
@@ -85,7 +85,10 @@ impl WriteAllocateBuffer {
     pub fn brought(self, answer: &OriginAnswer) -> Option<Brought> {
         let etag = accepted_etag(answer)?.into();
         let is_whole = self.bytes.len() == self.length;
-        is_whole.then(|| Brought { etag, bytes: Bytes::from_owner(InRoom(self.bytes, self.room)) })
+        is_whole.then(|| Brought {
+            etag,
+            bytes: Bytes::from_owner(ReservedBytes(self.bytes, self.room)),
+        })
     }
 }
 
@@ -120,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_has_brought_something_only_where_the_origin_names_a_whole_version() {
+    fn only_a_complete_accepted_upload_with_a_strong_etag_is_cached() {
         let brought = |bytes: &[u8], answer: &OriginAnswer| {
             let mut aside = aside(5);
             aside.keep(bytes);
@@ -147,14 +150,14 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_kept_than_was_announced() {
+    fn bytes_beyond_the_declared_length_are_dropped() {
         let mut aside = aside(5);
         aside.keep(b"many more");
         assert_eq!(aside.bytes, b"many ");
     }
 
     #[test]
-    fn a_setting_takes_what_its_name_says() {
+    fn each_setting_selects_its_store_classes() {
         let (metadata, data) = ("db/t/metadata/v1.metadata.json", "db/t/data/a.parquet");
         for (setting, taken) in [
             (WriteAllocate::Off, [false; 2]),

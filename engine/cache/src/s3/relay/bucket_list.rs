@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn only_buckets_that_are_to_be_seen_are_left() {
+    fn only_allowed_buckets_remain() {
         assert_eq!(shown(&["lake", "sea"]), LIST);
         let lake = shown(&["lake"]);
         assert!(lake.contains("<Name>lake</Name>") && !lake.contains("sea"), "{lake}");

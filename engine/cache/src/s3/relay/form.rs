@@ -85,14 +85,15 @@ pub(super) async fn admit<'a>(
         Proved::LeftToOrigin(_) => Ok((Touched::Bucket(bucket), None)),
         Proved::JudgedHere(grant) => {
             let length = upload.length();
-            let rewrite = judge((&form, bucket, boundary), grant, length, now).map_err(refused)?;
+            let rewrite =
+                enforce_policy((&form, bucket, boundary), grant, length, now).map_err(refused)?;
             Ok((Touched::Keys(bucket, key.into_iter().collect()), Some(rewrite)))
         }
     }
 }
 
 /// Checks a form against its policy, and returns the form that replaces it.
-fn judge(
+fn enforce_policy(
     (form, bucket, boundary): (&FormHead, &str, &str),
     grant: &Grant,
     length: Option<u64>,
@@ -148,13 +149,13 @@ impl Rewrite {
         let clients = std::mem::replace(&mut asked.body, RequestBody::Stream(stream));
         let RequestBody::Stream(from) = clients else { return None };
         asked.signer = signer;
-        remove_unproved(&mut asked.headers);
+        remove_unsigned_headers(&mut asked.headers);
         Some(FilePipe::new(from, file, to))
     }
 }
 
 /// Removes the `x-amz-*` headers, because a form's signature covers only its fields.
-fn remove_unproved(headers: &mut HeaderMap) {
+fn remove_unsigned_headers(headers: &mut HeaderMap) {
     let names: Vec<_> =
         headers.keys().filter(|name| name.as_str().starts_with("x-amz-")).cloned().collect();
     for name in names {

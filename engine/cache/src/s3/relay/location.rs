@@ -188,7 +188,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn however_it_is_parted_the_answer_is_the_same(cuts in proptest::collection::vec(0..130_usize, 0..6)) {
+        fn the_output_does_not_depend_on_how_the_body_is_split(cuts in proptest::collection::vec(0..130_usize, 0..6)) {
             let whole = "  <R><Location>http://origin:8333/lake/k</Location><Location>x</Location><ETag>e</ETag></R>";
             let mut cuts: Vec<usize> = cuts.into_iter().map(|cut| cut.min(whole.len())).collect();
             cuts.extend([0, whole.len()]);

@@ -42,7 +42,7 @@ pub(super) async fn pass_on_then(
         request.notes.origin_answer(&answer);
     }
     let mut passing = Passing::new(shard, &mut answer, write, object);
-    let next = passed_on(shard, client, request, (&answer, &mut passing), next).await;
+    let next = forward_response(shard, client, request, (&answer, &mut passing), next).await;
     passing.settle().await;
     if answer.status == 200 {
         put::allocate_completed(shard, request);
@@ -77,7 +77,7 @@ impl Framing {
     }
 }
 
-async fn passed_on(
+async fn forward_response(
     shard: &Rc<Shard>,
     client: &mut Client,
     request: &Request<'_>,
@@ -125,7 +125,7 @@ async fn passed_on(
         let bytes = piece.as_ref().map_or(0, |piece| piece.len() as u64);
         shard.counters.sent(Tier::Origin, bytes);
         request.notes.took(bytes);
-        put_retold(&mut parts, framing, piece, retelling.as_mut());
+        put_rewritten(&mut parts, framing, piece, retelling.as_mut());
         client.keep_ahead(Scarce::Buffers);
         if let Err(error) = client.send(std::mem::replace(&mut parts, client.parts())).await {
             error.failure().into_iter().for_each(|failure| shard.counters.failure(failure));
@@ -137,10 +137,10 @@ async fn passed_on(
     }
 }
 
-fn framing(request: &Request<'_>, answer: &OriginAnswer, is_retold: bool) -> Framing {
+fn framing(request: &Request<'_>, answer: &OriginAnswer, is_rewritten: bool) -> Framing {
     let is_bodiless = request.head.method() == nilas_net::head::Method::Head
         || matches!(answer.status, 100..=199 | 204 | 304);
-    match (is_bodiless, answer.length.filter(|_| !is_retold)) {
+    match (is_bodiless, answer.length.filter(|_| !is_rewritten)) {
         (true, _) => Framing::None,
         (false, Some(length)) => Framing::Length(length),
         (false, None) if request.takes_chunks() => Framing::Chunks,
@@ -178,7 +178,7 @@ fn put_head(
 }
 
 /// Like [`put_piece`], but replaces the origin's address with the node's.
-fn put_retold(
+fn put_rewritten(
     parts: &mut nilas_shards::Parts,
     framing: Framing,
     piece: Option<Bytes>,

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn beyond_the_ceiling_a_send_gets_one_record() {
+    fn beyond_the_limit_a_send_gets_one_record() {
         let slabs = Slabs::new(2 * SLAB_BYTES as u64 - 1);
         let first = slabs.take();
         assert_eq!(slabs.take().reset().capacity(), RECORD_BYTES_MAX);

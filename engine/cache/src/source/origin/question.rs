@@ -36,12 +36,14 @@ impl OriginSource {
         let asked = Asked { range: question.range.is_some(), head: question.facts_only };
         let subject = &question.subject;
         match learn(&self.geometry, subject, asked, answer.status, &answer.headers) {
-            Ok(learned) if is_as_asked(question, &answer, &learned) => Reply::Proven(Proven {
-                mapping: learned.mapping,
-                range: learned.body,
-                is_ambiguous: learned.is_ambiguous,
-                body: answer.body,
-            }),
+            Ok(learned) if has_requested_range(question, &answer, &learned) => {
+                Reply::Proven(Proven {
+                    mapping: learned.mapping,
+                    range: learned.body,
+                    is_ambiguous: learned.is_ambiguous,
+                    body: answer.body,
+                })
+            }
             Ok(_) | Err(_) => Reply::Other(answer),
         }
     }
@@ -50,7 +52,7 @@ impl OriginSource {
 /// Whether a 206 response has the requested range. If it names another, the node cannot tell whether the bytes or the
 /// header are wrong. Only a fill accepts a range that ends early: it knows the object's length, and so can distinguish
 /// that from a response that misstates the length.
-fn is_as_asked(question: &Question<'_>, answer: &OriginAnswer, learned: &Learned) -> bool {
+fn has_requested_range(question: &Question<'_>, answer: &OriginAnswer, learned: &Learned) -> bool {
     let Some(range) = question.range else { return true };
     if answer.status != 206 {
         return true;

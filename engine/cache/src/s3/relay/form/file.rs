@@ -44,7 +44,7 @@ impl FilePipe {
                     if !cut.is_empty()
                         && let Some(earlier) = held.replace(Bytes::from(cut))
                     {
-                        self.tell(BodyPart::Data(earlier)).await?;
+                        self.send_part(BodyPart::Data(earlier)).await?;
                     }
                 }
                 Some(BodyPart::Trailer(_)) => {}
@@ -55,12 +55,12 @@ impl FilePipe {
         }
         self.file.finish().map_err(refused)?;
         if let Some(last) = held {
-            self.tell(BodyPart::Data(last)).await?;
+            self.send_part(BodyPart::Data(last)).await?;
         }
-        self.tell(BodyPart::End).await
+        self.send_part(BodyPart::End).await
     }
 
-    async fn tell(&self, part: BodyPart) -> Result<(), UploadError> {
+    async fn send_part(&self, part: BodyPart) -> Result<(), UploadError> {
         self.to.send(part).await.map_err(|_| UploadError::OriginStopped)
     }
 }
