@@ -14,8 +14,8 @@ use tokio::sync::watch;
 use crate::shard::Shard;
 use crate::telemetry::RequestId;
 
-/// A listener that refuses new connections is closed once none has arrived for so long: many round
-/// trips within a region, for the handshakes that had begun.
+/// A listener that refuses new connections is closed once none has arrived for this long. That is many round trips
+/// within a region, so handshakes in progress can finish.
 const BACKLOG_QUIET: Duration = Duration::from_millis(25);
 /// The listener is closed after this long in any case, for kernels that cannot refuse new connections.
 const BACKLOG_TIME_MAX: Duration = Duration::from_secs(2);

@@ -7,8 +7,8 @@
 //!    ahead of it are fetched (`stream`). A HEAD request skips this step.
 //!
 //! A response never mixes two versions. If the version disappears from the origin before anything was sent, the read
-//! restarts. After that, the connection is closed. If the node cannot be sure how the origin would respond, it relays
-//! the request.
+//! restarts. If it disappears later, the connection is closed. Whenever the node cannot be sure how the origin would
+//! respond, it relays the request.
 
 mod at_once;
 mod chunks;

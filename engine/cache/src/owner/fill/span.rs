@@ -126,8 +126,8 @@ async fn fill_first(
     end(&shard, &want, permit, result);
 }
 
-/// Answers a [`Call::Adopt`] whose request has not been sent yet. If the start of the block is to come with that request,
-/// takes the turn and sets the wanted range to those bytes.
+/// Handles a [`Call::Adopt`] whose request has not been sent yet. If that request should also fetch the start of this
+/// block, takes `turn` and sets the wanted range to those bytes.
 pub(super) fn serve_offer(shard: &Rc<Shard>, offer: &mut AdoptCall) {
     let want = offer.want.clone();
     let usage = shard.owner.stores.borrow_mut().of(want.class).usage();
