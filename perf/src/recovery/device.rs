@@ -116,9 +116,16 @@ impl CacheDevice {
         self.folder.path().join(nilas_shards::device::FILE_NAME)
     }
 
-    /// Opens it as a node does.
+    /// Opens it as a node does, but refuses a pooled device, since each shard fills its own area.
     pub(super) fn open(&self) -> Result<OpenDevice> {
-        let device = open_device(&self.plan).map_err(|error| Error::Failed(error.to_string()))?;
+        let (device, layout) =
+            open_device(&self.plan).map_err(|error| Error::Failed(error.to_string()))?;
+        if layout.is_pooled() {
+            return Err(Error::Failed(
+                "the device has no room for separate areas for each shard: use fewer shards"
+                    .to_owned(),
+            ));
+        }
         if device.access.is_direct() {
             return Ok(device);
         }

@@ -31,7 +31,6 @@ pub use target::FILE_NAME;
 use crate::File;
 use crate::disk::format::{DeviceId, Layout, Superblock};
 use head::ContentDecision;
-use pooling::Pooling;
 use target::Target;
 
 pub const DEVICES_MAX: usize = 16;
@@ -102,36 +101,22 @@ pub struct DeviceProspect {
     pub access: Access,
 }
 
-/// Opens the device, and formats it if it is new or has an incompatible layout.
+/// Opens the device, and formats it if it is new or has an incompatible layout. A change of the
+/// shard count alone keeps the content. The returned layout determines what each shard may write.
+/// Unless it [serves](Layout::serves) the plan's shards, the journals must be divided first.
 ///
 /// # Errors
 /// The device was not formatted and cannot be used. The error says why, and what to change.
-pub fn open_device(plan: &DevicePlan) -> Result<OpenDevice, DeviceError> {
+pub fn open_device(plan: &DevicePlan) -> Result<(OpenDevice, Layout), DeviceError> {
     let target = Target::find(&plan.path)?;
-    let opened = open_target(&target, plan, Pooling::Forbidden);
-    opened.map(|(device, _)| device).map_err(|problem| target.error(problem))
+    open_target(&target, plan).map_err(|problem| target.error(problem))
 }
 
-/// As [`open_device`], but for any number of shards, and the content is kept if that number has
-/// changed. The returned layout determines what each shard may write. Unless it
-/// [serves](Layout::serves) the plan's shards, the journals must be divided first.
-///
-/// # Errors
-/// Those of [`open_device`].
-pub fn open_shared_device(plan: &DevicePlan) -> Result<(OpenDevice, Layout), DeviceError> {
-    let target = Target::find(&plan.path)?;
-    open_target(&target, plan, Pooling::Allowed).map_err(|problem| target.error(problem))
-}
-
-fn open_target(
-    target: &Target,
-    plan: &DevicePlan,
-    pooling: Pooling,
-) -> Result<(OpenDevice, Layout), DeviceProblem> {
-    let wanted = plan.format(random_id()?, pooling)?;
+fn open_target(target: &Target, plan: &DevicePlan) -> Result<(OpenDevice, Layout), DeviceProblem> {
+    let wanted = plan.format(random_id()?)?;
     let file = target.open()?;
     let ContentDecision { content, layout, grown_bytes, is_mended } =
-        head::decide(&file, target.kind, plan, wanted, pooling)?;
+        head::decide(&file, target.kind, plan, wanted)?;
     let superblock = layout.superblock.clone();
     let is_preallocated = room::take(&file, target.kind, superblock.device_bytes)?;
     let access = direct::write_head(&file, target.kind, &layout)?;
@@ -158,28 +143,17 @@ fn open_target(
 /// Those of [`open_device`] that can be detected without writing.
 pub fn check_device(plan: &DevicePlan) -> Result<DeviceProspect, DeviceError> {
     let target = Target::find(&plan.path)?;
-    check_target(&target, plan, Target::open_existing, Pooling::Forbidden)
-        .map_err(|problem| target.error(problem))
+    check_target(&target, plan, Target::open_existing).map_err(|problem| target.error(problem))
 }
 
-/// A dry run of [`open_shared_device`], which creates and changes nothing.
-///
-/// # Errors
-/// Those of [`check_device`].
-pub fn check_shared_device(plan: &DevicePlan) -> Result<DeviceProspect, DeviceError> {
-    let target = Target::find(&plan.path)?;
-    check_target(&target, plan, Target::open_existing, Pooling::Allowed)
-        .map_err(|problem| target.error(problem))
-}
-
-/// Like [`check_shared_device`], for the device of a running node. It is opened read-only and not
+/// Like [`check_device`], for the device of a running node. It is opened read-only and not
 /// locked.
 ///
 /// # Errors
 /// Those of [`check_device`], except that the device is in use.
 pub fn check_device_in_use(plan: &DevicePlan) -> Result<DeviceProspect, DeviceError> {
     let target = Target::find(&plan.path)?;
-    check_target(&target, plan, |target| target.open_to_read().map(Some), Pooling::Allowed)
+    check_target(&target, plan, |target| target.open_to_read().map(Some))
         .map_err(|problem| target.error(problem))
 }
 
@@ -187,9 +161,8 @@ fn check_target(
     target: &Target,
     plan: &DevicePlan,
     open: fn(&Target) -> Result<Option<StdFile>, DeviceProblem>,
-    pooling: Pooling,
 ) -> Result<DeviceProspect, DeviceProblem> {
-    let wanted = plan.format(random_id()?, pooling)?;
+    let wanted = plan.format(random_id()?)?;
     let path = target.path.clone();
     let Some(file) = open(target)? else {
         let (folder, wanted) = (target.folder()?, wanted.superblock);
@@ -199,7 +172,7 @@ fn check_target(
         return Ok(DeviceProspect { path, superblock: wanted, content, grown_bytes: 0, access });
     };
     let ContentDecision { content, layout, grown_bytes, .. } =
-        head::decide(&file, target.kind, plan, wanted, pooling)?;
+        head::decide(&file, target.kind, plan, wanted)?;
     let superblock = layout.superblock;
     room::check(&file, target.kind, superblock.device_bytes)?;
     let access = direct::turn_on(&file, target.kind);

@@ -9,7 +9,7 @@ use nilas_origin::OriginSettings;
 use nilas_shards::Finding;
 use nilas_shards::device::{
     Access, Content, DeviceError, DevicePlan, DeviceProblem, DeviceProspect, Fresh, OpenDevice,
-    check_shared_device, open_shared_device,
+    check_device, open_device,
 };
 use nilas_shards::disk::{AreaKind, DeviceId, Layout, Superblock};
 
@@ -21,7 +21,7 @@ pub(super) fn probe(config: &Config) -> Vec<Finding> {
         let of_device = found.map_or_else(Some, |found| unused_budget(&plan, &found));
         served_by_an_origin(config, &plan.path).or(of_device)
     };
-    survey(config, check_shared_device).into_iter().filter_map(finding).collect()
+    survey(config, check_device).into_iter().filter_map(finding).collect()
 }
 
 /// What `check` finds of each device. An unusable one is only a warning if the node can start without it.
@@ -90,7 +90,7 @@ pub(super) fn served_by_an_origin(config: &Config, device: &Path) -> Option<Find
 
 /// What a start would do with each usable device, a sentence.
 pub(super) fn prospects(config: &Config) -> Vec<String> {
-    let found = survey(config, check_shared_device).into_iter();
+    let found = survey(config, check_device).into_iter();
     found.filter_map(|(_, found)| Some(prospect(&found.ok()?))).collect()
 }
 
@@ -115,7 +115,7 @@ pub(crate) type Opened = Result<(OpenDevice, Layout), DeviceError>;
 pub(crate) fn open_each_device(config: &Config) -> Result<Vec<Opened>, DeviceError> {
     let (mut all, mut seen) = (Vec::new(), Vec::new());
     for plan in config.device_plans() {
-        match open_shared_device(&plan) {
+        match open_device(&plan) {
             Ok((device, layout)) => {
                 note_id(&mut seen, &device.path, &device.superblock)?;
                 log_opened(&device);

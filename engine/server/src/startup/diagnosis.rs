@@ -6,7 +6,7 @@ use std::path::Path;
 use nilas_config::{Config, size_text};
 use nilas_origin::Connector;
 use nilas_shards::device::{
-    Access, Content, DevicePlan, DeviceProspect, Fresh, check_device_in_use, check_shared_device,
+    Access, Content, DevicePlan, DeviceProspect, Fresh, check_device, check_device_in_use,
 };
 use nilas_shards::{Finding, RingChoice, Severity};
 use serde_json::Value;
@@ -114,8 +114,7 @@ fn disk(config: &Config, is_held: bool) -> Vec<Check> {
     if config.disk.devices.is_empty() {
         return vec![Check::skipped("disk", "disk.path is not set: the cache is in memory only")];
     }
-    let found =
-        device::survey(config, if is_held { check_device_in_use } else { check_shared_device });
+    let found = device::survey(config, if is_held { check_device_in_use } else { check_device });
     let checks = |(plan, found): (_, Result<_, _>)| match found {
         Ok(found) => usable_disk(config, &plan, &found),
         Err(finding) => vec![Check::found("disk", finding)],

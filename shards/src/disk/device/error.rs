@@ -29,9 +29,6 @@ pub enum DeviceProblem {
         budget_name(*kind), bytes_min.div_ceil(MIB)
     )]
     BudgetTooSmall { kind: AreaKind, shards: u16, bytes: u64, bytes_min: u64 },
-    /// The superblock's table has no room for the areas of all shards.
-    #[error("supports at most {shards_max} shards, but {shards} are configured")]
-    TooManyShards { shards: u16, shards_max: u16 },
     /// The path does not exist.
     #[error("does not exist")]
     Missing,
@@ -107,7 +104,6 @@ impl DeviceError {
             DeviceProblem::BudgetTooSmall { kind, .. } => {
                 format!("Raise its {} budget, or run fewer shards.", budget_name(*kind))
             }
-            DeviceProblem::TooManyShards { .. } => "Run fewer shards.".to_owned(),
             DeviceProblem::Missing => {
                 format!("Mount or create it (mkdir -p {path}), or choose another path.")
             }

@@ -88,15 +88,16 @@ mod tests {
     #[test]
     fn larger_budgets_add_areas_and_leave_the_others_in_place() {
         let folder = tempfile::tempdir().unwrap();
-        let first = open_device(&plan(folder.path(), [17, 16, 8])).unwrap().superblock;
+        let first = open_device(&plan(folder.path(), [17, 16, 8])).unwrap().0.superblock;
         for (budgets, grown_mib) in
             [([23, 16, 8], 0), ([25, 16, 8], 8), ([41, 32, 16], 32), ([41, 32, 16], 0)]
         {
             let plan = plan(folder.path(), budgets);
             let prospect = check_device(&plan).unwrap();
-            let device = open_device(&plan).unwrap();
+            let (device, layout) = open_device(&plan).unwrap();
             assert_eq!((device.content, device.grown_bytes), (Content::Kept, grown_mib * MIB));
             assert_eq!(prospect.superblock, device.superblock);
+            assert!(!layout.is_pooled());
             assert_eq!(device.superblock.device, first.device);
             assert!(device.superblock.areas.starts_with(&first.areas));
             let length = std::fs::metadata(&device.path).unwrap().len();
@@ -118,7 +119,7 @@ mod tests {
     #[test]
     fn a_void_journal_gets_its_larger_budget() {
         let folder = tempfile::tempdir().unwrap();
-        let device = open_device(&plan(folder.path(), [17, 16, 8])).unwrap();
+        let (device, _) = open_device(&plan(folder.path(), [17, 16, 8])).unwrap();
         let place = device.superblock.place(AreaKind::Mappings, 1).unwrap();
         let ledger = Ledger {
             device: place.device,

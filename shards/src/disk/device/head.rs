@@ -7,7 +7,6 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 
 use super::error::failed;
-use super::pooling::Pooling;
 use super::target::Kind;
 use super::{DevicePlan, DeviceProblem, growth};
 use crate::disk::format::{AreaKind, HEAD_BYTES, Layout, Superblock, Unreadable};
@@ -29,8 +28,6 @@ pub enum Fresh {
     Unreadable(Unreadable),
     /// The device ends before its last area does.
     Short,
-    /// The shard count changed.
-    Shards { had: u16, wanted: u16 },
     /// The segment size, in bytes, changed.
     Segments { had: u32, wanted: u32 },
     /// The block size, in bytes, changed.
@@ -45,9 +42,6 @@ impl fmt::Display for Fresh {
             Fresh::New => f.write_str("it was empty"),
             Fresh::Unreadable(why) => write!(f, "its superblock cannot be used: {why}"),
             Fresh::Short => f.write_str("it is shorter than its superblock says"),
-            Fresh::Shards { had, wanted } => {
-                write!(f, "the shard count changed from {had} to {wanted}")
-            }
             Fresh::Segments { had, wanted } => {
                 write!(f, "its segments have {had} bytes, and the budgets now require {wanted}")
             }
@@ -76,7 +70,6 @@ pub(super) fn decide(
     kind: Kind,
     plan: &DevicePlan,
     wanted: Layout,
-    pooling: Pooling,
 ) -> Result<ContentDecision, DeviceProblem> {
     let (head, device_bytes) = read_head(file)?;
     let fresh = |why| {
@@ -84,7 +77,7 @@ pub(super) fn decide(
         Ok(ContentDecision { content, layout, grown_bytes: 0, is_mended: false })
     };
     match decode(&head) {
-        Ok(found) => match kept_or_pooled(file, plan, &found, &wanted, pooling) {
+        Ok(found) => match kept_or_pooled(file, plan, &found, &wanted) {
             Err(why) => fresh(why),
             Ok(_) if device_bytes < found.superblock.device_bytes => fresh(Fresh::Short),
             Ok(layout) => Ok(ContentDecision {
@@ -110,19 +103,13 @@ fn kept_or_pooled(
     plan: &DevicePlan,
     found: &Layout,
     wanted: &Layout,
-    pooling: Pooling,
 ) -> Result<Layout, Fresh> {
     if !found.is_pooled() && !wanted.is_pooled() && found.shards() == plan.shards {
         let kept = kept_layout(file, plan, &found.superblock, &wanted.superblock)?;
         let has_grown_fully = |kind| plan.unused_bytes(&kept, kind) == 0;
-        if pooling == Pooling::Forbidden
-            || (has_grown_fully(AreaKind::Data) && has_grown_fully(AreaKind::Metadata))
-        {
+        if has_grown_fully(AreaKind::Data) && has_grown_fully(AreaKind::Metadata) {
             return Ok(kept.into());
         }
-    }
-    if pooling == Pooling::Forbidden {
-        return Err(Fresh::Shards { had: found.shards(), wanted: plan.shards });
     }
     let (had, wanted) = (found.superblock.block_bytes, wanted.superblock.block_bytes);
     if had != wanted {

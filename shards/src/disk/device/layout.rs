@@ -3,7 +3,7 @@
 
 use nilas_base::MIB;
 
-use super::{DevicePlan, DeviceProblem};
+use super::DevicePlan;
 use crate::disk::format::{
     AREAS_MAX, AreaKind, DeviceId, HEAD_BYTES, SEGMENT_BYTES_MIN, Superblock,
 };
@@ -46,12 +46,11 @@ pub fn area_budget_min(kind: AreaKind, shards: u16, block_bytes: u64) -> u64 {
 
 impl DevicePlan {
     /// Computes the layout with the largest segments that give every area its target number, or
-    /// else with the smallest segments.
-    ///
-    /// # Errors
-    /// If a budget is too small for the shards, or there are too many shards.
-    pub(super) fn lay_out(&self, device: DeviceId) -> Result<Superblock, DeviceProblem> {
-        self.check()?;
+    /// else with the smallest segments. `None` if the shards cannot have separate areas.
+    pub(super) fn lay_out(&self, device: DeviceId) -> Option<Superblock> {
+        if !self.allows_separate_areas() {
+            return None;
+        }
         let shortest = segment_bytes_min(self.block_bytes);
         let mut segment = SEGMENT_BYTES_MAX;
         while segment > shortest && !self.is_roomy(segment) {
@@ -62,23 +61,14 @@ impl DevicePlan {
             (0..self.shards).flat_map(|shard| KINDS.map(|kind| area(shard, kind))).collect();
         let segment_bytes = u32::try_from(segment).expect("it is at most 64 MiB");
         let block_bytes = u32::try_from(self.block_bytes).expect("it is at most 8 MiB");
-        Ok(Superblock::lay_out(device, segment_bytes, block_bytes, &areas))
+        Some(Superblock::lay_out(device, segment_bytes, block_bytes, &areas))
     }
 
-    fn check(&self) -> Result<(), DeviceProblem> {
+    fn allows_separate_areas(&self) -> bool {
         assert!(self.shards > 0, "a node has a shard");
-        let shards = self.shards;
-        if shards > SHARDS_MAX {
-            return Err(DeviceProblem::TooManyShards { shards, shards_max: SHARDS_MAX });
-        }
-        for kind in KINDS {
-            let bytes = self.budget_bytes(kind);
-            let bytes_min = area_budget_min(kind, shards, self.block_bytes);
-            if bytes < bytes_min {
-                return Err(DeviceProblem::BudgetTooSmall { kind, shards, bytes, bytes_min });
-            }
-        }
-        Ok(())
+        let suffices =
+            |kind| self.budget_bytes(kind) >= area_budget_min(kind, self.shards, self.block_bytes);
+        self.shards <= SHARDS_MAX && KINDS.into_iter().all(suffices)
     }
 
     fn is_roomy(&self, segment_bytes: u64) -> bool {
@@ -121,6 +111,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::disk::device::DeviceProblem;
 
     const ID: DeviceId = DeviceId([3; 16]);
 
@@ -155,16 +146,17 @@ mod tests {
     }
 
     #[test]
-    fn more_shards_than_the_table_has_room_for_are_refused() {
-        let many = |shards| plan(shards, 100 * GIB, 10 * GIB, 10 * GIB).lay_out(ID);
-        assert_eq!(many(SHARDS_MAX).expect("it has room").areas.len(), AREAS_MAX);
-        let refusal = many(SHARDS_MAX + 1).expect_err("one too many").to_string();
-        assert_eq!(refusal, "supports at most 113 shards, but 114 are configured");
+    fn more_shards_than_the_table_has_room_for_are_pooled() {
+        let many = |shards| plan(shards, 100 * GIB, 10 * GIB, 10 * GIB).format(ID).unwrap();
+        let full = many(SHARDS_MAX);
+        assert!(!full.is_pooled() && full.superblock.areas.len() == AREAS_MAX);
+        let pooled = many(SHARDS_MAX + 1);
+        assert!(pooled.is_pooled() && pooled.serves(SHARDS_MAX + 1));
     }
 
     #[test]
     fn a_refused_budget_is_reported_with_the_minimum() {
-        let refusal = plan(3, GIB, 95 * MIB, GIB).lay_out(ID).expect_err("96 MiB are the least");
+        let refusal = plan(3, GIB, 95 * MIB, GIB).format(ID).expect_err("96 MiB are the least");
         assert_eq!(
             refusal.to_string(),
             "has too small a metadata budget: 99614720 bytes, but a shard count of 3 needs at least \
@@ -195,7 +187,7 @@ mod tests {
     proptest! {
         #[test]
         fn areas_fit_and_no_budget_is_exceeded(plan in plans()) {
-            let Ok(superblock) = plan.lay_out(ID) else { return Ok(()) };
+            let Some(superblock) = plan.lay_out(ID) else { return Ok(()) };
             prop_assert_eq!(Superblock::decode(&superblock.encode()), Ok(superblock.clone()));
             let segment = u64::from(superblock.segment_bytes);
             prop_assert!((MIB..=64 * MIB).contains(&segment) && segment >= 2 * plan.block_bytes);
@@ -219,18 +211,18 @@ mod tests {
         #[test]
         fn the_reported_minimum_budget_is_exact(plan in plans()) {
             let mut plan = plan;
-            while let Err(refusal) = plan.lay_out(ID) {
+            while let Err(refusal) = plan.format(ID) {
                 let DeviceProblem::BudgetTooSmall { kind, bytes_min, .. } = refusal else {
-                    panic!("the shards fit: {refusal}");
+                    panic!("only a budget can be refused: {refusal}");
                 };
                 let with = |bytes| match kind {
                     AreaKind::Data => DevicePlan { data_bytes: bytes, ..plan.clone() },
                     AreaKind::Metadata => DevicePlan { metadata_bytes: bytes, ..plan.clone() },
                     AreaKind::Mappings => DevicePlan { mapping_bytes: bytes, ..plan.clone() },
                 };
-                prop_assert!(with(bytes_min - 1).lay_out(ID).is_err());
+                prop_assert!(with(bytes_min - 1).format(ID).is_err());
                 plan = with(bytes_min);
-                let next = plan.lay_out(ID).err();
+                let next = plan.format(ID).err();
                 let is_another = !matches!(
                     next, Some(DeviceProblem::BudgetTooSmall { kind: again, .. }) if again == kind
                 );

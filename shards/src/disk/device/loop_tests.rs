@@ -65,7 +65,7 @@ fn a_block_device_is_discarded_only_when_it_is_formatted() {
     let before = place_bytes(&raw.image);
     assert!(before >= DEVICE_BYTES - MIB, "{before}");
     let plan = raw.plan();
-    let opened = open_device(&plan).expect("its head is blank");
+    let (opened, _) = open_device(&plan).expect("its head is blank");
     assert_eq!(opened.content, Content::Fresh(Fresh::New));
     let areas = opened.superblock.device_bytes - MIB;
     if !opened.is_discarded {
@@ -83,7 +83,7 @@ fn a_block_device_is_discarded_only_when_it_is_formatted() {
     plain.write_all_at(&[7; MIB as usize], at).expect("it can be written");
     plain.sync_all().expect("it can be synced");
     drop((plain, file));
-    let again = open_device(&plan).expect("it is ours");
+    let (again, _) = open_device(&plan).expect("it is ours");
     assert_eq!((again.content, again.is_discarded), (Content::Kept, false));
     let mut kept = vec![0; MIB as usize];
     drop(again);

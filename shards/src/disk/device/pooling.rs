@@ -13,14 +13,7 @@ use crate::disk::format::{Area, AreaKind, DeviceId, Layout, POOLED_AREAS_MAX};
 /// Up to this many shards, the budgets must allow segments of two blocks. More shards may get smaller ones.
 const FULL_SIZE_SHARDS_MAX: u16 = 16;
 
-/// Whether the caller can use a pooled device.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pooling {
-    Allowed,
-    Forbidden,
-}
-
-/// The minimum budget with which [`open_shared_device`](super::open_shared_device) accepts `shards`
+/// The minimum budget with which [`open_device`](super::open_device) accepts `shards`
 /// shards.
 pub fn shared_budget_min(kind: AreaKind, shards: u16, block_bytes: u64) -> u64 {
     let bytes_per_shard = match kind {
@@ -34,14 +27,9 @@ pub fn shared_budget_min(kind: AreaKind, shards: u16, block_bytes: u64) -> u64 {
 
 impl DevicePlan {
     /// The layout of an empty device. It is pooled only if it must be, since earlier releases then refuse it.
-    pub(super) fn format(
-        &self,
-        device: DeviceId,
-        pooling: Pooling,
-    ) -> Result<Layout, DeviceProblem> {
-        let separate = self.lay_out(device);
-        if separate.is_ok() || pooling == Pooling::Forbidden {
-            return separate.map(Layout::from);
+    pub(super) fn format(&self, device: DeviceId) -> Result<Layout, DeviceProblem> {
+        if let Some(separate) = self.lay_out(device) {
+            return Ok(separate.into());
         }
         let shards = self.shards;
         for kind in KINDS {
@@ -51,7 +39,9 @@ impl DevicePlan {
                 return Err(DeviceProblem::BudgetTooSmall { kind, shards, bytes, bytes_min });
             }
         }
-        Ok(Layout::from(self.for_one_shard().lay_out(device)?).divided(shards))
+        let whole =
+            self.for_one_shard().lay_out(device).expect("the budgets suffice for one shard");
+        Ok(Layout::from(whole).divided(shards))
     }
 
     /// `found` as a pooled device, with one more area for each budget that has room. `None` if it exceeds a budget, or is
@@ -98,7 +88,7 @@ mod tests {
     }
 
     fn format(plan: &DevicePlan) -> Layout {
-        plan.format(DeviceId([1; 16]), Pooling::Allowed).unwrap()
+        plan.format(DeviceId([1; 16])).unwrap()
     }
 
     #[test]

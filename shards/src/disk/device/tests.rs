@@ -34,7 +34,7 @@ fn plan(path: &Path, shards: u16) -> DevicePlan {
 }
 
 fn open(plan: &DevicePlan) -> OpenDevice {
-    open_device(plan).expect("it can be opened")
+    open_device(plan).expect("it can be opened").0
 }
 
 fn refusal(plan: &DevicePlan) -> DeviceProblem {
@@ -103,6 +103,20 @@ fn a_new_device_is_a_private_preallocated_file() {
 }
 
 #[test]
+fn another_shard_count_keeps_the_content_and_pools_the_areas() {
+    for (before, after) in [(1, 2), (2, 1)] {
+        let folder = folder();
+        let plan = |shards| DevicePlan { shards, ..plan(folder.path(), 2) };
+        let first = open(&plan(before)).superblock;
+        let (device, layout) = open_device(&plan(after)).expect("it can be opened");
+        assert_eq!((device.content, device.superblock), (Content::Kept, first));
+        assert!(layout.is_pooled());
+        assert_eq!(layout.shards(), before);
+        assert!(!layout.serves(after), "the journals must be divided first");
+    }
+}
+
+#[test]
 fn another_layout_is_an_empty_cache_and_the_reason_is_reported() {
     let folder = folder();
     let one = plan(folder.path(), 1);
@@ -115,7 +129,7 @@ fn another_layout_is_an_empty_cache_and_the_reason_is_reported() {
             Content::Kept => panic!("it was laid out otherwise"),
         }
     };
-    assert_eq!(why(&one, &two), Fresh::Shards { had: 1, wanted: 2 });
+    assert_eq!(why(&two, &one), Fresh::Budgets, "the budgets shrank with the shard count");
     let more = DevicePlan { data_bytes: two.data_bytes + 2 * MIB, ..two.clone() };
     assert_eq!(why(&more, &two), Fresh::Budgets);
     let halved = DevicePlan { block_bytes: two.block_bytes / 2, ..two.clone() };
@@ -358,7 +372,8 @@ fn a_check_predicts_startup_and_creates_nothing() {
     let before = fs::read(folder.path().join("nilas.cache")).expect("it was made");
     let kept = checked(&one);
     assert_eq!((kept.content, kept.access, kept.superblock), (Content::Kept, access, superblock));
-    assert_eq!(checked(&two).content, Content::Fresh(Fresh::Shards { had: 1, wanted: 2 }));
+    let grown = checked(&two);
+    assert_eq!((grown.content, grown.grown_bytes), (Content::Kept, 20 * MIB));
     assert!(fs::read(folder.path().join("nilas.cache")).expect("it was made") == before);
 }
 
@@ -441,11 +456,9 @@ impl RawDevice {
 #[test]
 fn a_blank_block_device_is_laid_out_and_then_kept() {
     let raw = RawDevice::of(30 * MIB, &[]);
-    let checked = check_target(&raw.target, &raw.plan, Target::open_existing, Pooling::Allowed)
-        .expect("it is blank");
+    let checked = check_target(&raw.target, &raw.plan, Target::open_existing).expect("it is blank");
     assert_eq!(checked.content, Content::Fresh(Fresh::New));
-    let open =
-        || open_target(&raw.target, &raw.plan, Pooling::Allowed).expect("it is blank or ours").0;
+    let open = || open_target(&raw.target, &raw.plan).expect("it is blank or ours").0;
     let first = open();
     assert_eq!(first.content, Content::Fresh(Fresh::New));
     assert!(first.is_preallocated);
@@ -461,11 +474,10 @@ fn a_block_device_that_holds_something_else_is_never_touched() {
     content[1080] = 0x53;
     let raw = RawDevice::of(30 * MIB, &content);
     let before = raw.content();
-    let problem = check_target(&raw.target, &raw.plan, Target::open_existing, Pooling::Allowed)
-        .expect_err("it is somebody's");
-    assert!(matches!(problem, DeviceProblem::Foreign));
     let problem =
-        open_target(&raw.target, &raw.plan, Pooling::Allowed).expect_err("it is somebody's");
+        check_target(&raw.target, &raw.plan, Target::open_existing).expect_err("it is somebody's");
+    assert!(matches!(problem, DeviceProblem::Foreign));
+    let problem = open_target(&raw.target, &raw.plan).expect_err("it is somebody's");
     let error = raw.target.error(problem);
     assert!(matches!(error.problem, DeviceProblem::Foreign));
     assert!(error.cure().contains("wipefs"), "{}", error.cure());
@@ -475,9 +487,9 @@ fn a_block_device_that_holds_something_else_is_never_touched() {
 #[test]
 fn a_block_device_of_ours_whose_superblock_is_damaged_is_laid_out_anew() {
     let raw = RawDevice::of(30 * MIB, &[]);
-    drop(open_target(&raw.target, &raw.plan, Pooling::Allowed).expect("it is blank"));
+    drop(open_target(&raw.target, &raw.plan).expect("it is blank"));
     flip_both(&plain(&raw.target.path), 20);
-    let second = open_target(&raw.target, &raw.plan, Pooling::Allowed).expect("it is ours").0;
+    let second = open_target(&raw.target, &raw.plan).expect("it is ours").0;
     assert_eq!(second.content, Content::Fresh(Fresh::Unreadable(Unreadable::Checksum)));
 }
 
@@ -485,8 +497,8 @@ fn a_block_device_of_ours_whose_superblock_is_damaged_is_laid_out_anew() {
 fn a_block_device_that_is_too_small_is_refused_with_both_figures() {
     let raw = RawDevice::of(20 * MIB, &[]);
     for problem in [
-        check_target(&raw.target, &raw.plan, Target::open_existing, Pooling::Allowed).map(drop),
-        open_target(&raw.target, &raw.plan, Pooling::Allowed).map(drop),
+        check_target(&raw.target, &raw.plan, Target::open_existing).map(drop),
+        open_target(&raw.target, &raw.plan).map(drop),
     ] {
         let problem = problem.expect_err("it is too small").to_string();
         assert_eq!(problem, "has 20971520 bytes, but the disk budgets need 22020096");
